@@ -184,6 +184,9 @@ impl Looks {
     /// The looks that are over, because all have answered or none is waited for
     /// any longer.
     pub(crate) fn take_over(&mut self, now: Time) -> Vec<(u64, Said)> {
+        if self.rounds.is_empty() {
+            return Vec::new();
+        }
         let over = self.rounds.iter().filter(|(_, round)| {
             round.ends <= now || round.said.iter().all(|(_, sight)| sight.is_some())
         });

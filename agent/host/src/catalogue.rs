@@ -2,10 +2,13 @@
 //! them. One check may stand behind many names.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasherDefault;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use watchfire_core::io::{Carried, CheckMeta, Published};
+use watchfire_core::replica::CheckHasher;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
@@ -16,20 +19,23 @@ use crate::combine::{Checks, Several, Together, together};
 #[derive(Debug, Default)]
 pub struct Catalogue {
     names: HashMap<Arc<str>, Checks>,
-    checks: HashMap<CheckId, Watched>,
+    checks: HashMap<CheckId, Watched, BuildHasherDefault<CheckHasher>>,
     /// Names with several checks, and the verdict that was last told of each.
     joint: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
 }
+
+/// Most checks have one name.
+type Names = SmallVec<[Arc<str>; 1]>;
 
 /// One check and who looks at it.
 #[derive(Debug)]
 pub(crate) struct Watched {
     pub(crate) spec: Arc<CheckSpec>,
     /// Those whose only check it is.
-    pub(crate) names: Vec<Arc<str>>,
+    pub(crate) names: Names,
     /// Those that have others, too.
-    pub(crate) joint: Vec<Arc<str>>,
+    pub(crate) joint: Names,
     /// What the POP holds of it.
     pub(crate) published: Option<Published>,
     /// Why this agent does not take part in it.
@@ -162,8 +168,8 @@ impl Catalogue {
     pub(crate) fn add_check(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
         self.checks.entry(id).or_insert_with(|| Watched {
             spec: Arc::clone(spec),
-            names: Vec::new(),
-            joint: Vec::new(),
+            names: Names::new(),
+            joint: Names::new(),
             published: None,
             refused: None,
             refused_ms: 0,

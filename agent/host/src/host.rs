@@ -9,6 +9,7 @@ use watchfire_core::io::{CheckMeta, Event, Input, Output, Report, ReportKind};
 use watchfire_core::look::{LOOK, TooManyLooks};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, Refused, Request};
+use watchfire_core::prefetch::BATCH;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::Crowds;
 use watchfire_probe_core::engine::{self, Inherited};
@@ -242,7 +243,13 @@ impl<H: Home> Host<H> {
     /// Turns what the core wants into effects.
     fn settle(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
-        while let Some(output) = self.node.poll_output() {
+        for done in 0_usize.. {
+            let Some(output) = self.node.poll_output() else {
+                break;
+            };
+            if done.is_multiple_of(BATCH) {
+                self.publisher.prefetch(self.node.outputs().take(BATCH));
+            }
             match self.effect_of(output, wall_ms) {
                 // Only a change of addresses can change a verdict by itself.
                 Some(Effect::Probe(what)) => drop(self.probe(what)),

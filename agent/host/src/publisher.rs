@@ -9,8 +9,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use watchfire_core::io::{Carried, Published};
+use smallvec::SmallVec;
+use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Decision, POP};
+use watchfire_core::prefetch::{BATCH, prefetch};
 use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 
@@ -82,6 +84,17 @@ impl<H: Home> Publisher<H> {
         }
     }
 
+    /// What is to be published among these will be soon, see [`prefetch`].
+    pub(crate) fn prefetch<'a>(&self, outputs: impl Iterator<Item = &'a Output>) {
+        let names = outputs.filter_map(|output| match output {
+            Output::Publish { check, .. } => self.catalogue.names_of(*check).first(),
+            _ => None,
+        });
+        let names: SmallVec<[_; BATCH]> = names.collect();
+        prefetch(&names, |name| name.bytes().next());
+        prefetch(&names, |name| self.written.shown(name).is_some());
+    }
+
     /// Takes what the POP holds of a check.
     pub(crate) fn publish(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
         let me = self.me;
@@ -100,8 +113,8 @@ impl<H: Home> Publisher<H> {
         // definition or this start is better than nothing.
         let undecided = what.is_some_and(|what| what.is_undecided());
         let entry = told(me, watched, wall_ms);
-        let (names, joint) = (watched.names.clone(), watched.joint.clone());
-        for name in &names {
+        let joint = watched.joint.clone();
+        for name in &watched.names {
             if undecided && self.written.shows_a_verdict(name) {
                 continue;
             }

@@ -39,6 +39,15 @@ pub(crate) enum Shown {
 }
 
 impl Decisions {
+    /// No decision concerns this name or did until now: it shows what was measured, whatever
+    /// it showed before.
+    pub(crate) fn leaves_alone(&self, name: &str) -> bool {
+        self.settled
+            && self.frozen.is_none()
+            && !self.forced.contains_key(name)
+            && !self.beneath.contains_key(name)
+    }
+
     /// What to write of a name, of which this was measured; `there` is what its
     /// table shows.
     pub(crate) fn show(&mut self, name: &Arc<str>, measured: Entry, there: Option<Entry>) -> Shown {

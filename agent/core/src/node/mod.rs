@@ -254,6 +254,11 @@ impl Node {
         self.out.pop_front()
     }
 
+    /// What [`poll_output`](Self::poll_output) will give, in order.
+    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
+        self.out.iter()
+    }
+
     /// When to come back with [`Input::Tick`] if nothing else happens before.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
@@ -391,6 +396,12 @@ impl Node {
             let digest = store.claim(actor).map_or(0, |(_, digest)| digest);
             (actor, seq, digest)
         })
+    }
+
+    /// What replication has counted.
+    #[must_use]
+    pub const fn replica_counters(&self) -> replica::ReplicaCounters {
+        self.replicator.counters()
     }
 
     /// The replicated map, to look at.

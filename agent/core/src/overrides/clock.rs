@@ -8,9 +8,10 @@
 //! after a minute.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
 use watchfire_wire::{NodeId, Time};
+
+use crate::node_map::NodeMap;
 
 /// Clocks from which a median tells which one is wrong.
 pub const CLOCKS: usize = 3;
@@ -32,7 +33,7 @@ pub struct Wall {
 pub struct PopClock {
     own: Wall,
     /// What members' clocks showed when they were last heard, and when that was.
-    heard: BTreeMap<NodeId, (Wall, Time)>,
+    heard: NodeMap<(Wall, Time)>,
     started: Time,
     /// The POP's clock at this node's monotonic zero.
     at_zero_ms: Option<u64>,
@@ -43,10 +44,10 @@ pub struct PopClock {
 impl PopClock {
     /// That of a node that starts now.
     #[must_use]
-    pub const fn new(own: Wall, now: Time) -> Self {
+    pub fn new(own: Wall, now: Time) -> Self {
         Self {
             own,
-            heard: BTreeMap::new(),
+            heard: NodeMap::new(),
             started: now,
             at_zero_ms: None,
             clocks: 0,
@@ -65,13 +66,15 @@ impl PopClock {
             at_zero_ms: wall_ms.saturating_sub(now.as_millis()),
             synchronised,
         };
-        self.heard.insert(from, (wall, now));
-        self.decide(None);
+        let before = self.heard.insert(from, (wall, now));
+        if before.is_none_or(|(before, _)| before != wall) {
+            self.decide(None);
+        }
     }
 
     /// These are the other living members; the clocks of others do not count.
     pub fn set_living(&mut self, living: impl Fn(NodeId) -> bool) {
-        self.heard.retain(|node, _| living(*node));
+        self.heard.retain(living);
         self.decide(None);
     }
 
@@ -144,7 +147,7 @@ impl PopClock {
     /// last told it; nothing if none did.
     #[must_use]
     pub fn error_ms_of(&self, node: NodeId) -> Option<(i64, Time)> {
-        let (wall, at) = self.heard.get(&node)?;
+        let (wall, at) = self.heard.get(node)?;
         let zero = self.at_zero_ms.unwrap_or(self.own.at_zero_ms);
         let off = i128::from(wall.at_zero_ms) - i128::from(zero);
         Some((i64::try_from(off).unwrap_or(i64::MAX), *at))
@@ -154,10 +157,9 @@ impl PopClock {
         let heard = || self.heard.values().map(|(wall, _)| wall);
         let all = || heard().chain([&self.own]);
         let kept = all().filter(|wall| wall.synchronised).count() >= CLOCKS;
-        let mut zeros: Vec<u64> = all()
-            .filter(|wall| wall.synchronised || !kept)
-            .map(|wall| wall.at_zero_ms)
-            .collect();
+        let counted = all().filter(|wall| wall.synchronised || !kept);
+        let mut zeros = Vec::with_capacity(self.heard.len() + 1);
+        zeros.extend(counted.map(|wall| wall.at_zero_ms));
         let known_by_few = self.at_zero_ms.is_some() && self.clocks < CLOCKS;
         if zeros.len() < CLOCKS && makes_do.is_none() && !known_by_few {
             return;

@@ -17,6 +17,8 @@ pub struct Check {
     pub(super) id: CheckId,
     /// Its number here.
     pub(super) ix: CheckIx,
+    /// Otherwise it is what was left behind a number that is free.
+    pub(super) configured: bool,
     pub(super) meta: CheckMeta,
     /// Since when it is configured here.
     pub(super) learnt_at: Time,
@@ -133,6 +135,7 @@ impl Check {
         Self {
             id,
             ix,
+            configured: true,
             meta,
             learnt_at: now,
             role: Role::Standby(Standby::default()),
@@ -174,9 +177,7 @@ impl Check {
             Role::Standby(_) => None,
         }
     }
-}
 
-impl Check {
     /// Who cannot probe it goes by what others found, and when nobody is at it any more for
     /// so long. Until when, if that is so.
     pub(super) fn deserted_until(

@@ -2,7 +2,7 @@
 
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
@@ -11,6 +11,7 @@ use super::check::{Check, Role, Standby};
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
 use crate::io::{CheckMeta, Published};
+use crate::prefetch::prefetch;
 use crate::replica::CheckHasher;
 
 /// The configured checks. Numbers are small and dense, and used again: what stands
@@ -20,6 +21,8 @@ pub struct Checks {
     all: Vec<Check>,
     by_id: HashMap<CheckId, CheckIx, BuildHasherDefault<CheckHasher>>,
     free: Vec<CheckIx>,
+    /// Those that this node probes: in a large POP one of a hundred.
+    probed: BTreeSet<CheckIx>,
     /// Those that say whether the POP reaches the world.
     references: Vec<CheckIx>,
     /// How many nobody has ever had a word on, as far as is known here.
@@ -43,6 +46,28 @@ impl Checks {
     #[must_use]
     pub fn ix(&self, id: CheckId) -> Option<CheckIx> {
         self.by_id.get(&id).copied()
+    }
+
+    /// The numbers of those among these that are configured.
+    pub(super) fn numbers_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
+        let mut numbers = Vec::with_capacity(ids.len());
+        numbers.extend(ids.iter().filter_map(|&id| self.ix(id)));
+        numbers
+    }
+
+    /// See [`prefetch`].
+    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
+        prefetch(numbers, |&ix| {
+            let check = &self[ix];
+            (
+                check.configured,
+                check.is_probed(),
+                check.is_down(),
+                check.meta.network,
+                check.learnt_at,
+                check.deserted_at,
+            )
+        });
     }
 
     /// What is known of a configured check.
@@ -71,8 +96,22 @@ impl Checks {
 
     /// The checks that this node probes, in order of their numbers.
     pub fn probed(&self) -> impl Iterator<Item = CheckId> + '_ {
-        let probed = self.all.iter().filter(|check| check.is_probed());
-        probed.map(|check| check.id)
+        self.own().map(|check| check.id)
+    }
+
+    /// The same, with all that is known of them.
+    pub(super) fn own(&self) -> impl Iterator<Item = &Check> {
+        self.probed.iter().map(|&ix| &self[ix])
+    }
+
+    /// Lets the probing of a check begin or end.
+    pub(super) fn change_role(&mut self, ix: CheckIx, change: impl FnOnce(&mut Check)) {
+        change(&mut self[ix]);
+        if self[ix].is_probed() {
+            self.probed.insert(ix);
+        } else {
+            self.probed.remove(&ix);
+        }
     }
 
     /// All numbers that were ever given.
@@ -87,7 +126,7 @@ impl Checks {
 
     pub(super) fn is_configured(&self, ix: CheckIx) -> bool {
         let check = self.all.get(ix as usize);
-        check.is_some_and(|check| self.ix(check.id) == Some(ix))
+        check.is_some_and(|check| check.configured)
     }
 
     pub(super) fn references(&self) -> impl Iterator<Item = &Check> {
@@ -133,6 +172,7 @@ impl Checks {
     pub(super) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
         self.by_id.remove(&check.id);
+        check.configured = false;
         if check.published.take().is_none() {
             self.unheard -= 1;
         }

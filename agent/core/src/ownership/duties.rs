@@ -239,11 +239,7 @@ impl Duties {
 
     /// The words on these checks changed in the map.
     pub fn changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
-        for &id in checks {
-            if let Some(ix) = self.checks.ix(id) {
-                self.reconciler(ctx).reconcile(ix);
-            }
-        }
+        self.reconcile(ctx, self.checks.numbers_of(checks));
     }
 
     /// A probe thread speaks.
@@ -274,6 +270,7 @@ impl Duties {
             return;
         };
         self.reconcile(ctx, affected.checks);
+        self.reconciler(ctx).flag_anew(&affected.flagged);
         self.settle_holdings(ctx);
         for node in affected.gone {
             self.brake.forget(node);
@@ -451,7 +448,7 @@ impl Duties {
             self.brake.let_go(family);
         }
         tell_released(ctx, Released::Blind);
-        for check in self.checks.iter().filter(|check| fails(check)) {
+        for check in self.checks.own().filter(|check| fails(check)) {
             self.opinions
                 .was_wrong(ctx, check.id, self.prober.probing());
         }
@@ -493,9 +490,8 @@ impl Duties {
     }
 
     fn reconcile(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
-        for ix in checks {
-            self.reconciler(ctx).reconcile(ix);
-        }
+        let checks: Vec<CheckIx> = checks.into_iter().collect();
+        self.reconciler(ctx).reconcile_all(&checks);
     }
 
     const fn reconciler<'a, 'c>(&'a mut self, ctx: &'a mut Ctx<'c>) -> Reconciler<'a, 'c> {

@@ -14,10 +14,24 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// capacity is 0: it owns nothing.
 #[must_use]
 pub fn score(node: NodeId, capacity: u16, check: CheckId) -> u64 {
+    weight(capacity) / neg_log2(xxh3_64_with_seed(&check.0, node.0))
+}
+
+/// The same, if it is `least` or more. Of a large POP most are far below the first ranks,
+/// and that takes neither logarithm nor division to see: -log2(u) is above 1 - u.
+#[inline]
+pub(super) fn score_from(least: u64, node: NodeId, capacity: u16, check: CheckId) -> Option<u64> {
     let hash = xxh3_64_with_seed(&check.0, node.0);
-    // The weight fits above 47 bits, the logarithm below 39: the quotient keeps
-    // 24 significant bits or more where it matters, at the top.
-    ((u64::from(capacity)) << 47) / neg_log2(hash)
+    if least.saturating_mul(!hash >> 32) > weight(capacity) {
+        return None;
+    }
+    Some(weight(capacity) / neg_log2(hash)).filter(|&score| score >= least)
+}
+
+/// The weight fits above 47 bits, the logarithm below 39: their quotient keeps 24 significant
+/// bits or more where it matters, at the top.
+const fn weight(capacity: u16) -> u64 {
+    (capacity as u64) << 47
 }
 
 /// -log2((hash + 1/2) / 2^64) with 32 fractional bits, at least 1.
@@ -73,6 +87,20 @@ const fn log2_by_squaring(mut x: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_short_cut_passes_over_no_score_that_counts() {
+        for shift in 0..64 {
+            let hash = !(0x9e37_79b9_7f4a_7c15_u64 >> shift);
+            assert!(neg_log2(hash) >= !hash >> 32, "{hash:x}");
+        }
+        let check = CheckId::of_canonical(b"any");
+        for node in (0..100_000).map(NodeId) {
+            let score = score(node, 100, check);
+            assert_eq!(score_from(score, node, 100, check), Some(score));
+            assert_eq!(score_from(score + 1, node, 100, check), None);
+        }
+    }
 
     #[test]
     fn the_logarithm_is_right_and_never_decreases() {

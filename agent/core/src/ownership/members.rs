@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::config::OwnershipConfig;
+use crate::node_map::NodeMap;
 
 /// What ownership needs to know of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,17 @@ impl View {
         Self { suspect, ..before } == self
     }
 
+    /// That it holds Downs back, or does so no more, is all that has changed about it.
+    pub(super) fn differs_by_brake(self, before: Self) -> bool {
+        let braked = self.braked;
+        Self { braked, ..before } == self
+    }
+
+    /// What it has written of an address of this family is kept, whatever it finds now.
+    pub(super) const fn is_frozen(&self, family: usize) -> bool {
+        self.living && (!self.healthy || self.braked[family])
+    }
+
     /// The weight with which it takes part in the ranking. Who drains does as long as all
     /// others drain, too: somebody has to probe.
     pub(super) const fn weight(&self, all_drain: bool) -> u16 {
@@ -54,7 +66,7 @@ impl View {
 /// The members as ownership sees them.
 #[derive(Clone, Debug)]
 pub(super) struct Members {
-    views: BTreeMap<NodeId, View>,
+    views: NodeMap<View>,
     /// How many of them live: every look at a check asks for it.
     living: usize,
     /// Those of them that are suspected, since when.
@@ -86,9 +98,9 @@ pub(super) struct Changes {
 }
 
 impl Members {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            views: BTreeMap::new(),
+            views: NodeMap::new(),
             living: 0,
             suspects: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -101,11 +113,11 @@ impl Members {
     }
 
     pub(super) fn get(&self, node: NodeId) -> Option<&View> {
-        self.views.get(&node)
+        self.views.get(node)
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.views.keys().copied()
+        self.views.ids().iter().copied()
     }
 
     pub(super) const fn living(&self) -> usize {
@@ -118,7 +130,7 @@ impl Members {
 
     /// How many of the living others hold new Downs of a family back.
     pub(super) fn braked(&self, me: NodeId, family: usize) -> usize {
-        let others = self.views.iter().filter(|&(&node, _)| node != me);
+        let others = self.views.iter().filter(|&(node, _)| node != me);
         others
             .filter(|(_, view)| view.living && view.braked[family])
             .count()
@@ -135,13 +147,13 @@ impl Members {
     /// Is this the present life of a living member?
     pub(super) fn is_current(&self, actor: Actor) -> bool {
         self.views
-            .get(&actor.node)
+            .get(actor.node)
             .is_some_and(|view| view.actor == actor && view.living)
     }
 
     /// Whether another member could take over what this node probes.
     pub(super) fn has_successor(&self, me: NodeId) -> bool {
-        let mut others = self.views.iter().filter(|&(&node, _)| node != me);
+        let mut others = self.views.iter().filter(|&(node, _)| node != me);
         others.any(|(_, view)| view.weight(false) > 0)
     }
 
@@ -176,7 +188,7 @@ impl Members {
         let latest = self
             .waiting
             .get(&node)
-            .map_or_else(|| self.views.get(&node).copied(), |&(view, _)| view);
+            .map_or_else(|| self.views.get(node).copied(), |&(view, _)| view);
         if latest == view {
             return;
         }
@@ -234,7 +246,7 @@ impl Members {
             let others = others.filter(|(node, _)| !changed.contains(node));
             changes
                 .weights
-                .extend(others.map(|(&node, view)| (node, view.weight(drains))));
+                .extend(others.map(|(node, view)| (node, view.weight(drains))));
         }
         Some(changes)
     }
@@ -253,7 +265,7 @@ impl Members {
     fn replace(&mut self, node: NodeId, view: Option<View>, noted_at: Time) -> Option<View> {
         let before = match view {
             Some(view) => self.views.insert(node, view),
-            None => self.views.remove(&node),
+            None => self.views.remove(node),
         };
         if before == view {
             return before;

@@ -5,12 +5,12 @@
 //! a new ranking only where too few remain. Whether a member configures the
 //! check, or has declined it, is asked of whoever wants to know a place.
 
-use std::collections::BTreeMap;
-
 use watchfire_wire::{CheckId, NodeId};
 
 use super::hrw;
 use crate::limits::RANKS;
+use crate::node_map::NodeMap;
+use crate::prefetch::prefetch;
 
 /// The ranks of all configured checks among the eligible members.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Ranks {
     /// Places of nodes, never reused while a check remembers them.
     nodes: Vec<Node>,
     /// Where the eligible nodes are.
-    places: BTreeMap<NodeId, u16>,
+    places: NodeMap<u16>,
     free: Vec<u16>,
     checks: Vec<Top>,
     ids: Vec<CheckId>,
@@ -38,6 +38,17 @@ struct Top {
     nodes: [u16; RANKS],
     len: u8,
     used: bool,
+}
+
+impl Top {
+    /// No lower score gets in.
+    const fn least(&self) -> u64 {
+        if self.len as usize == RANKS {
+            self.scores[RANKS - 1]
+        } else {
+            0
+        }
+    }
 }
 
 const UNUSED: Top = Top {
@@ -91,12 +102,12 @@ impl Ranks {
                 self.nodes[usize::from(at)].capacity = 0;
                 gone.push(at);
                 if capacity == 0 {
-                    self.places.remove(&id);
+                    self.places.remove(id);
                 }
             }
             if capacity > 0 {
                 let at = known.unwrap_or_else(|| self.new_place(id));
-                come.push((at, capacity));
+                come.push((at, Node { id, capacity }));
             }
         }
         if gone.is_empty() && come.is_empty() {
@@ -104,8 +115,8 @@ impl Ranks {
         }
         // Scores are taken with the new capacities, and a check that is ranked
         // anew has all of them.
-        for &(at, capacity) in &come {
-            self.nodes[usize::from(at)].capacity = capacity;
+        for &(at, node) in &come {
+            self.nodes[usize::from(at)] = node;
         }
         for at in 0..self.checks.len() {
             if self.checks[at].used && self.move_in(at, &gone, &come) {
@@ -115,6 +126,11 @@ impl Ranks {
         let freed = gone.into_iter();
         self.free
             .extend(freed.filter(|&at| self.nodes[usize::from(at)].capacity == 0));
+    }
+
+    /// See [`prefetch`].
+    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
+        prefetch(numbers, |&ix| self.checks[ix as usize].nodes);
     }
 
     /// How many nodes are eligible.
@@ -249,7 +265,7 @@ impl Ranks {
     }
 
     fn place_of(&self, id: NodeId) -> Option<u16> {
-        self.places.get(&id).copied()
+        self.places.get(id).copied()
     }
 
     fn new_place(&mut self, id: NodeId) -> u16 {
@@ -267,7 +283,7 @@ impl Ranks {
 
     /// Takes nodes out of a check's remembered ranks and puts others in. Did
     /// any of them matter?
-    fn move_in(&mut self, at: usize, gone: &[u16], come: &[(u16, u16)]) -> bool {
+    fn move_in(&mut self, at: usize, gone: &[u16], come: &[(u16, Node)]) -> bool {
         let mut moved = false;
         let top = &mut self.checks[at];
         for &node in gone {
@@ -285,17 +301,19 @@ impl Ranks {
             self.rank_anew(at);
             return true;
         }
-        for (so_far, &(node, capacity)) in come.iter().enumerate() {
-            moved |= self.put_in(at, node, capacity, others + so_far);
+        let (check, least) = (self.ids[at], top.least());
+        for (so_far, &(place, node)) in come.iter().enumerate() {
+            if let Some(score) = hrw::score_from(least, node.id, node.capacity, check) {
+                moved |= self.put_in(at, place, score, others + so_far);
+            }
         }
         moved
     }
 
     /// Puts a node among a check's remembered ranks, which are those of so many
     /// others, if it belongs there.
-    fn put_in(&mut self, at: usize, node: u16, capacity: u16, others: usize) -> bool {
+    fn put_in(&mut self, at: usize, node: u16, score: u64, others: usize) -> bool {
         let id = self.nodes[usize::from(node)].id;
-        let score = hrw::score(id, capacity, self.ids[at]);
         let nodes = &self.nodes;
         let top = &mut self.checks[at];
         let len = usize::from(top.len);
@@ -327,12 +345,14 @@ impl Ranks {
             used: true,
             ..UNUSED
         };
-        let mut len = 0;
         for (place, node) in self.nodes.iter().enumerate() {
             if node.capacity == 0 {
                 continue;
             }
-            let score = hrw::score(node.id, node.capacity, check);
+            let Some(score) = hrw::score_from(top.least(), node.id, node.capacity, check) else {
+                continue;
+            };
+            let len = usize::from(top.len);
             let key = (score, node.id);
             let above = |rank: &usize| {
                 let other: u16 = top.nodes[*rank];
@@ -347,9 +367,8 @@ impl Ranks {
             top.scores.copy_within(rank..end - 1, rank + 1);
             top.nodes[rank] = u16::try_from(place).expect("the limit on members is below 2^16");
             top.scores[rank] = score;
-            len = end;
+            top.len = u8::try_from(end).expect("RANKS is small");
         }
-        top.len = u8::try_from(len).expect("RANKS is small");
         self.checks[at] = top;
     }
 }

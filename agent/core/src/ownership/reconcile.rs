@@ -23,6 +23,7 @@ use super::write::{self, Known, Stamp, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
 use crate::limits::LATE;
 use crate::mutations::Mutation;
+use crate::prefetch::BATCH;
 use crate::replica::Word;
 
 /// All that a decision about a check reads and changes.
@@ -46,6 +47,32 @@ impl Reconciler<'_, '_> {
         if self.checks.is_configured(ix) {
             self.see_to_overdue(ix);
             self.act_and_publish(ix);
+        }
+    }
+
+    /// The same for many, in order.
+    pub(super) fn reconcile_all(&mut self, all: &[CheckIx]) {
+        for batch in all.chunks(BATCH) {
+            self.checks.prefetch(batch);
+            self.timers.prefetch(batch);
+            self.roster.ranks().prefetch(batch);
+            self.ctx
+                .store
+                .prefetch(batch.iter().map(|&ix| self.checks[ix].id));
+            for &ix in batch {
+                self.reconcile(ix);
+            }
+        }
+    }
+
+    /// Tells the table whether the verdicts of these are frozen now; all else is as it was.
+    pub(super) fn flag_anew(&mut self, all: &[CheckIx]) {
+        for batch in all.chunks(BATCH) {
+            self.checks.prefetch(batch);
+            for &ix in batch {
+                let what = self.checks[ix].published;
+                self.tell_table(ix, what);
+            }
         }
     }
 
@@ -115,8 +142,8 @@ impl Reconciler<'_, '_> {
     pub(super) fn stop(&mut self, ix: CheckIx, release: Release) {
         if self.checks[ix].is_probed() {
             self.opinions.drop_check(ix);
-            let check = &mut self.checks[ix];
-            self.prober.stop(self.ctx, check, release);
+            self.checks
+                .change_role(ix, |check| self.prober.stop(self.ctx, check, release));
         }
     }
 
@@ -209,9 +236,9 @@ impl Reconciler<'_, '_> {
             Basis::Owner if overlap => counters.overlaps += 1,
             Basis::Owner => counters.takeovers += u64::from(deserted),
         }
-        let check = &mut self.checks[ix];
-        self.prober
-            .start(self.ctx, check, standing.winner, basis, beginning);
+        self.checks.change_role(ix, |check| {
+            (self.prober).start(self.ctx, check, standing.winner, basis, beginning);
+        });
         self.set_timer(ix, Time::NEVER);
     }
 
@@ -386,20 +413,28 @@ impl Reconciler<'_, '_> {
         }
         // Once nobody has been at it for long, what they found is known no more.
         let reading = reading.filter(|_| deserted.is_none_or(|until| until > now));
-        let (id, family) = (check.id, family_of(check.meta.network));
         let what = reading.map(|word| {
             let value = word.slot.value;
-            let owner = members.get(word.actor.node);
             Published {
                 verdict: value.verdict,
                 reason: value.reason,
                 since_ms: value.since_ms,
                 latency_us: value.latency_us,
                 owner: word.actor.node,
-                frozen: owner
-                    .is_some_and(|owner| owner.living && (!owner.healthy || owner.braked[family])),
+                frozen: false,
             }
         });
+        self.tell_table(ix, what);
+    }
+
+    /// Tells the table this, frozen if its owner is, unless it knows.
+    fn tell_table(&mut self, ix: CheckIx, mut what: Option<Published>) {
+        let check = &self.checks[ix];
+        let (id, family) = (check.id, family_of(check.meta.network));
+        if let Some(what) = &mut what {
+            let owner = self.roster.members().get(what.owner);
+            what.frozen = owner.is_some_and(|owner| owner.is_frozen(family));
+        }
         if self.checks.publish(ix, what) {
             self.ctx.out.push_back(Output::Publish { check: id, what });
         }

@@ -29,6 +29,8 @@ pub(super) struct Roster {
 pub(super) struct Affected {
     /// These checks, in order.
     pub(super) checks: Vec<CheckIx>,
+    /// Of these nothing is to be decided, but their owner brakes or has let go.
+    pub(super) flagged: Vec<CheckIx>,
     /// Members that live no more.
     pub(super) gone: Vec<NodeId>,
 }
@@ -122,6 +124,7 @@ impl Roster {
         affected.dedup();
         Some(Affected {
             checks: affected,
+            flagged: self.flagged(ctx.store, checks, &changes),
             gone,
         })
     }
@@ -131,7 +134,7 @@ impl Roster {
         let mut affected = Vec::new();
         for &(node, before, view) in &changes.members {
             let but_checks = |view: Option<View>| view.map(|view| View { checks: 0, ..view });
-            if but_checks(before) == but_checks(view) {
+            if but_checks(before) == but_checks(view) || self.only_brakes(before, view).is_some() {
                 continue;
             }
             if let (Some(before), Some(view)) = (before, view)
@@ -155,6 +158,23 @@ impl Roster {
             affected.extend(checks.numbers());
         }
         affected
+    }
+
+    /// The checks of others of whom nothing has changed but their brake. When an uplink dies
+    /// these are all checks, on every member.
+    fn flagged(&self, store: &Store, checks: &Checks, changes: &Changes) -> Vec<CheckIx> {
+        let members = changes.members.iter();
+        let actors = members.filter_map(|&(_, before, view)| self.only_brakes(before, view));
+        let ids: Vec<CheckId> = actors
+            .flat_map(|actor| store.words_by(actor))
+            .map(|slot| slot.check)
+            .collect();
+        checks.numbers_of(&ids)
+    }
+
+    fn only_brakes(&self, before: Option<View>, view: Option<View>) -> Option<Actor> {
+        let view = view.filter(|view| view.actor.node != self.me)?;
+        view.differs_by_brake(before?).then_some(view.actor)
     }
 
     /// The checks about which it matters that this actor is suspected, or is no

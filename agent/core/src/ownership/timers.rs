@@ -7,6 +7,7 @@ use std::collections::BinaryHeap;
 use watchfire_wire::Time;
 
 use super::ranks::CheckIx;
+use crate::prefetch::prefetch;
 
 /// The least time from one look at a check to the next.
 const LEAST_WAIT: Duration = Duration::from_millis(1);
@@ -42,6 +43,11 @@ impl Timers {
                     .retain(|&Reverse((at, ix))| due[ix as usize] == at);
             }
         }
+    }
+
+    /// See [`prefetch`].
+    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
+        prefetch(numbers, |&ix| self.due.get(ix as usize).copied());
     }
 
     /// The check wants nothing any more.

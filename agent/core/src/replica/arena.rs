@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
 use watchfire_wire::message::replica::{Head, Hold, Slot};
 use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -14,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cells::{Cell, CheckCell, Log, NIL, Word, put_actor};
 use super::tables::{Cells, Checks, Logs};
 use crate::mutations::{Mutation, Mutations};
+use crate::prefetch::{BATCH, prefetch};
 
 /// The slots of all actors on all checks.
 #[derive(Clone, Debug)]
@@ -69,6 +71,22 @@ impl Arena {
     /// What is held of a check, if anybody has a word on it or it is configured here.
     pub(super) fn check(&self, id: CheckId) -> Option<&CheckCell> {
         Some(&self.checks[self.checks.get(id)?])
+    }
+
+    /// See [`prefetch`].
+    pub(super) fn prefetch(&self, ids: impl Iterator<Item = CheckId>) {
+        let mut all: SmallVec<[u32; BATCH]> = ids.filter_map(|id| self.checks.get(id)).collect();
+        for at in &mut all {
+            *at = self.checks[*at].chain;
+        }
+        // Link by link, all chains together.
+        while !all.is_empty() {
+            all.retain(|at| *at != NIL);
+            prefetch(&all, |&at| self.slots[at].seq);
+            for at in &mut all {
+                *at = self.slots[*at].chain;
+            }
+        }
     }
 
     /// The number of this check, new if need be.

@@ -28,6 +28,8 @@ pub(super) struct Log {
     pub(super) foreign: u32,
     /// Of its slots; the sum over slots of a hash of each.
     pub(super) slots_digest: u64,
+    /// Of that and its numbers.
+    digest: u64,
     /// Its released slots in order: (sequence number, cell). Entries whose cell
     /// moved on are stale and skipped.
     pub(super) released: VecDeque<(u64, u32)>,
@@ -183,8 +185,8 @@ impl CheckCell {
 
 impl Log {
     /// Nothing is held of this actor yet.
-    pub(super) const fn new(actor: Actor) -> Self {
-        Self {
+    pub(super) fn new(actor: Actor) -> Self {
+        let mut log = Self {
             actor,
             seq: 0,
             trim: 0,
@@ -194,8 +196,11 @@ impl Log {
             wins: 0,
             foreign: 0,
             slots_digest: 0,
+            digest: 0,
             released: VecDeque::new(),
-        }
+        };
+        log.hash_anew();
+        log
     }
 
     /// How far it has grown.
@@ -207,7 +212,12 @@ impl Log {
     }
 
     /// Of what is held of this actor, its slots and its numbers.
-    pub(super) fn digest(&self) -> u64 {
+    pub(super) const fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// What its digest covers has changed.
+    pub(super) fn hash_anew(&mut self) {
         let mut fixed = [0; 48];
         let words = [
             self.actor.node.0,
@@ -220,7 +230,7 @@ impl Log {
         for (to, word) in fixed.chunks_exact_mut(8).zip(words) {
             to.copy_from_slice(&word.to_le_bytes());
         }
-        xxh3_64(&fixed)
+        self.digest = xxh3_64(&fixed);
     }
 }
 
@@ -249,6 +259,7 @@ impl Hasher for CheckHasher {
         self.0
     }
 
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         self.0 = xxh3_64(bytes);
     }

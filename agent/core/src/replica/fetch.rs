@@ -454,6 +454,8 @@ impl Fetcher {
         }
         ctx.counters.late_answers += u64::from(pull.lapsed);
         self.heed_floors(ctx, floors);
+        let slots = deltas.iter().flat_map(|delta| &delta.slots);
+        ctx.store.prefetch(slots.map(|slot| slot.check));
         for delta in deltas {
             self.take_in(ctx, delta);
         }

@@ -55,6 +55,9 @@ impl Share {
     /// share.
     pub(super) fn exceeded_by(&self, arena: &Arena, known: Option<u32>, delta: &Delta) -> bool {
         let share = self.foreign();
+        if arena.len() + delta.slots.len() <= share {
+            return false;
+        }
         let node = delta.actor.node;
         let held: usize = arena.logs().lives(node).map(|log| log.len as usize).sum();
         if held + delta.slots.len() <= share {

@@ -154,6 +154,11 @@ impl Store {
         Some(best.map_or(winner, |best| arena.word(best)))
     }
 
+    /// These checks will be looked at, see [`prefetch`](crate::prefetch).
+    pub(crate) fn prefetch(&self, checks: impl Iterator<Item = CheckId>) {
+        self.arena.prefetch(checks);
+    }
+
     /// All words on a check, in no order that means anything.
     pub fn words(&self, check: CheckId) -> impl Iterator<Item = Word> + '_ {
         let known = self.arena.check(check);

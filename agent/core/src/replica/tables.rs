@@ -8,12 +8,15 @@ use std::hash::BuildHasherDefault;
 use watchfire_wire::{Actor, CheckId, NodeId};
 
 use super::cells::{Cell, CheckCell, CheckHasher, Log, NIL};
+use crate::node_map::NodeMap;
 
 /// The logs of all actors.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Logs {
     all: Vec<Log>,
     by_actor: BTreeMap<Actor, u32>,
+    /// Of each node the log that was opened last: nearly always the one that is asked for.
+    latest: NodeMap<u32>,
     free: Vec<u32>,
     /// The sum of the digests of all.
     digest: u64,
@@ -29,7 +32,9 @@ impl Logs {
     }
 
     pub(super) fn get(&self, actor: Actor) -> Option<u32> {
-        self.by_actor.get(&actor).copied()
+        let latest = self.latest.get(actor.node);
+        let latest = latest.filter(|&&log| self[log].actor == actor);
+        latest.or_else(|| self.by_actor.get(&actor)).copied()
     }
 
     /// Those of the actors in a range, in order.
@@ -46,13 +51,14 @@ impl Logs {
 
     /// The log of this actor, new if need be.
     pub(super) fn open(&mut self, actor: Actor) -> u32 {
-        if let Some(&log) = self.by_actor.get(&actor) {
+        if let Some(log) = self.get(actor) {
             return log;
         }
         let log = Log::new(actor);
         self.digest = self.digest.wrapping_add(log.digest());
         let at = put(&mut self.all, &mut self.free, log);
         self.by_actor.insert(actor, at);
+        self.latest.insert(actor.node, at);
         at
     }
 
@@ -61,6 +67,7 @@ impl Logs {
         let log = &mut self.all[log as usize];
         let before = log.digest();
         change(log);
+        log.hash_anew();
         self.digest = self.digest.wrapping_sub(before).wrapping_add(log.digest());
     }
 
@@ -71,6 +78,9 @@ impl Logs {
         self.digest = self.digest.wrapping_sub(log.digest());
         log.released = VecDeque::new();
         self.by_actor.remove(&log.actor);
+        if self.latest.get(log.actor.node) == Some(&at) {
+            self.latest.remove(log.actor.node);
+        }
         self.free.push(at);
     }
 }

@@ -175,7 +175,7 @@ impl<'a> Survey<'a> {
 
     fn failures(&self, span: Span) -> Failures {
         let mut failures = Failures::default();
-        for seen in self.checks.iter().filter_map(counts) {
+        for seen in self.checks.own().filter_map(counts) {
             if let Some(at) = self.first_failure(span, seen.sight) {
                 let this = (at, seen.family());
                 let oldest = failures.oldest.map_or(this, |oldest| oldest.min(this));
@@ -189,7 +189,7 @@ impl<'a> Survey<'a> {
 
     fn networks(&self, span: Span, window: Duration) -> BTreeMap<u64, Network> {
         let mut networks: BTreeMap<u64, Network> = BTreeMap::new();
-        for seen in self.checks.iter().filter_map(counts) {
+        for seen in self.checks.own().filter_map(counts) {
             let network = networks.entry(seen.check.meta.network).or_default();
             let part = part_of(window, seen.check.meta.interval);
             network.checks += 1;
@@ -209,7 +209,7 @@ impl<'a> Survey<'a> {
             return false;
         }
         let (mut checks, mut recovered) = (0_u64, 0_u64);
-        for seen in self.checks.iter().filter_map(counts) {
+        for seen in self.checks.own().filter_map(counts) {
             checks += 1;
             let lately = |at: Time| self.now.since(at) < 2 * self.config.window;
             recovered += u64::from(seen.sight.recovered_at.is_some_and(lately));
@@ -259,7 +259,7 @@ impl Seen<'_> {
 /// its interval.
 pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     let (mut probed, mut failed) = (0, 0);
-    for Seen { check, sight } in checks.iter().filter_map(counts) {
+    for Seen { check, sight } in checks.own().filter_map(counts) {
         // By then a probe that nobody answers has failed.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
         probed += part_of(ended, check.meta.interval);
@@ -274,7 +274,7 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
 pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bool> {
     let mut all = [0_u64; 2];
     let mut dark: Families<Vec<u64>> = Families::default();
-    for seen in checks.iter().filter_map(counts) {
+    for seen in checks.own().filter_map(counts) {
         all[seen.family()] += 1;
         if seen.sight.failing {
             dark[seen.family()].push(seen.check.meta.network);
@@ -289,7 +289,7 @@ pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bo
 
 /// The checks that fail, are not Down, and are held as they are.
 pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
-    let failing = checks.iter().filter_map(counts);
+    let failing = checks.own().filter_map(counts);
     let networks: Vec<u64> = failing
         .filter(|seen| seen.sight.failing && held[seen.family()])
         .map(|seen| seen.check.meta.network)

@@ -22,18 +22,20 @@ use self::suspicion::Suspicions;
 use self::turns::ahead;
 pub(crate) use self::view::{PARTS, View};
 use super::limits::{FLOORS, REMEMBERED};
+use crate::node_map::NodeMap;
 use crate::rng::Rng;
 
 /// The members, this node not among them.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
-    known: BTreeMap<NodeId, Member>,
+    known: NodeMap<Member>,
     suspicions: Suspicions,
     /// The life that a member's present one displaced, and where it was.
     priors: BTreeMap<NodeId, (Actor, SocketAddr)>,
     /// Dead, and still worth a retry.
     dead: BTreeSet<NodeId>,
-    living: usize,
+    /// Alive or suspected.
+    living: NodeMap<()>,
     order: PingOrder,
     /// Of the living and of this node itself.
     view: View,
@@ -45,11 +47,11 @@ impl Members {
     /// Nobody but this node, which counts in the digests.
     pub(crate) fn new(me: Actor, incarnation: u32) -> Self {
         let mut members = Self {
-            known: BTreeMap::new(),
+            known: NodeMap::new(),
             suspicions: Suspicions::default(),
             priors: BTreeMap::new(),
             dead: BTreeSet::new(),
-            living: 0,
+            living: NodeMap::new(),
             order: PingOrder::default(),
             view: View::default(),
             floors: BTreeMap::new(),
@@ -65,7 +67,7 @@ impl Members {
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<&Member> {
-        self.known.get(&node)
+        self.known.get(node)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Member> {
@@ -80,7 +82,7 @@ impl Members {
 
     /// Living members, this node not among them.
     pub(crate) const fn living(&self) -> usize {
-        self.living
+        self.living.len()
     }
 
     /// Who lives, this node among them, as digests.
@@ -95,7 +97,7 @@ impl Members {
         let was_living = self.take_out(node);
         if member.state.is_living() {
             self.view.toggle(member.actor, member.incarnation);
-            self.living += 1;
+            self.living.insert(node, ());
             if !was_living {
                 self.order.add(node, rng);
             }
@@ -109,7 +111,7 @@ impl Members {
             self.suspicions.end(node);
         }
         self.known.insert(node, member);
-        if self.known.len() - self.living > REMEMBERED {
+        if self.known.len() - self.living() > REMEMBERED {
             let gone = self.known.values().filter(|m| !m.state.is_living());
             let longest = gone.min_by_key(|m| (m.since, m.id())).map(Member::id);
             if let Some(longest) = longest {
@@ -165,19 +167,17 @@ impl Members {
         if let Some(turn) = turn {
             return self.target_of(me, turn);
         }
-        let living = self.known.values().filter(|m| m.state.is_living());
-        self.order.next(living.map(Member::id), rng)
+        self.order.next(self.living.ids().iter().copied(), rng)
     }
 
     /// Whom this node pings in that turn: of all that live each is another's target.
     fn target_of(&self, me: NodeId, turn: u64) -> Option<NodeId> {
-        let living = || self.known.values().filter(|m| m.state.is_living());
         let others = self.living();
-        let own = living().take_while(|member| member.id() < me).count();
+        let own = self.living.position(me).unwrap_or_else(|at| at);
         // The others and this node, in order of their ids, are a circle.
         let at = (own + ahead(turn, others)) % (others + 1);
         let at = if at < own { at } else { at.checked_sub(1)? };
-        living().nth(at).map(Member::id)
+        self.living.ids().get(at).copied()
     }
 
     /// This living member is pinged next.
@@ -187,12 +187,8 @@ impl Members {
 
     /// Up to `count` random living members, the excepted not among them.
     pub(crate) fn pick(&self, count: usize, except: &[NodeId], rng: &mut Rng) -> Vec<NodeId> {
-        let mut ids: Vec<NodeId> = self
-            .known
-            .values()
-            .filter(|member| member.state.is_living() && !except.contains(&member.id()))
-            .map(Member::id)
-            .collect();
+        let mut ids = self.living.ids().to_vec();
+        ids.retain(|id| !except.contains(id));
         let count = count.min(ids.len());
         for at in 0..count {
             let other = at + rng.below(ids.len() - at);
@@ -205,9 +201,9 @@ impl Members {
     /// The living member that comes after this node in the order of ids. If
     /// everybody tells its successor, nobody is left out.
     pub(crate) fn successor(&self, me: NodeId) -> Option<NodeId> {
-        let after = self.known.range(me..).map(|(_, member)| member);
-        let mut round = after.chain(self.known.values());
-        round.find(|m| m.state.is_living()).map(Member::id)
+        let after = self.living.position(me).unwrap_or_else(|at| at);
+        let ids = self.living.ids();
+        ids.get(after).or(ids.first()).copied()
     }
 
     /// A random dead member.
@@ -242,14 +238,14 @@ impl Members {
         self.suspicions.end(node);
         self.priors.remove(&node);
         self.floors.remove(&node);
-        self.known.remove(&node)
+        self.known.remove(node)
     }
 
     fn forget(&mut self, node: NodeId) {
         self.take_out(node);
         self.suspicions.end(node);
         self.priors.remove(&node);
-        let Some(member) = self.known.remove(&node) else {
+        let Some(member) = self.known.remove(node) else {
             return;
         };
         if self.floors.len() >= FLOORS
@@ -264,7 +260,7 @@ impl Members {
     /// Takes a node out of all books but its record; true if it was living.
     fn take_out(&mut self, node: NodeId) -> bool {
         self.dead.remove(&node);
-        let Some(old) = self.known.get(&node) else {
+        let Some(old) = self.known.get(node) else {
             return false;
         };
         if !old.state.is_living() {
@@ -272,7 +268,7 @@ impl Members {
         }
         let (actor, incarnation) = (old.actor, old.incarnation);
         self.view.toggle(actor, incarnation);
-        self.living -= 1;
+        self.living.remove(node);
         true
     }
 }
