@@ -58,6 +58,8 @@ pub(crate) enum Action {
     Blind { host: usize, on: bool },
     /// The way to the origins changes for the whole POP, or is as it was.
     Uplink(Option<Uplink>),
+    /// These are the hosts that reach nothing where half of the POP does.
+    WithoutUplink(Vec<usize>),
     /// Whatever is Down died, and whatever died is Down.
     JudgeDowns,
     /// The return of the uplink is no herd.

@@ -41,6 +41,8 @@ pub struct Options {
     /// What happens to the way to the origins. With it they lie in many
     /// networks, and nodes hold Downs back; without, in few, and they do not.
     pub uplink: Option<Uplink>,
+    /// How many outages [`Uplink::Series`] has.
+    pub outages: u32,
     /// Threads that belong to no node and may keep shared cores busy.
     pub hogs: usize,
     /// Operators decide about origins, and one wall clock is an hour off.
@@ -84,6 +86,7 @@ impl Default for Options {
             cpu: None,
             names: None,
             uplink: None,
+            outages: 6,
             hogs: 0,
             overrides: false,
             by_name: false,

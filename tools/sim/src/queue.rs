@@ -1,13 +1,17 @@
 //! What happens next: events in order of virtual time, first come first
 //! served among equals, so that a run never depends on anything but its seed.
 
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// A queue of events, each due at a virtual time in microseconds.
 #[derive(Debug)]
 pub struct Queue<E> {
-    heap: BinaryHeap<Entry<E>>,
+    /// Time, order of arrival, and where the event lies: events are large,
+    /// and a heap moves what it holds.
+    heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
+    events: Vec<Option<E>>,
+    free: Vec<usize>,
     pushed: u64,
 }
 
@@ -15,6 +19,8 @@ impl<E> Default for Queue<E> {
     fn default() -> Self {
         Self {
             heap: BinaryHeap::new(),
+            events: Vec::new(),
+            free: Vec::new(),
             pushed: 0,
         }
     }
@@ -23,23 +29,26 @@ impl<E> Default for Queue<E> {
 impl<E> Queue<E> {
     /// Adds an event due at `at_us`.
     pub fn push(&mut self, at_us: u64, event: E) {
-        self.heap.push(Entry {
-            at_us,
-            order: self.pushed,
-            event,
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.events.push(None);
+            self.events.len() - 1
         });
+        self.events[place] = Some(event);
+        self.heap.push(Reverse((at_us, self.pushed, place)));
         self.pushed += 1;
     }
 
     /// The next event and when it is due.
     pub fn pop(&mut self) -> Option<(u64, E)> {
-        self.heap.pop().map(|entry| (entry.at_us, entry.event))
+        let Reverse((at_us, _, place)) = self.heap.pop()?;
+        self.free.push(place);
+        Some((at_us, self.events[place].take()?))
     }
 
     /// When the next event is due, microseconds.
     #[must_use]
     pub fn next_us(&self) -> Option<u64> {
-        self.heap.peek().map(|entry| entry.at_us)
+        self.heap.peek().map(|&Reverse((at_us, ..))| at_us)
     }
 
     /// How many events wait.
@@ -52,34 +61,6 @@ impl<E> Queue<E> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
-    }
-}
-
-#[derive(Debug)]
-struct Entry<E> {
-    at_us: u64,
-    order: u64,
-    event: E,
-}
-
-impl<E> PartialEq for Entry<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl<E> Eq for Entry<E> {}
-
-impl<E> PartialOrd for Entry<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> Ord for Entry<E> {
-    /// Reversed: the standard heap gives the greatest first.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at_us, other.order).cmp(&(self.at_us, self.order))
     }
 }
 

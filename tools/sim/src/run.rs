@@ -190,6 +190,10 @@ pub fn replay(options: &Options, seed: u64) -> String {
     if let Some(uplink) = options.uplink {
         option(true, format!(" --uplink {uplink}"));
     }
+    option(
+        options.outages != defaults.outages,
+        format!(" --outages {}", options.outages),
+    );
     if let Some(cpu) = options.cpu {
         option(true, format!(" --cores {}", cpu.cores));
     }

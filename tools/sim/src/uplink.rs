@@ -35,6 +35,10 @@ pub enum Uplink {
     Third,
     /// The origins of one network in five die.
     Networks,
+    /// One POP goes through `--outages` of them in a row: dead, slow, lossy, half of the
+    /// POP, a third of the origins, one network. The seed says in which order, when, for how
+    /// long, and whom each hits.
+    Series,
 }
 
 impl Uplink {

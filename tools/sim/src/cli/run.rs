@@ -65,6 +65,9 @@ pub(crate) struct Run {
     /// origins really do.
     #[arg(long, value_enum)]
     uplink: Option<Uplink>,
+    /// How many outages each seed of `--uplink series` has.
+    #[arg(long, default_value_t = 6, requires = "uplink")]
+    outages: u32,
     /// Let processors cost time: `own`, a core for each node, or how many cores
     /// all nodes share. The production probe engine probes then, and what
     /// agents may send, probe and spend is bounded.
@@ -96,6 +99,7 @@ impl Run {
             sealed: self.sealed,
             mutation: self.mutation,
             uplink: self.uplink,
+            outages: self.outages,
             overrides: self.overrides,
             by_name: self.by_name,
             cpu: self.cores.map(CpuOptions::of),

@@ -49,6 +49,10 @@ pub(crate) fn act(world: &mut World, action: Action) {
         } => turn_origins(world, &checks, health, why),
         Action::Blind { host, on } => blind(world, host, on),
         Action::Uplink(uplink) => world.uplink = uplink,
+        Action::WithoutUplink(hosts) => {
+            let all = 0..world.hosts.len();
+            world.without_uplink = all.map(|host| hosts.contains(&host)).collect();
+        }
         Action::Resolvers { dead } => {
             if let Some(dns) = &mut world.dns {
                 dns.is_dead = dead;

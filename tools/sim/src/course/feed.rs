@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rkyv::util::AlignedVec;
 use watchfire_core::io::{BulkEvent, ConnId, Event as Word, Input, Report, ReportKind};
+use watchfire_core::prefetch::prefetch;
 use watchfire_host::Effect;
 use watchfire_probe_core::engine;
 use watchfire_wire::Time;
@@ -46,6 +47,12 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
     if has_cpu {
         charge_input(world, host);
     }
+    prefetch(&effects, |effect| match effect {
+        Effect::Published { check, .. } => {
+            world.hosts[host].table.verdicts[world.catalog.number(*check) as usize]
+        }
+        _ => None,
+    });
     for effect in effects.drain(..) {
         if has_cpu {
             charge(world, &effect);
@@ -169,14 +176,11 @@ fn charge_input(world: &mut World, host: usize) {
     let (Some(threads), Some(agent)) = (&mut it.threads, &it.agent) else {
         return;
     };
-    let mut now = Charged::default();
-    for (name, count) in agent.node().counters() {
-        match name {
-            "pulls_answered" => now.answers = count,
-            "slots_taken" => now.slots = count,
-            _ => {}
-        }
-    }
+    let counted = agent.node().replica_counters();
+    let now = Charged {
+        answers: counted.answers,
+        slots: counted.slots_taken,
+    };
     let charged = std::mem::replace(&mut threads.charged, now);
     let us = costs.handle_us
         + (now.answers - charged.answers) as f64 * costs.pull_answered_us

@@ -156,9 +156,10 @@ fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<Outcome>
         Uplink::Ipv6 => has_ipv6(check, &world.options).then_some(timeout),
         Uplink::Slow => Some(Outcome::Fail(Reason::FirstByteTimeout)),
         Uplink::Lossy => world.rng.chance(LOST).then_some(timeout),
-        Uplink::HalfOfPop => host.is_multiple_of(2).then_some(timeout),
+        Uplink::HalfOfPop => world.without_uplink[host].then_some(timeout),
         Uplink::Calm
         | Uplink::CalmWithoutBrake
+        | Uplink::Series
         | Uplink::Third
         | Uplink::Networks
         | Uplink::Half

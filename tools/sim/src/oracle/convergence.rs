@@ -1,8 +1,8 @@
 //! Convergence: equal claims imply equal state at every moment, and after calm
 //! everybody agrees on everything.
 
-use std::collections::BTreeMap;
-use std::hash::{Hash as _, Hasher as _};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasherDefault, Hash as _, Hasher as _};
 
 use watchfire_core::node::Node;
 use watchfire_wire::message::replica::Hold;
@@ -18,12 +18,18 @@ use crate::world::prober::SmallHasher;
 /// Invariant 3, its first half: who claims the same of an actor holds the
 /// same of it.
 pub(crate) fn judge_equal_claims(world: &mut World) {
-    let mut seen: BTreeMap<(Actor, u64), (usize, u64)> = BTreeMap::new();
+    let mut seen: HashMap<(Actor, u64), (usize, u64), BuildHasherDefault<SmallHasher>> =
+        HashMap::default();
+    let mut digests = BTreeSet::new();
     let mut wrong = None;
     'hosts: for host in world.living().filter(|&host| !world.is_liar(host)) {
         let Some(agent) = &world.hosts[host].agent else {
             continue;
         };
+        // It is the sum of those that are compared here.
+        if !digests.insert(agent.node().store().digest()) {
+            continue;
+        }
         for (actor, claim, state) in agent.node().claims() {
             let first = *seen.entry((actor, claim)).or_insert((host, state));
             if first.1 != state {
@@ -81,7 +87,10 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
 pub(crate) fn judge_releases(world: &mut World) {
     let gentle = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
     // A node that goes blind declines what others have just taken.
-    let declines = world.options.uplink == Some(Uplink::HalfOfPop);
+    let declines = matches!(
+        world.options.uplink,
+        Some(Uplink::HalfOfPop | Uplink::Series)
+    );
     let forms = world.now_us - world.oracles.began_us < limits::FORMING_US;
     if declines || !world.options.faults.iter().all(gentle) {
         return;

@@ -52,8 +52,15 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
 /// Exactly one prober per check, long after the last fault. Only a handover
 /// overlaps: whoever gave a check up may take it again much later.
 pub(crate) fn judge_single_prober(world: &mut World) {
+    let mut probers = vec![0_u16; world.options.checks];
+    for check in world
+        .living()
+        .flat_map(|host| world.hosts[host].prober.checks())
+    {
+        probers[check as usize] += 1;
+    }
     for check in 0..world.options.checks as u32 {
-        if world.probing(check).nth(1).is_none() {
+        if probers[check as usize] <= 1 {
             world.oracles.overlaps.remove(&check);
             continue;
         }

@@ -1,7 +1,5 @@
 //! Lies end with the liar.
 
-use std::collections::BTreeMap;
-
 use watchfire_core::node::Node;
 use watchfire_core::swim::State;
 use watchfire_wire::message::replica::Hold;
@@ -59,7 +57,7 @@ fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize
         } else if greatest_term(node) > world.wall_ms(host) + BEYOND_MS {
             "it holds terms from far ahead of the time".to_owned()
         } else {
-            let strangers = strangers(node, &world.by_node);
+            let strangers = strangers(node, world);
             format!("a member that there is not: {}", strangers.first()?)
         };
         Some((host, words))
@@ -97,10 +95,10 @@ fn knows(node: &Node, name: &str) -> bool {
 }
 
 /// Members that live to a node and are none of these.
-fn strangers(node: &Node, known: &BTreeMap<NodeId, usize>) -> Vec<String> {
+fn strangers(node: &Node, world: &World) -> Vec<String> {
     let members = node.members();
     members
-        .filter(|it| it.state.is_living() && !known.contains_key(&it.actor.node))
+        .filter(|it| it.state.is_living() && !world.by_node.contains_key(&it.actor.node))
         .map(|it| it.profile.name.clone())
         .collect()
 }

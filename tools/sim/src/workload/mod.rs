@@ -5,6 +5,7 @@
 mod liar;
 mod names;
 pub(crate) mod overrides;
+mod series;
 mod turmoil;
 mod uplink;
 
@@ -46,12 +47,13 @@ pub(crate) fn plan(options: &Options, rng: &mut Rng) -> Plan {
         at_us = at_us.max(names::plan(settled_us, &mut plan));
     }
     match options.uplink {
+        Some(Uplink::Series) => series::plan(options, rng, at_us, &mut plan),
         Some(uplink) => uplink::plan(options, uplink, at_us, &mut plan),
         None => standard(options, rng, at_us, &mut plan),
     }
     if options.overrides && options.uplink.is_some_and(Uplink::is_calm) {
         overrides::plan_some(settled_us, &mut plan);
-    } else if options.overrides {
+    } else if options.overrides && options.uplink != Some(Uplink::Series) {
         let mut rng = rng.fork(0x0f);
         overrides::plan(options, &mut rng, settled_us, &mut plan);
     }

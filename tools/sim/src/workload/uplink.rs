@@ -35,9 +35,8 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         });
         let dead = dead.filter(|&check| check >= uplink.references());
         let checks: Vec<u32> = dead.collect();
-        let fails_us = 3 * options.interval_us + 2 * options.timeout_us();
         let held_us = held_us(uplink, options);
-        let down_us = at_us + fails_us + held_us + DOWN_WITHIN_US;
+        let down_us = at_us + held_us + down_within_us(options);
         plan.push((down_us, Action::JudgeDowns));
         let died_us = at_us;
         if held_us > 0 {
@@ -70,7 +69,7 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     let few: Vec<u32> = (uplink.references()..options.checks as u32)
         .step_by(20)
         .collect();
-    let down_us = 3 * options.interval_us + 2 * options.timeout_us() + DOWN_WITHIN_US;
+    let down_us = down_within_us(options);
     at_us += 2 * options.interval_us;
     for (wait_us, health) in [(0, Health::Hanging), (down_us, Health::Good)] {
         let (checks, why) = (few.clone(), None);
@@ -86,6 +85,11 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     plan.push((at_us, Action::Phase(Phase::Rest)));
     at_us += 20 * SECOND_US;
     plan.push((at_us, Action::Phase(Phase::End)));
+}
+
+/// From an origin's death until it is Down in all tables, at most.
+pub(super) fn down_within_us(options: &Options) -> u64 {
+    3 * options.interval_us + 2 * options.timeout_us() + DOWN_WITHIN_US
 }
 
 /// How long so many Downs are held at most.

@@ -1,9 +1,11 @@
 //! What is probed in a run, and what it is called.
 
 use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::time::Duration;
 
+use watchfire_core::replica::CheckHasher;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::CheckId;
 
@@ -15,7 +17,7 @@ use crate::world::places::origin_addr;
 #[derive(Debug)]
 pub(crate) struct Catalog {
     pub(crate) ids: Vec<CheckId>,
-    numbers: HashMap<CheckId, u32>,
+    numbers: HashMap<CheckId, u32, BuildHasherDefault<CheckHasher>>,
     /// What each one is.
     pub(crate) specs: Vec<Arc<CheckSpec>>,
     /// What origins are called: fewer, perhaps, than there are checks.

@@ -15,7 +15,8 @@ pub(crate) mod places;
 pub(crate) mod prober;
 pub(crate) mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 
 use rkyv::util::AlignedVec;
 use watchfire_host::Effect;
@@ -41,6 +42,7 @@ use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::Origins;
 use crate::world::places::host_addr;
+use crate::world::prober::SmallHasher;
 use crate::world::streams::Streams;
 
 /// One run.
@@ -50,7 +52,7 @@ pub(crate) struct World {
     pub(crate) now_us: u64,
     pub(crate) queue: Queue<Event>,
     pub(crate) hosts: Vec<Host>,
-    pub(crate) by_node: BTreeMap<NodeId, usize>,
+    pub(crate) by_node: HashMap<NodeId, usize, BuildHasherDefault<SmallHasher>>,
     pub(crate) net: Net,
     pub(crate) streams: Streams,
     pub(crate) origins: Origins,
@@ -67,6 +69,8 @@ pub(crate) struct World {
     pub(crate) load: Load,
     /// What is the matter with the way to the origins.
     pub(crate) uplink: Option<Uplink>,
+    /// The hosts that reach nothing under [`Uplink::HalfOfPop`].
+    pub(crate) without_uplink: Vec<bool>,
     pub(crate) cpu: Processors,
     /// The member that lies.
     pub(crate) liar: Option<Liar>,
@@ -108,6 +112,7 @@ impl World {
             trace,
             load: Load::new(&options),
             uplink: None,
+            without_uplink: (0..options.nodes).map(|host| host % 2 == 0).collect(),
             liar: None,
             dns: options.by_name.then(|| Dns::new(&options)),
             effects: Vec::new(),

@@ -67,13 +67,13 @@ pub(crate) fn check_at(addr: SocketAddr, options: &Options) -> u32 {
 /// 11.0.0.0/8.
 const ORIGINS: u32 = 11 << 24;
 
-/// The network in which the origin of a check lies: three checks in each.
+/// The network in which the origin of a check lies: ten checks in three of them.
 pub(crate) fn network(check: u32, options: &Options) -> u32 {
     check % networks(options)
 }
 
 fn networks(options: &Options) -> u32 {
-    (options.checks as u32).div_ceil(3).max(1)
+    (options.checks as u32 * 3).div_ceil(10).max(1)
 }
 
 /// Where the origin of a check lies: among 2^24 addresses from `first` on, 256 to a
