@@ -22,7 +22,6 @@ mod log;
 mod names;
 mod pattern;
 mod preflight;
-mod reason;
 mod recorder;
 mod remote;
 mod token;

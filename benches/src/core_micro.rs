@@ -18,7 +18,7 @@ use watchfire_core::replica::Store;
 use watchfire_probe_core::outcome::{Outcome, Phases};
 use watchfire_probe_core::trace::{Probed, Trace};
 use watchfire_wire::message::replica::{Claim, Delta, Value};
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
 const RUNS: usize = 15;
 const NODES: u64 = 168;
@@ -223,27 +223,7 @@ fn duties_ms() -> (f64, f64, f64) {
     ctx.now += Duration::from_secs(1);
     duties.take_members(&mut ctx);
     duties.change(&mut ctx, &all, &[]);
-    // Every check has its owner's word.
-    let mut authors: Vec<Store> = (0..NODES)
-        .map(|node| Store::new(actor(node), Mutations::NONE))
-        .collect();
-    for (ix, &(id, _)) in (0..).zip(&all) {
-        let owner = duties
-            .ranks()
-            .first(ix, |_| true)
-            .expect("all are eligible");
-        authors[usize::try_from(owner.0).expect("small")].write(id, 1, value());
-    }
-    for author in &authors[1..] {
-        let claim = Claim {
-            actor: author.me(),
-            seq: 0,
-            digest: 0,
-        };
-        for delta in author.answer(me, &[claim], None).deltas {
-            ctx.store.apply(&delta);
-        }
-    }
+    write_as_owners(&duties, ctx.store, &all);
     let changed = ctx.store.take_changed();
     duties.set_ready(&mut ctx);
     duties.changed(&mut ctx, &changed);
@@ -273,6 +253,30 @@ fn duties_ms() -> (f64, f64, f64) {
         middle(deaths) * 1e3,
         middle(joins) * 1e3,
     )
+}
+
+/// Gives every check its owner's word.
+fn write_as_owners(duties: &Duties, store: &mut Store, all: &[(CheckId, CheckMeta)]) {
+    let mut authors: Vec<Store> = (0..NODES)
+        .map(|node| Store::new(actor(node), Mutations::NONE))
+        .collect();
+    for (ix, &(id, _)) in (0..).zip(all) {
+        let owner = duties
+            .ranks()
+            .first(ix, |_| true)
+            .expect("all are eligible");
+        authors[usize::try_from(owner.0).expect("small")].write(id, 1, value());
+    }
+    for author in &authors[1..] {
+        let claim = Claim {
+            actor: author.me(),
+            seq: 0,
+            digest: 0,
+        };
+        for delta in author.answer(store.me(), &[claim], None).deltas {
+            store.apply(&delta);
+        }
+    }
 }
 
 fn view(node: u64) -> View {
@@ -312,7 +316,7 @@ fn check(at: u32) -> CheckId {
 const fn value() -> Value {
     Value {
         verdict: Verdict::Up,
-        reason: 0,
+        reason: Cause::PASSED,
         contrary: 0,
         agreed: 0,
         dissented: 0,

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use watchfire_table::{Entry, Lookup, Reader, TableVerdict, Writer, WriterOptions, monotonic_ns};
-use watchfire_wire::{Actor, NodeId};
+use watchfire_wire::{Actor, Cause, NodeId};
 
 /// Lookups per batch.
 const BATCH: usize = 1 << 18;
@@ -393,7 +393,7 @@ fn entry(n: u64) -> Entry {
         } else {
             TableVerdict::Down
         },
-        reason: (n % 251) as u8,
+        reason: Cause::from_code((n % 251) as u8),
         since_ms: n,
         latency_us: (n as u32).wrapping_mul(2_654_435_761),
         ..Entry::default()

@@ -219,6 +219,7 @@ fn bind(socket: &Socket, source: IpAddr) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use watchfire_probe_core::CheckDraft;
 
     #[test]
     fn a_family_without_an_address_leads_to_this_host_alone() {
@@ -234,9 +235,13 @@ mod tests {
     #[test]
     fn what_is_not_here_is_named_with_the_way_out() {
         let ability = Ability::new(&Options::default());
-        let by = |egress: Egress| CheckSpec {
-            egress: Some(Box::new(egress)),
-            ..CheckSpec::tcp(([127, 0, 0, 1], 80).into())
+        let by = |egress: Egress| {
+            CheckDraft {
+                egress: Some(Box::new(egress)),
+                ..CheckDraft::tcp(([127, 0, 0, 1], 80).into())
+            }
+            .build()
+            .unwrap()
         };
         let from = |source: [u8; 4]| {
             by(Egress {
@@ -255,7 +260,11 @@ mod tests {
         let because = ability.lack(&nowhere).expect("no such interface").because;
         assert!(because.contains("\"nowhere0\""), "{because}");
         assert_eq!(
-            ability.lack(&CheckSpec::tcp(([127, 0, 0, 1], 80).into())),
+            ability.lack(
+                &CheckDraft::tcp(([127, 0, 0, 1], 80).into())
+                    .build()
+                    .unwrap()
+            ),
             None
         );
     }

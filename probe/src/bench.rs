@@ -9,9 +9,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use hdrhistogram::Histogram;
+use watchfire_probe_core::check::SpecError;
 use watchfire_probe_core::engine::{Pacing, Start};
 use watchfire_probe_core::limits::SLOTS;
-use watchfire_probe_core::{CheckSpec, Stats, Tenant};
+use watchfire_probe_core::{CheckDraft, Stats, Tenant};
 
 use crate::clock;
 use crate::error::StartError;
@@ -22,8 +23,8 @@ use crate::prober::Prober;
 #[derive(Clone, Debug)]
 pub struct BenchOptions {
     /// What to probe, all of one kind; not empty, and each
-    /// [valid](CheckSpec::validate). Intervals are set by the bench.
-    pub specs: Vec<CheckSpec>,
+    /// [valid](CheckDraft::build). Intervals are set by the bench.
+    pub specs: Vec<CheckDraft>,
     /// How fast.
     pub rate: BenchRate,
     /// In an open loop, about the interval of each check; targets are probed
@@ -110,6 +111,9 @@ pub enum BenchError {
     /// A rate of nothing.
     #[error("a rate of 0 measures nothing; choose at least 1 probe per second, or \"max\"")]
     NoRate,
+    /// A check cannot be run, or not at this rate.
+    #[error(transparent)]
+    Check(#[from] SpecError),
     /// The prober did not start.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -167,7 +171,7 @@ pub fn bench(
     options.specs = Vec::new();
     let mut prober = Prober::start_paced(prober, Arc::new(|| {}), pacing)?;
     for spec in specs {
-        prober.start_check(Tenant::NOBODY, Arc::new(spec), Start::default());
+        prober.start_check(Tenant::NOBODY, Arc::new(spec.build()?), Start::default());
     }
     let began = clock::now();
     let total = options.warm_up + options.duration;
@@ -308,7 +312,7 @@ fn difference(after: &Histogram<u64>, before: &Histogram<u64>) -> Histogram<u64>
 
 /// Checks that are due `rate` times a second in all, each about once per
 /// `interval`, or less often if there are many.
-fn open_loop(specs: &[CheckSpec], rate: u32, interval: Duration) -> Vec<CheckSpec> {
+fn open_loop(specs: &[CheckDraft], rate: u32, interval: Duration) -> Vec<CheckDraft> {
     let wanted = f64::from(rate) * interval.as_secs_f64();
     let mut checks = copies(specs, wanted as usize);
     let interval = Duration::from_micros(checks.len() as u64 * 1_000_000 / u64::from(rate));
@@ -323,11 +327,11 @@ fn open_loop(specs: &[CheckSpec], rate: u32, interval: Duration) -> Vec<CheckSpe
 
 /// The specs, so often that there are at least `wanted`. A check is named by
 /// its content: copies differ by some microseconds of timeout.
-fn copies(specs: &[CheckSpec], wanted: usize) -> Vec<CheckSpec> {
+fn copies(specs: &[CheckDraft], wanted: usize) -> Vec<CheckDraft> {
     let rounds = wanted.div_ceil(specs.len()).max(1);
     (0..rounds as u64)
         .flat_map(|round| {
-            specs.iter().map(move |spec| CheckSpec {
+            specs.iter().map(move |spec| CheckDraft {
                 timeout: spec.timeout.saturating_sub(Duration::from_micros(round)),
                 ..spec.clone()
             })

@@ -10,17 +10,17 @@
 //! use std::sync::{Arc, mpsc};
 //! use std::time::Duration;
 //!
-//! use watchfire_probe::{CheckSpec, Options, Prober, ReportKind, Start, Tenant};
+//! use watchfire_probe::{CheckDraft, Options, Prober, ReportKind, Start, Tenant};
 //! use watchfire_wire::Verdict;
 //!
 //! let origin = TcpListener::bind("127.0.0.1:0")?;
 //! let (bell, rung) = mpsc::channel();
 //! let mut prober = Prober::start(Options::default(), Arc::new(move || drop(bell.send(()))))?;
 //!
-//! let mut check = CheckSpec::tcp(origin.local_addr()?);
+//! let mut check = CheckDraft::tcp(origin.local_addr()?);
 //! check.interval = Duration::from_millis(200);
 //! check.timeout = Duration::from_millis(200);
-//! prober.start_check(Tenant::NOBODY, Arc::new(check), Start::default());
+//! prober.start_check(Tenant::NOBODY, Arc::new(check.build()?), Start::default());
 //! prober.flush();
 //!
 //! let mut verdict = Verdict::Unknown;
@@ -45,8 +45,6 @@ mod bench;
 mod clock;
 mod driver;
 mod error;
-#[doc(hidden)]
-pub mod floor;
 mod limits;
 mod links;
 mod mailbox;
@@ -74,4 +72,6 @@ pub use tls_roots::{Trust, trusted};
 pub use watchfire_probe_core::crowd::Crowds;
 pub use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
 pub use watchfire_probe_core::trace::{Answer, Past, Traced};
-pub use watchfire_probe_core::{CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant};
+pub use watchfire_probe_core::{
+    CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,
+};

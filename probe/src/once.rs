@@ -32,7 +32,7 @@ pub struct OnceReport {
 /// How much longer than its timeout a probe is waited for.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Probes `spec`, which must be [valid](CheckSpec::validate), one time on a
+/// Probes `spec` one time on a
 /// thread of its own.
 ///
 /// # Errors

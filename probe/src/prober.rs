@@ -14,8 +14,7 @@ use watchfire_probe_core::engine::{Pacing, Report, ReportKind, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{CheckId, Unmeasured};
+use watchfire_wire::{CheckId, Unmeasured, Vote};
 
 use crate::error::StartError;
 use crate::limits::ASKS_WAITING;
@@ -128,7 +127,6 @@ impl Prober {
     /// others. Takes effect with the next [`flush`](Self::flush).
     ///
     /// A check that is probed already goes on as it is and inherits nothing.
-    /// The spec must be [valid](CheckSpec::validate).
     pub fn start_check(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, start: Start) {
         let id = spec.id();
         let caps = self.paces.of(spec.target.ip(), tenant);
@@ -212,7 +210,7 @@ impl Prober {
             degraded: false,
             kind: ReportKind::Opinion {
                 ask,
-                answer: Answer::Silent,
+                answer: Vote::Silent,
                 outcome: Outcome::NotMeasured(Unmeasured::InFlightFull),
                 phases: Phases::default(),
             },

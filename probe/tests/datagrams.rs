@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use common::namespace::{FarHost, in_namespace, nft, run};
 use common::{Bench, backends, check_of, options};
-use watchfire_probe::{Ability, Backend, CheckSpec, Outcome};
+use watchfire_probe::{Ability, Backend, CheckDraft, Outcome};
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::keys::Value;
 use watchfire_wire::{Reason, Unmeasured};
@@ -58,7 +58,7 @@ fn play() {
     }
 }
 
-type Case = (&'static str, CheckSpec, Outcome);
+type Case = (&'static str, CheckDraft, Outcome);
 
 /// Whether a program is installed; one that is not must be there where continuous
 /// integration runs.
@@ -73,7 +73,7 @@ fn is_here(program: &str) -> bool {
 
 /// Asks all at once, and holds each to its outcome.
 fn all_come_to(bench: &mut Bench, cases: &[Case]) {
-    let specs: Vec<CheckSpec> = cases.iter().map(|(_, spec, _)| spec.clone()).collect();
+    let specs: Vec<CheckDraft> = cases.iter().map(|(_, spec, _)| spec.clone()).collect();
     let found = bench.ask_all(&specs);
     for ((name, _, wanted), (outcome, phases)) in cases.iter().zip(found) {
         assert_eq!(outcome, *wanted, "{name}");
@@ -83,8 +83,8 @@ fn all_come_to(bench: &mut Bench, cases: &[Case]) {
     }
 }
 
-fn probe(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckSpec {
-    CheckSpec {
+fn probe(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckDraft {
+    CheckDraft {
         timeout: Duration::from_millis(800),
         ..check_of(kind, addr, keys)
     }
@@ -95,7 +95,7 @@ fn text(text: &str) -> Value {
 }
 
 /// Sends PING and expects this, unless nothing is expected.
-fn ping(addr: SocketAddr, expect: &str, silence: &str) -> CheckSpec {
+fn ping(addr: SocketAddr, expect: &str, silence: &str) -> CheckDraft {
     let step = |key: &str, value: &str| Value::Table(vec![(key.to_owned(), text(value))]);
     let mut steps = vec![step("send", "PING")];
     steps.extend((!expect.is_empty()).then(|| step("expect", expect)));
@@ -290,10 +290,10 @@ fn ways() -> Vec<Case> {
     let sees = serve(|socket, _, peer| {
         let _ = socket.send_to(peer.ip().to_string().as_bytes(), peer);
     });
-    let by = |spec: CheckSpec, change: fn(&mut Egress)| {
+    let by = |spec: CheckDraft, change: fn(&mut Egress)| {
         let mut egress = Box::<Egress>::default();
         change(&mut egress);
-        CheckSpec {
+        CheckDraft {
             egress: Some(egress),
             ..spec
         }
@@ -343,7 +343,7 @@ fn echoes_want_a_right(backend: Backend) {
     for addr in ["127.0.0.1:0", "[::1]:0"] {
         let spec = probe("icmp", addr.parse().expect("an address"), Vec::new());
         assert_eq!(bench.ask(&spec).0, ours(Unmeasured::NoPing), "{backend}");
-        let lack = Ability::new(&options(backend)).lack(&spec);
+        let lack = Ability::new(&options(backend)).lack(&spec.clone().build().unwrap());
         let lack = lack.expect("it is known");
         assert_eq!(lack.reason, Unmeasured::NoPing);
         assert!(
@@ -565,7 +565,7 @@ fn serve_quic() -> SocketAddr {
 }
 
 /// A host behind a link that carries no datagram as long as QUIC's first one.
-fn narrow_way(far: &FarHost) -> CheckSpec {
+fn narrow_way(far: &FarHost) -> CheckDraft {
     let enter = far.enter();
     for line in [
         "ip link add d0 mtu 600 type veth peer name d1",

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::{Bench, backends, options};
-use watchfire_probe::{CheckSpec, Inherited, Kind, Outcome, ReportKind, Start};
+use watchfire_probe::{CheckDraft, Inherited, Kind, Outcome, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_wire::{Reason, Verdict};
@@ -54,15 +54,14 @@ fn table(name: &str, value: Value) -> Value {
     Value::Table(vec![(name.to_owned(), value)])
 }
 
-fn http(addr: SocketAddr, keys: &[(&'static str, Value)]) -> CheckSpec {
+fn http(addr: SocketAddr, keys: &[(&'static str, Value)]) -> CheckDraft {
     let read = Kind::read("http", &mut Given(keys.to_vec()), &addr);
     let (kind, _) = read.expect("a kind").expect("good keys");
-    let spec = CheckSpec {
+
+    CheckDraft {
         kind,
-        ..CheckSpec::tcp(addr)
-    };
-    assert_eq!(spec.validate(), Ok(()));
-    spec
+        ..CheckDraft::tcp(addr)
+    }
 }
 
 const ANSWER: &str = "HTTP/1.1 200 OK\r\nX-Ready: yes\r\nServer: nginx/1.27\r\n\
@@ -111,7 +110,7 @@ fn headers_and_content_are_looked_at() {
     ];
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
-        let specs: Vec<CheckSpec> = cases
+        let specs: Vec<CheckDraft> = cases
             .iter()
             .map(|(key, value, _)| http(addr, &[(*key, value.clone())]))
             .collect();
@@ -177,7 +176,7 @@ fn an_origin_that_says_so_is_down_at_once() {
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         let at_once = ("down_at_once_headers", table("X-Ready", text("yes")));
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             interval: Duration::from_millis(400),
             timeout: Duration::from_millis(400),
             rule: HealthRule::RiseFall { rise: 9, fall: 9 },

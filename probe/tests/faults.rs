@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{Bench, backends, options};
 use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
-use watchfire_probe::{CheckSpec, Outcome};
+use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
 
 /// What a probe of an origin with this fault is to find.
@@ -35,10 +35,10 @@ fn expected(fault: Fault) -> Outcome {
     }
 }
 
-fn http(addr: SocketAddr) -> CheckSpec {
-    CheckSpec {
+fn http(addr: SocketAddr) -> CheckDraft {
+    CheckDraft {
         timeout: Duration::from_millis(250),
-        ..CheckSpec::http(addr, "/health")
+        ..CheckDraft::http(addr, "/health")
     }
 }
 
@@ -65,7 +65,7 @@ fn each_fault_has_its_own_reason_on_both_drivers() {
         farm.set_fault(origin..origin + 1, fault).unwrap();
     }
     let healthy = http(farm.address(faults.len() as u32));
-    let specs: Vec<CheckSpec> = (0..faults.len() as u32)
+    let specs: Vec<CheckDraft> = (0..faults.len() as u32)
         .map(|origin| http(farm.address(origin)))
         .collect();
     for backend in backends() {
@@ -105,9 +105,9 @@ fn a_half_open_check_is_not_seen_by_the_application() {
     farm.set_fault(2..3, Fault::Blackhole).unwrap();
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
-        let tcp = |origin| CheckSpec {
+        let tcp = |origin| CheckDraft {
             timeout: Duration::from_millis(200),
-            ..CheckSpec::tcp(farm.address(origin))
+            ..CheckDraft::tcp(farm.address(origin))
         };
         let found = bench.ask_all(&[tcp(0), tcp(1), tcp(2)]);
         assert_eq!(found[0].0, Outcome::Pass, "{backend}");

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use common::nginx::Nginx;
 use common::openssl::{authority, file, text};
 use common::{Bench, backends, check_of, options};
-use watchfire_probe::{CheckSpec, Outcome};
+use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
 
 struct Grpc {
@@ -62,7 +62,7 @@ impl Drop for Grpc {
     }
 }
 
-fn ask(spec: &CheckSpec) -> Vec<(Outcome, Option<u16>)> {
+fn ask(spec: &CheckDraft) -> Vec<(Outcome, Option<u16>)> {
     let of = |backend| {
         let mut bench = Bench::new(options(backend));
         let (outcome, phases) = bench.ask(spec);
@@ -103,7 +103,7 @@ fn what_a_health_service_says_is_told_apart() {
     for found in ask(&check_of("grpc", grpc.addrs[1], vec![])) {
         assert_eq!(found, (fail(Reason::GrpcUnimplemented), Some(12)));
     }
-    let slow = CheckSpec {
+    let slow = CheckDraft {
         timeout: std::time::Duration::from_millis(400),
         ..check_of("grpc", grpc.addrs[0], vec![("service", text("hangs"))])
     };

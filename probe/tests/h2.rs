@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use common::nginx::Nginx;
 use common::openssl::{BROAD, Server, authority, await_port, file, text};
 use common::{Bench, backends, check_of, options};
-use watchfire_probe::{CheckSpec, Outcome};
+use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::ProxyHeader;
 use watchfire_probe_core::keys::Value;
 use watchfire_wire::Reason;
@@ -20,7 +20,7 @@ fn table(name: &str, value: &str) -> Value {
 }
 
 /// What a check comes to on every driver, and the status that it saw.
-fn ask(spec: &CheckSpec) -> (Outcome, Option<u16>) {
+fn ask(spec: &CheckDraft) -> (Outcome, Option<u16>) {
     let found: Vec<_> = backends()
         .into_iter()
         .map(|backend| {
@@ -96,7 +96,7 @@ fn nginx_without_tls() {
     let found = ask(&check_of("h2", old, vec![])).0;
     assert_eq!(found, Outcome::Fail(Reason::NotHttp2));
     for proxy in [ProxyHeader::V1, ProxyHeader::V2] {
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             proxy: Some(proxy),
             ..check_of("h2", behind, vec![])
         };

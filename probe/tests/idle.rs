@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use common::{Bench, backends, options};
-use watchfire_probe::{CheckSpec, Kind, ReportKind, Start, Stats};
+use watchfire_probe::{CheckDraft, Kind, ReportKind, Start, Stats};
 use watchfire_probe_core::HealthRule;
 use watchfire_wire::{First, Reason, Verdict};
 
@@ -66,12 +66,12 @@ fn then(extra: &'static [u8]) -> impl Fn(&mut TcpStream) -> std::io::Result<()> 
     }
 }
 
-fn kept(addr: SocketAddr) -> CheckSpec {
-    let mut spec = CheckSpec {
+fn kept(addr: SocketAddr) -> CheckDraft {
+    let mut spec = CheckDraft {
         interval: INTERVAL,
         timeout: Duration::from_millis(200),
         rule: HealthRule::RiseFall { rise: 1, fall: 1 },
-        ..CheckSpec::http(addr, "/")
+        ..CheckDraft::http(addr, "/")
     };
     if let Kind::Http(http) = &mut spec.kind {
         http.reuse = true;
@@ -152,7 +152,7 @@ fn what_the_origin_has_ended_is_not_kept() {
             Ok(())
         });
         let mut bench = Bench::new(options(backend));
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             interval: Duration::from_secs(5),
             ..kept(addr)
         };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use common::{Bench, backends, check_of, options};
 use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
-use watchfire_probe::{CheckSpec, Options, Outcome};
+use watchfire_probe::{CheckDraft, Options, Outcome};
 use watchfire_probe_core::keys::Value;
 use watchfire_wire::Reason;
 
@@ -29,13 +29,13 @@ fn a_socket_used_again_tells_each_origin_as_it_is() {
     farm.set_fault(3..4, Fault::Reset(Phase::Head)).unwrap();
     farm.set_fault(4..5, Fault::Hang).unwrap();
 
-    let tcp = |target: SocketAddr| CheckSpec {
+    let tcp = |target: SocketAddr| CheckDraft {
         timeout: Duration::from_millis(120),
-        ..CheckSpec::tcp(target)
+        ..CheckDraft::tcp(target)
     };
-    let http = |target: SocketAddr| CheckSpec {
+    let http = |target: SocketAddr| CheckDraft {
         timeout: Duration::from_millis(120),
-        ..CheckSpec::http(target, "/")
+        ..CheckDraft::http(target, "/")
     };
     let mut rounds = vec![
         (tcp(quiet.local_addr().unwrap()), Outcome::Pass),
@@ -96,7 +96,7 @@ fn no_manner_of_probe_inherits_from_another() {
         }
     });
     let text = |text: &str| Value::Text(text.to_owned());
-    let reset = CheckSpec::http(addr, "/");
+    let reset = CheckDraft::http(addr, "/");
     let fin = check_of(
         "http",
         addr,
@@ -105,7 +105,7 @@ fn no_manner_of_probe_inherits_from_another() {
     let greets = Value::Table(vec![("expect".to_owned(), text("220"))]);
     let steps = vec![("steps", Value::List(vec![greets]))];
     let greeted = check_of("send-expect", greeting, steps);
-    let half_open = CheckSpec::tcp(greeting);
+    let half_open = CheckDraft::tcp(greeting);
     for backend in backends() {
         let mut bench = Bench::new(Options {
             in_flight_max: 1,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use common::{Bench, backends, open_files, options};
 use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
-use watchfire_probe::{CheckSpec, Kind, Start};
+use watchfire_probe::{CheckDraft, Kind, Start};
 
 const CHECKS: u32 = 400;
 
@@ -48,8 +48,8 @@ fn nothing_is_left_behind() {
         let mut ids = Vec::new();
         for origin in 0..CHECKS {
             let mut spec = match origin % 4 {
-                0 => CheckSpec::tcp(farm.address(origin)),
-                _ => CheckSpec::http(farm.address(origin), "/"),
+                0 => CheckDraft::tcp(farm.address(origin)),
+                _ => CheckDraft::http(farm.address(origin), "/"),
             };
             spec.interval = Duration::from_millis(60);
             // Some so short that a connection often stands just when time is up.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use common::namespace::{FarHost, in_namespace, nft, run};
 use common::{Bench, backends, check_of, options};
-use watchfire_probe::{Backend, CheckSpec, Kind, Outcome, Report, ReportKind, Start};
+use watchfire_probe::{Backend, CheckDraft, Kind, Outcome, Report, ReportKind, Start};
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::keys::Value;
 use watchfire_probe_core::kind::http::Extra;
@@ -103,7 +103,7 @@ fn net_of(kind: &str) -> u8 {
 /// is a fail.
 fn the_network_speaks_of_the_origin(backend: Backend, cases: &[(String, String, Reason)]) {
     let mut bench = Bench::new(options(backend));
-    let specs: Vec<CheckSpec> = cases
+    let specs: Vec<CheckDraft> = cases
         .iter()
         .flat_map(|(_, addr, _)| both(addr.parse().expect("an address")))
         .collect();
@@ -201,10 +201,10 @@ fn nothing_lingers(backend: Backend) {
         }
     });
     let mut bench = Bench::new(options(backend));
-    let path = |n: u32| CheckSpec::http(addr, &format!("/{n}"));
-    let specs: Vec<CheckSpec> = (0..20).map(path).collect();
+    let path = |n: u32| CheckDraft::http(addr, &format!("/{n}"));
+    let specs: Vec<CheckDraft> = (0..20).map(path).collect();
     let mut lingering = |fin: bool| {
-        let specs: Vec<CheckSpec> = specs
+        let specs: Vec<CheckDraft> = specs
             .iter()
             .cloned()
             .map(|mut spec| {
@@ -241,11 +241,11 @@ fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost)
     let rule = HealthRule::RiseFall { rise: 1, fall: 1 };
     for addr in ["10.77.0.2:7999", "[fd77::2]:7999"] {
         run(&format!("{} ip link set vo down", far.enter()));
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             interval: Duration::from_millis(300),
             timeout: Duration::from_millis(200),
             rule,
-            ..CheckSpec::tcp(addr.parse().expect("an address"))
+            ..CheckDraft::tcp(addr.parse().expect("an address"))
         };
         let id = spec.id();
         bench.start(spec, Start::default());
@@ -272,6 +272,6 @@ fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost)
     bench.settle();
 }
 
-fn both(addr: SocketAddr) -> [CheckSpec; 2] {
-    [CheckSpec::tcp(addr), CheckSpec::http(addr, "/")]
+fn both(addr: SocketAddr) -> [CheckDraft; 2] {
+    [CheckDraft::tcp(addr), CheckDraft::http(addr, "/")]
 }

@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use watchfire_origin::{Farm, FarmOptions, Fault};
 use watchfire_probe::{
-    Backend, CheckSpec, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
+    Backend, CheckDraft, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
 };
 use watchfire_probe_core::HealthRule;
 use watchfire_wire::{Unmeasured, Verdict};
@@ -93,9 +93,9 @@ fn farm(count: u32) -> Farm {
 }
 
 /// Checks that a single fail would turn Down.
-fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckSpec>) {
+fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) {
     for spec in specs {
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             interval: Duration::from_millis(500),
             timeout: Duration::from_millis(400),
             rule: HealthRule::RiseFall { rise: 1, fall: 1 },
@@ -146,7 +146,7 @@ fn few_files(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     watch(
         &mut bench,
-        (0..100).map(|origin| CheckSpec::http(farm.address(origin), "/")),
+        (0..100).map(|origin| CheckDraft::http(farm.address(origin), "/")),
     );
     let reports = bench.reports(Duration::from_secs(3));
     let stats = bench.prober.statistics().sum();
@@ -163,7 +163,7 @@ fn files_run_out(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     watch(
         &mut bench,
-        (0..50).map(|origin| CheckSpec::tcp(farm.address(origin))),
+        (0..50).map(|origin| CheckDraft::tcp(farm.address(origin))),
     );
     let mut reports = bench.reports(Duration::from_secs(1));
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
@@ -194,12 +194,12 @@ fn no_ports(backend: Backend) {
         port_range: Some((42_000, 42_001)),
         ..options(backend)
     });
-    let (outcome, phases) = bench.ask(&CheckSpec::http(farm.address(0), "/first"));
+    let (outcome, phases) = bench.ask(&CheckDraft::http(farm.address(0), "/first"));
     assert_eq!(outcome, Outcome::Pass, "{phases:?}");
     let path = |n: u32| format!("/{n}");
     watch(
         &mut bench,
-        (0..40).map(|n| CheckSpec::http(farm.address(0), &path(n))),
+        (0..40).map(|n| CheckDraft::http(farm.address(0), &path(n))),
     );
     let reports = bench.reports(Duration::from_secs(3));
     let stats = bench.prober.statistics().sum();
@@ -218,11 +218,11 @@ fn stopped(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     watch(
         &mut bench,
-        (0..150).map(|origin| CheckSpec::http(farm.address(origin), "/")),
+        (0..150).map(|origin| CheckDraft::http(farm.address(origin), "/")),
     );
     watch(
         &mut bench,
-        (150..300).map(|origin| CheckSpec::tcp(farm.address(origin))),
+        (150..300).map(|origin| CheckDraft::tcp(farm.address(origin))),
     );
     let began = watchfire_probe::now();
     let mut reports = bench.reports(Duration::from_secs(1));
@@ -247,7 +247,7 @@ fn no_io_uring() {
     assert_eq!(bench.prober.backend(), Backend::Epoll);
     let line = bench.prober.fallback().expect("a cause").to_owned();
     assert!(line.contains("seccomp") && !line.contains('\n'), "{line}");
-    let (outcome, _) = bench.ask(&CheckSpec::http(farm.address(0), "/"));
+    let (outcome, _) = bench.ask(&CheckDraft::http(farm.address(0), "/"));
     assert_eq!(outcome, Outcome::Pass);
     let refused = Prober::start(options(Backend::IoUring), Arc::new(|| {}));
     let words = refused.expect_err("io_uring is forbidden").to_string();

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use common::{Bench, backends, options};
-use watchfire_probe::{CheckSpec, Outcome};
+use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::{Kind, ProxyHeader, TlsSpec};
 use watchfire_wire::Reason;
@@ -57,12 +57,12 @@ fn write(dir: &Path, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-fn spec(addr: SocketAddr, tls: bool, reuse: bool, proxy: Option<ProxyHeader>) -> CheckSpec {
-    let mut spec = CheckSpec::http(addr, "/health");
+fn spec(addr: SocketAddr, tls: bool, reuse: bool, proxy: Option<ProxyHeader>) -> CheckDraft {
+    let mut spec = CheckDraft::http(addr, "/health");
     if let Kind::Http(http) = &mut spec.kind {
         http.reuse = reuse;
     }
-    CheckSpec {
+    CheckDraft {
         interval: Duration::from_secs(5),
         timeout: Duration::from_secs(5),
         tls: tls.then(|| TlsSpec {
@@ -167,10 +167,10 @@ fn an_origin_that_speaks_first_hears_the_header_first() {
     let (kind, _) = read.expect("a kind").expect("steps");
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
-        let spec = |proxy| CheckSpec {
+        let spec = |proxy| CheckDraft {
             kind: kind.clone(),
             proxy,
-            ..CheckSpec::tcp(addr)
+            ..CheckDraft::tcp(addr)
         };
         let (outcome, _) = bench.ask(&spec(Some(ProxyHeader::V1)));
         assert_eq!(outcome, Outcome::Pass, "{backend}");

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use common::servers::{self, Server};
 use common::{Bench, backends, options};
-use watchfire_probe::{CheckSpec, Kind, Outcome};
+use watchfire_probe::{CheckDraft, Kind, Outcome};
 use watchfire_probe_core::keys::{Keys, Value};
 
 /// Probes of one server in a row: more than the vanished clients after which
@@ -29,17 +29,16 @@ impl Keys for Recipe {
     }
 }
 
-fn check(name: &'static str, addr: SocketAddr) -> CheckSpec {
+fn check(name: &'static str, addr: SocketAddr) -> CheckDraft {
     let read = Kind::read("send-expect", &mut Recipe(Some(name)), &addr);
     let (kind, _) = read.expect("a kind").expect("a recipe");
-    let spec = CheckSpec {
+
+    CheckDraft {
         kind,
         interval: Duration::from_secs(3),
         timeout: Duration::from_secs(3),
-        ..CheckSpec::tcp(addr)
-    };
-    assert_eq!(spec.validate(), Ok(()), "{name}");
-    spec
+        ..CheckDraft::tcp(addr)
+    }
 }
 
 fn passes(name: &'static str, server: Option<Server>) {

@@ -2,19 +2,18 @@
 
 mod common;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use common::{Bench, backends, options};
 use watchfire_origin::{Farm, FarmOptions, Fault};
-use watchfire_probe::{CheckSpec, Kind, ReportKind, Start};
+use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
 use watchfire_wire::Verdict;
 
-fn keeping(addr: std::net::SocketAddr, path: &str) -> CheckSpec {
-    let mut spec = CheckSpec {
+fn keeping(addr: std::net::SocketAddr, path: &str) -> CheckDraft {
+    let mut spec = CheckDraft {
         interval: Duration::from_millis(100),
         timeout: Duration::from_millis(100),
-        ..CheckSpec::http(addr, path)
+        ..CheckDraft::http(addr, path)
     };
     if let Kind::Http(http) = &mut spec.kind {
         http.reuse = true;
@@ -27,8 +26,8 @@ fn one_connection_serves_many_probes() {
     for backend in backends() {
         let farm = Farm::start(FarmOptions::default()).unwrap();
         let mut bench = Bench::new(options(backend));
-        let spec = Arc::new(keeping(farm.address(0), "/"));
-        bench.start(Arc::clone(&spec), Start::default());
+        let spec = keeping(farm.address(0), "/");
+        bench.start(spec.clone(), Start::default());
         bench.reports(Duration::from_millis(1_500));
         bench.prober.stop_check(spec.id());
         bench.reports(Duration::from_millis(100));

@@ -11,7 +11,7 @@ use common::{Bench, backends, options};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use watchfire_probe::{CheckSpec, Kind, Options, Outcome, Start, Trust};
+use watchfire_probe::{CheckDraft, Kind, Options, Outcome, Start, Trust};
 use watchfire_probe_core::{KIND_KEYS, TlsSpec};
 use watchfire_wire::{Reason, Unmeasured};
 
@@ -90,11 +90,11 @@ fn serve(manner: Manner, mut stream: TcpStream, config: Arc<ServerConfig>) {
     }
 }
 
-fn https(addr: SocketAddr, server_name: &str, verify: bool) -> CheckSpec {
-    let mut spec = CheckSpec {
+fn https(addr: SocketAddr, server_name: &str, verify: bool) -> CheckDraft {
+    let mut spec = CheckDraft {
         interval: Duration::from_millis(700),
         timeout: Duration::from_millis(700),
-        ..CheckSpec::http(addr, "/")
+        ..CheckDraft::http(addr, "/")
     };
     spec.tls = Some(TlsSpec {
         server_name: server_name.to_owned(),
@@ -173,7 +173,7 @@ fn certificates_are_judged_by_name_and_trust() {
             tls_roots: Some(roots.path().to_owned()),
             ..options(backend)
         });
-        let specs: Vec<CheckSpec> = cases.iter().map(|(spec, _)| spec.clone()).collect();
+        let specs: Vec<CheckDraft> = cases.iter().map(|(spec, _)| spec.clone()).collect();
         for ((outcome, phases), (spec, wanted)) in bench.ask_all(&specs).into_iter().zip(&cases) {
             assert_eq!(outcome, *wanted, "{backend}: {spec} ({phases:?})");
             if *wanted == Outcome::Pass {
@@ -269,14 +269,14 @@ fn what_the_library_said_of_a_certificate_is_remembered() {
     let roots = tempfile::NamedTempFile::new().unwrap();
     let other = generate_simple_self_signed(["other.example".to_owned()]).unwrap();
     std::fs::write(roots.path(), other.cert.pem()).unwrap();
-    let spec = CheckSpec {
+    let spec = CheckDraft {
         tls: Some(TlsSpec {
             server_name: "origin.example".to_owned(),
             verify: true,
             options: None,
         }),
         interval: Duration::from_millis(500),
-        ..CheckSpec::http(target, "/")
+        ..CheckDraft::http(target, "/")
     };
     for backend in backends() {
         let mut bench = Bench::new(Options {
@@ -298,7 +298,7 @@ fn what_the_library_said_of_a_certificate_is_remembered() {
                     traced
                         .probes
                         .iter()
-                        .all(|it| it.code == Reason::TlsUnknownIssuer.code())
+                        .all(|it| it.cause == Reason::TlsUnknownIssuer.cause())
                 );
                 break traced.answers;
             }

@@ -4,13 +4,12 @@
 
 mod common;
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::nginx::Nginx;
 use common::openssl::{authority, file, https};
 use common::{Bench, backends, options};
-use watchfire_probe::{CheckSpec, Options, ReportKind, Start, Trust};
+use watchfire_probe::{CheckDraft, Options, ReportKind, Start, Trust};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::Value;
 use watchfire_wire::{First, Time};
@@ -32,8 +31,8 @@ const SERVERS: [(&str, &str); 4] = [
 /// Requests that one look waits for.
 const LOOK: usize = 3;
 
-fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, Value)>) -> CheckSpec {
-    CheckSpec {
+fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, Value)>) -> CheckDraft {
+    CheckDraft {
         interval: Duration::from_millis(100),
         timeout: Duration::from_millis(100),
         ..https(nginx.addrs[place], keys)
@@ -48,7 +47,7 @@ fn at_once() -> Start {
 }
 
 /// Probes it until nginx has seen some more requests; what it said of them.
-fn watch(bench: &mut Bench, nginx: &Nginx, place: usize, spec: &CheckSpec) -> Vec<String> {
+fn watch(bench: &mut Bench, nginx: &Nginx, place: usize, spec: &CheckDraft) -> Vec<String> {
     let before = nginx.log(place).len();
     bench.start(spec.clone(), at_once());
     bench.prober.flush();
@@ -128,7 +127,7 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             // A fail while this machine was busy for half of the timeout is none.
             let often = Some(Duration::from_millis(100));
-            let mut failing = CheckSpec {
+            let mut failing = CheckDraft {
                 interval: Duration::from_secs(1),
                 timeout: Duration::from_secs(1),
                 fast_interval: often,
@@ -182,11 +181,11 @@ fn an_origin_that_forgot_its_sessions_is_up_all_the_same() {
         let mut bench = Bench::new(roots);
         let before: Vec<_> = (0..SERVERS.len()).map(|it| nginx.log(it).len()).collect();
         for place in 0..SERVERS.len() {
-            let spec = Arc::new(CheckSpec {
+            let spec = CheckDraft {
                 timeout: Duration::from_secs(1),
                 interval: Duration::from_secs(1),
                 ..check(&nginx, place, vec![])
-            });
+            };
             bench.start(spec, at_once());
         }
         bench.prober.flush();

@@ -10,12 +10,12 @@ use std::time::Duration;
 use common::openssl::{BROAD, RSA, Server, certificate, shell};
 use common::{Bench, backends, options};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use watchfire_probe::{CheckSpec, Options, Outcome};
+use watchfire_probe::{CheckDraft, Options, Outcome};
 use watchfire_probe_core::TlsSpec;
 use watchfire_wire::Reason;
 
-fn https(addr: SocketAddr, verify: bool) -> CheckSpec {
-    CheckSpec {
+fn https(addr: SocketAddr, verify: bool) -> CheckDraft {
+    CheckDraft {
         interval: Duration::from_secs(5),
         timeout: Duration::from_secs(5),
         tls: Some(TlsSpec {
@@ -23,7 +23,7 @@ fn https(addr: SocketAddr, verify: bool) -> CheckSpec {
             verify,
             options: None,
         }),
-        ..CheckSpec::http(addr, "/")
+        ..CheckDraft::http(addr, "/")
     }
 }
 
@@ -72,7 +72,7 @@ fn what_the_proxies_speak_is_spoken() {
     });
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
-        let specs: Vec<CheckSpec> = servers
+        let specs: Vec<CheckDraft> = servers
             .iter()
             .map(|(_, server)| https(server.addr, false))
             .collect();

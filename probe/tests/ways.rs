@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, TcpListener};
 use std::process::{Command, ExitCode};
 
 use common::{Bench, backends, options};
-use watchfire_probe::{Backend, CheckSpec, Outcome};
+use watchfire_probe::{Backend, CheckDraft, Outcome};
 use watchfire_probe_core::{Egress, Kind, TcpSpec};
 use watchfire_wire::{Reason, Unmeasured};
 
@@ -63,18 +63,18 @@ fn ways() {
     }
 }
 
-fn by(addr: SocketAddr, egress: Egress) -> [CheckSpec; 3] {
+fn by(addr: SocketAddr, egress: Egress) -> [CheckDraft; 3] {
     let egress = Some(Box::new(egress));
     let full = TcpSpec { half_open: false };
     [
-        CheckSpec::tcp(addr),
-        CheckSpec {
+        CheckDraft::tcp(addr),
+        CheckDraft {
             kind: Kind::Tcp(full),
-            ..CheckSpec::tcp(addr)
+            ..CheckDraft::tcp(addr)
         },
-        CheckSpec::http(addr, "/"),
+        CheckDraft::http(addr, "/"),
     ]
-    .map(|spec| CheckSpec {
+    .map(|spec| CheckDraft {
         egress: egress.clone(),
         ..spec
     })
@@ -92,11 +92,11 @@ fn the_origin_sees_the_source(backend: Backend) {
     let addr = listener.local_addr().expect("an address");
     let mut bench = Bench::new(options(backend));
     let plain = TcpSpec { half_open: false };
-    let plain = CheckSpec {
+    let plain = CheckDraft {
         kind: Kind::Tcp(plain),
-        ..CheckSpec::tcp(addr)
+        ..CheckDraft::tcp(addr)
     };
-    let mut seen = |spec: &CheckSpec| -> IpAddr {
+    let mut seen = |spec: &CheckDraft| -> IpAddr {
         let (outcome, _) = bench.ask(spec);
         assert_eq!(outcome, Outcome::Pass, "{backend}: {spec}");
         listener.accept().expect("it connected").1.ip()
@@ -126,7 +126,7 @@ fn packets_are_marked(backend: Backend) {
         let addr = listener.local_addr().expect("an address");
         specs.extend(by(addr, egress.clone()).into_iter().take(2));
         // What says nothing of its way has none of this.
-        specs.push(CheckSpec::tcp(addr));
+        specs.push(CheckDraft::tcp(addr));
     }
     let before = ["marked", "coded", "coded6"].map(counted);
     for (outcome, _) in bench.ask_all(&specs) {
@@ -153,7 +153,6 @@ fn a_link_local_origin_is_where_its_interface_leads(backend: Backend) {
     for _ in 0..2 {
         let [half_open, full, _] = by(target, through("wf0"));
         for spec in [&half_open, &full] {
-            assert_eq!(spec.validate(), Ok(()));
             assert_eq!(bench.ask(spec).0, Outcome::Pass, "{backend}: {spec}");
         }
         let [elsewhere, ..] = by(target, through("wf7"));
@@ -209,7 +208,7 @@ fn what_this_host_lacks_measures_nothing(backend: Backend) {
             assert_eq!(outcome, wanted, "{backend}: {egress}");
         }
     }
-    let (outcome, _) = bench.ask(&CheckSpec::tcp(addr));
+    let (outcome, _) = bench.ask(&CheckDraft::tcp(addr));
     assert_eq!(
         outcome,
         Outcome::Pass,
@@ -231,7 +230,7 @@ fn without_the_right(backend: Backend) {
         let wanted = Outcome::NotMeasured(Unmeasured::NoWay);
         assert_eq!(outcome, wanted, "{backend}");
     }
-    let (outcome, _) = bench.ask(&CheckSpec::http(nobody, "/"));
+    let (outcome, _) = bench.ask(&CheckDraft::http(nobody, "/"));
     let reached = matches!(
         outcome,
         Outcome::Fail(Reason::ConnectRefused) | Outcome::NotMeasured(Unmeasured::NetUnreachable)

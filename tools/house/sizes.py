@@ -14,8 +14,8 @@ import subprocess
 import sys
 
 # Lines of one function, and methods of one type, at most.
-LONGEST_FUNCTION = 100
-MOST_METHODS = 80
+LONGEST_FUNCTION = 80
+MOST_METHODS = 60
 
 IMPL = re.compile(r"^(?:unsafe )?impl(?:<[^{]*?>)? (?:[\w:<>', ]+ for )?(?:crate::|super::|\w+::)*(\w+)")
 TRAIT = re.compile(r"^(?:unsafe )?impl.* for ")
@@ -38,7 +38,7 @@ def end(lines, at, indent):
     """Where the block that begins there ends."""
     closing = indent + "}"
     for last in range(at, len(lines)):
-        if lines[last].startswith(closing) or lines[last].startswith(indent) and lines[last].endswith(";") and last == at:
+        if lines[last].startswith(closing) or lines[last].startswith(indent) and lines[last].endswith((";", "{}")) and last == at:
             return last
     return at
 

@@ -42,6 +42,7 @@
 #![forbid(unsafe_code)]
 
 mod addr;
+mod cause;
 pub mod frame;
 pub mod ids;
 pub mod keys;
@@ -50,6 +51,7 @@ pub mod message;
 pub mod time;
 pub mod verdict;
 
+pub use cause::Cause;
 pub use ids::{Actor, CheckId, NodeId};
 pub use time::{First, Time};
-pub use verdict::{Reason, Unmeasured, Verdict};
+pub use verdict::{Reason, Unmeasured, Verdict, Vote};

@@ -79,6 +79,18 @@ impl fmt::Display for Verdict {
     }
 }
 
+/// What one probe says when a second opinion is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+pub enum Vote {
+    /// The origin answered as expected.
+    Pass,
+    /// The origin failed here too.
+    Fail,
+    /// Measured nothing, or does not know the check.
+    Silent,
+}
+
 /// Declares an enum of reasons: number, key for machines, words for people.
 macro_rules! reasons {
     ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $code:literal, $key:literal, $words:literal;)* }) => {

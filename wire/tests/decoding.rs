@@ -13,7 +13,7 @@ use watchfire_wire::message::swim::{ArchivedNews, News, Profile, Rumor, Swim, ru
 use watchfire_wire::message::{
     ArchivedBody, Body, EncodeError, PACKET_BYTES, Packet, access, encode,
 };
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 fn actor(n: u64) -> Actor {
     Actor {
@@ -48,7 +48,7 @@ fn packets() -> Vec<Packet> {
     let check = CheckId([5; 16]);
     let value = Value {
         verdict: Verdict::Up,
-        reason: 0,
+        reason: Cause::PASSED,
         contrary: 0,
         agreed: 0,
         dissented: 0,

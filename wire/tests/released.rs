@@ -12,12 +12,11 @@ use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::overrides::{Decision, Op, Overrides};
 use watchfire_wire::message::replica::{
-    Answer, Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Sight, Slot, Value,
-    Weather,
+    Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Sight, Slot, Value, Weather,
 };
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
 
 const RECORD: &str = include_str!("released.txt");
 
@@ -114,7 +113,7 @@ fn replica() -> Vec<Replica> {
         hold,
         value: Value {
             verdict: Verdict::Down,
-            reason: 4,
+            reason: Cause::from_code(4),
             contrary: 5,
             agreed: 6,
             dissented: 7,
@@ -176,7 +175,7 @@ fn replica() -> Vec<Replica> {
             questions: vec![question],
         },
         Replica::Opinion {
-            opinions: [Answer::Pass, Answer::Fail, Answer::Silent]
+            opinions: [Vote::Pass, Vote::Fail, Vote::Silent]
                 .map(|answer| Opinion {
                     ask,
                     check: CHECK,
@@ -189,7 +188,7 @@ fn replica() -> Vec<Replica> {
             look: 1,
             check: CHECK,
             sight: Sight {
-                code: 2,
+                cause: Cause::from_code(2),
                 degraded: true,
                 status: 3,
                 connect_us: Some(4),

@@ -5,8 +5,8 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::sync::Arc;
 
-use watchfire_wire::message::replica::{Answer, Sight};
-use watchfire_wire::{Actor, CheckId, First, NodeId, Reason, Verdict};
+use watchfire_wire::message::replica::Sight;
+use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 
 use crate::gate::Keys;
 use crate::look::Said;
@@ -140,7 +140,7 @@ pub enum ReportKind {
         /// After rise and fall.
         verdict: Verdict,
         /// Code of the last outcome's [`watchfire_wire::Reason`].
-        reason: u8,
+        reason: Cause,
         /// Outcomes contrary to the verdict, in a row.
         contrary: u8,
         /// What the last probe took, microseconds.
@@ -149,7 +149,7 @@ pub enum ReportKind {
     /// So many probes in a row measured nothing.
     Unmeasured {
         /// Code of the last [`watchfire_wire::Unmeasured`].
-        reason: u8,
+        reason: Cause,
         /// How many in a row.
         in_a_row: u32,
     },
@@ -158,7 +158,7 @@ pub enum ReportKind {
         /// The question's.
         ask: u64,
         /// What the probe found.
-        answer: Answer,
+        answer: Vote,
     },
     /// The same for a question with [`LOOK`](crate::look::LOOK) in its number.
     Sight {
@@ -293,7 +293,7 @@ pub struct Published {
     /// After rise and fall, and a second opinion.
     pub verdict: Verdict,
     /// Code of a [`watchfire_wire::Reason`] or [`watchfire_wire::Unmeasured`].
-    pub reason: u8,
+    pub reason: Cause,
     /// Since when, milliseconds since 1970 on the owner's clock.
     pub since_ms: u64,
     /// Latency as of the last write, microseconds.
@@ -308,7 +308,7 @@ impl Published {
     /// Whether it was measured, and not often enough for a verdict.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
-        matches!(self.verdict, Verdict::Unknown) && Reason::from_code(self.reason).is_some()
+        matches!(self.verdict, Verdict::Unknown) && self.reason.reason().is_some()
     }
 }
 
@@ -361,7 +361,7 @@ pub enum Event {
     Dissent(CheckId),
     /// A round of second opinions about a Down is over: who was asked, and what
     /// they said, if anything.
-    Opinions(CheckId, Vec<(NodeId, Option<Answer>)>),
+    Opinions(CheckId, Vec<(NodeId, Option<Vote>)>),
     /// This node thinks that its own path to the origins is dead.
     Blind(bool),
     /// This node holds new Downs back: so many checks of so many networks, of

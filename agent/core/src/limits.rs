@@ -415,9 +415,11 @@ pub const REPLAY_WORDS: usize = 17;
 
 #[cfg(test)]
 mod tests {
+    use watchfire_wire::Cause;
+    use watchfire_wire::Vote;
     use watchfire_wire::limits::DATAGRAM_BYTES;
     use watchfire_wire::message::replica::{
-        Answer, Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
+        Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
     };
     use watchfire_wire::message::{Body, Packet};
     use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
@@ -447,7 +449,7 @@ mod tests {
             hold: Hold::Live,
             value: Value {
                 verdict: Verdict::Up,
-                reason: 0,
+                reason: Cause::PASSED,
                 contrary: 0,
                 agreed: 0,
                 dissented: 0,
@@ -470,7 +472,7 @@ mod tests {
             let opinion = Opinion {
                 ask: 1,
                 check,
-                answer: Answer::Pass,
+                answer: Vote::Pass,
             };
             let delta = Delta {
                 actor: from,

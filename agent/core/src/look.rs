@@ -141,7 +141,7 @@ impl Looks {
         };
         if let Some(why) = refused {
             self.answers
-                .push((from, look, check, Sight::of_code(why.code())));
+                .push((from, look, check, Sight::of(why.cause())));
             return None;
         }
         let wait = Duration::from_millis(u64::from(wait_ms)).min(LOOK_PATIENCE * 10);
@@ -268,6 +268,7 @@ impl Looks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use watchfire_wire::Cause;
 
     const CHECK: CheckId = CheckId([7; 16]);
 
@@ -304,16 +305,21 @@ mod tests {
         }
         assert_eq!(asked, [2, 3, 2, 3], "again, for datagrams get lost");
         assert!(now >= at(500), "and not all the time: {now:?}");
-        looks.probed(own, Sight::of_code(0));
-        looks.seen(NodeId(3), look, CHECK, Sight::of_code(5));
-        looks.seen(NodeId(9), look, CHECK, Sight::of_code(5));
-        looks.seen(NodeId(2), look, CheckId([8; 16]), Sight::of_code(5));
+        looks.probed(own, Sight::of(Cause::from_code(0)));
+        looks.seen(NodeId(3), look, CHECK, Sight::of(Cause::from_code(5)));
+        looks.seen(NodeId(9), look, CHECK, Sight::of(Cause::from_code(5)));
+        looks.seen(
+            NodeId(2),
+            look,
+            CheckId([8; 16]),
+            Sight::of(Cause::from_code(5)),
+        );
         assert_eq!(looks.take_over(now), []);
         let ends = at(60_000);
         let said = vec![
-            (NodeId(1), Some(Sight::of_code(0))),
+            (NodeId(1), Some(Sight::of(Cause::from_code(0)))),
             (NodeId(2), None),
-            (NodeId(3), Some(Sight::of_code(5))),
+            (NodeId(3), Some(Sight::of(Cause::from_code(5)))),
         ];
         assert_eq!(looks.take_over(ends), [(look, said)]);
         assert_eq!(looks.next_timeout(), Time::NEVER, "nothing stays behind");
@@ -330,9 +336,9 @@ mod tests {
         let number = looks.asked(at(0), actor(2), question, true).unwrap();
         assert_eq!(looks.asked(at(1), actor(2), question, true), None);
         assert_eq!(looks.take_answers(), []);
-        looks.probed(number, Sight::of_code(0));
+        looks.probed(number, Sight::of(Cause::from_code(0)));
         looks.asked(at(2), actor(2), question, true);
-        let answer = (actor(2), 5, CHECK, Sight::of_code(0));
+        let answer = (actor(2), 5, CHECK, Sight::of(Cause::from_code(0)));
         assert_eq!(looks.take_answers(), [answer, answer]);
     }
 

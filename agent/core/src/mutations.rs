@@ -166,19 +166,19 @@ impl Mutation {
 /// somebody asked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mutations {
-    #[cfg(feature = "mutations")]
+    #[cfg(any(test, feature = "mutations"))]
     bits: u64,
 }
 
 impl Mutations {
     /// No bug.
     pub const NONE: Self = Self {
-        #[cfg(feature = "mutations")]
+        #[cfg(any(test, feature = "mutations"))]
         bits: 0,
     };
 
     /// Exactly this bug.
-    #[cfg(feature = "mutations")]
+    #[cfg(any(test, feature = "mutations"))]
     #[must_use]
     pub const fn only(mutation: Mutation) -> Self {
         Self {
@@ -187,14 +187,14 @@ impl Mutations {
     }
 
     /// Is this bug switched on?
-    #[cfg(feature = "mutations")]
+    #[cfg(any(test, feature = "mutations"))]
     #[must_use]
     pub const fn on(self, mutation: Mutation) -> bool {
         self.bits & (1 << mutation as u8) != 0
     }
 
     /// Is this bug switched on? Never, in a build without the feature.
-    #[cfg(not(feature = "mutations"))]
+    #[cfg(not(any(test, feature = "mutations")))]
     #[inline(always)]
     #[must_use]
     pub const fn on(self, mutation: Mutation) -> bool {

@@ -270,7 +270,7 @@ fn a_verdict_stands_while_nobody_can_measure_and_not_for_ever() {
     for host in 0..4 {
         let published = pop.hosts[host].table[&check(9)];
         assert_eq!(published.verdict, Verdict::Unknown, "host {host}");
-        assert!(published.reason >= 128);
+        assert!(published.reason.unmeasured().is_some());
     }
 }
 

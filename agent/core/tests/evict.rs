@@ -70,7 +70,7 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
     let now = pop.now;
     let node = pop.hosts[4].node.as_mut().expect("it runs");
     assert_eq!(node.decide(now, request).map(drop), Err(Refused::Evicted));
-    let told = pop.node(4).evicted().expect("it knows");
+    let told = pop.node(4).evictions().own().expect("it knows");
     assert_eq!((&*told.who, &*told.why), ("someone@2", "a test"));
     let said = pop.hosts[4].events.iter();
     let said = said.filter(|(_, event)| event.evicts(&Pop::name(4)));
@@ -87,7 +87,7 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
     pop.kill(4);
     pop.start(4, &checks(40));
     pop.run(5 * SECOND);
-    assert!(is_out(&pop, 4) && pop.node(4).evicted().is_some());
+    assert!(is_out(&pop, 4) && pop.node(4).evictions().own().is_some());
     pop.kill(4);
     pop.hosts[4].kept = Default::default();
     pop.start(4, &checks(40));
@@ -104,7 +104,7 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
     let key = member_key(&Pop::name(4));
     pop.decide(0, Op::Forget, &[&key], None);
     pop.run(40 * SECOND);
-    assert!(pop.node(4).evicted().is_none());
+    assert!(pop.node(4).evictions().own().is_none());
     assert_eq!(pop.node(0).living(), 6);
     pop.assert_settled();
 }
@@ -117,7 +117,7 @@ fn an_eviction_ends_when_it_is_to() {
     assert!(is_out(&pop, 3));
     pop.run(40 * SECOND);
     assert_eq!(pop.node(0).living(), 5);
-    assert!(pop.node(3).evicted().is_none());
+    assert!(pop.node(3).evictions().own().is_none());
     let ended = |(_, event): &(_, Event)| matches!(event, Event::DecisionEnded { .. });
     assert!(pop.hosts[1].events.iter().any(ended));
     pop.assert_settled();

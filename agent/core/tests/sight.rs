@@ -165,7 +165,7 @@ fn what_nobody_can_measure_is_unknown_and_says_why() {
     for host in 0..4 {
         let published = pop.hosts[host].table[&check(9)];
         assert_eq!(published.verdict, Verdict::Unknown, "host {host}");
-        assert!(published.reason >= 128);
+        assert!(published.reason.unmeasured().is_some());
     }
     assert_eq!(pop.probers(check(9)).len(), 1);
     pop.unmeasurable.clear();

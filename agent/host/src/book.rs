@@ -270,7 +270,8 @@ impl Book {
             Ok(addresses) => (addresses, None),
             Err(refusal) => (Vec::new(), Some(refusal)),
         };
-        let moved = spec.at_all(&addresses);
+        let moved = spec.at_all(&addresses).build();
+        let moved = moved.expect("it was built for each of them, and a name needs none");
         if moved.has_moved(spec) {
             *spec = Arc::new(moved);
         }
@@ -335,11 +336,10 @@ pub fn addresses_of(
         if addresses.len() == most {
             break;
         }
-        let candidate = spec.at(address);
-        let no = match candidate.validate() {
+        let no = match spec.at(address).build() {
             // Nothing of 0.0.0.0 is valid, though a name's check without an address is.
-            Ok(()) if candidate.has_address() => judge(&candidate),
-            Ok(()) => Some(refusal(
+            Ok(candidate) if candidate.has_address() => judge(&candidate),
+            Ok(_) => Some(refusal(
                 Unmeasured::Denied,
                 "it is no host's address".to_owned(),
             )),
@@ -395,16 +395,19 @@ fn listed(addresses: &[SocketAddr]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_probe_core::CheckDraft;
     use watchfire_probe_core::check::Addresses;
     use watchfire_probe_core::policy::Policy;
 
     use super::*;
 
     fn spec() -> CheckSpec {
-        CheckSpec {
+        CheckDraft {
             name: Some(HostName::parse("a.example").unwrap()),
-            ..CheckSpec::tcp(([0, 0, 0, 0], 80).into())
+            ..CheckDraft::tcp(([0, 0, 0, 0], 80).into())
         }
+        .build()
+        .unwrap()
     }
 
     fn at(text: &str) -> SocketAddr {
@@ -455,13 +458,15 @@ mod tests {
 
     #[test]
     fn of_all_addresses_those_are_probed_that_may_be_and_no_more_than_so_many() {
-        let all = CheckSpec {
+        let all = CheckDraft {
             addresses: Addresses::All(Arc::from([])),
-            ..spec()
-        };
+            ..spec().to_draft()
+        }
+        .build()
+        .unwrap();
         let inside = known(&["127.0.0.1", "192.0.2.1", "192.0.2.2", "224.0.0.1"]);
         let found = addresses_of(&all, Some(&inside), &judge).unwrap();
-        assert_eq!(all.at_all(&found).parts().count(), 2);
+        assert_eq!(all.at_all(&found).build().unwrap().parts().count(), 2);
         let many: Vec<_> = (0..60).map(|n| format!("198.51.100.{n}")).collect();
         let many: Vec<_> = many.iter().map(String::as_str).collect();
         let found = addresses_of(&all, Some(&known(&many)), &judge).unwrap();
@@ -475,10 +480,12 @@ mod tests {
         let mut origins = Origins::default();
         let mut add = |name: String, tenant: &str| {
             let name = HostName::parse(&name).unwrap();
-            let spec = CheckSpec {
+            let spec = CheckDraft {
                 name: Some(name.clone()),
-                ..spec()
-            };
+                ..spec().to_draft()
+            }
+            .build()
+            .unwrap();
             let id = spec.id();
             origins.checks.insert(id, Arc::new(spec));
             origins.tenants.insert(id, tenant.into());

@@ -62,7 +62,7 @@ impl Watched {
             let refusal = self.refused.as_ref()?;
             Some(Published {
                 verdict: Verdict::Unknown,
-                reason: refusal.reason.code(),
+                reason: refusal.reason.cause(),
                 since_ms: self.refused_ms,
                 latency_us: 0,
                 owner: me,

@@ -250,11 +250,14 @@ fn missing<'a, K: Ord, V, W>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use watchfire_probe_core::CheckDraft;
 
     fn origins(of: &[(&str, u16)]) -> Origins {
         let mut origins = Origins::default();
         for &(name, port) in of {
-            let spec = CheckSpec::tcp(([127, 0, 0, 1], port).into());
+            let spec = CheckDraft::tcp(([127, 0, 0, 1], port).into())
+                .build()
+                .unwrap();
             origins.names.insert(name.into(), spec.id().into());
             origins.checks.insert(spec.id(), Arc::new(spec));
         }

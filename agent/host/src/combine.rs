@@ -8,7 +8,7 @@ use core::fmt;
 use std::sync::Arc;
 
 use watchfire_core::io::Published;
-use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict};
+use watchfire_wire::{Cause, CheckId, Reason, Unmeasured, Verdict};
 
 /// How many of an origin's checks must pass for it to be Up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -100,7 +100,7 @@ pub fn together(combine: Combine, held: &[Option<Published>]) -> Together {
     let (mut up, mut down, mut silent) = (Vec::new(), Vec::new(), Vec::new());
     for (place, what) in held.iter().enumerate() {
         let Some(what) = what else { continue };
-        let degraded = what.reason == Reason::Degraded.code();
+        let degraded = what.reason == Reason::Degraded.cause();
         let word = (degraded, what.since_ms, place);
         match what.verdict {
             Verdict::Up => up.push(word),
@@ -134,8 +134,10 @@ pub fn together(combine: Combine, held: &[Option<Published>]) -> Together {
 
 /// Whether an Unknown of this reason is one that nobody could measure, and not one that
 /// is measured and undecided.
-fn is_silent(reason: u8) -> bool {
-    Unmeasured::from_code(reason).is_some_and(|reason| reason != Unmeasured::NotYet)
+fn is_silent(reason: Cause) -> bool {
+    reason
+        .unmeasured()
+        .is_some_and(|reason| reason != Unmeasured::NotYet)
 }
 
 #[cfg(test)]
@@ -149,11 +151,11 @@ mod tests {
     fn held(words: &str) -> Vec<Option<Published>> {
         let of = |place: usize, word: char| {
             let (verdict, reason) = match word {
-                'u' => (Verdict::Up, Reason::Passed.code()),
-                'g' => (Verdict::Up, Reason::Degraded.code()),
-                'd' => (Verdict::Down, Reason::BadStatus.code()),
-                'x' => (Verdict::Unknown, Unmeasured::OutOfPorts.code()),
-                '~' => (Verdict::Unknown, Reason::Passed.code()),
+                'u' => (Verdict::Up, Reason::Passed.cause()),
+                'g' => (Verdict::Up, Reason::Degraded.cause()),
+                'd' => (Verdict::Down, Reason::BadStatus.cause()),
+                'x' => (Verdict::Unknown, Unmeasured::OutOfPorts.cause()),
+                '~' => (Verdict::Unknown, Reason::Passed.cause()),
                 _ => return None,
             };
             Some(Published {
@@ -210,7 +212,7 @@ mod tests {
                 Together::NotYet => "not yet".to_owned(),
                 Together::Is(place, what) => {
                     assert_eq!(what.since_ms, 100 + place as u64);
-                    let degraded = what.reason == Reason::Degraded.code();
+                    let degraded = what.reason == Reason::Degraded.cause();
                     let verdict = if degraded {
                         "degraded"
                     } else {

@@ -63,6 +63,7 @@ pub(crate) fn interval(spec: &CheckSpec, tenant: Tenant, crowds: &Crowds) -> Dur
 #[cfg(test)]
 mod tests {
     use super::*;
+    use watchfire_probe_core::CheckDraft;
 
     const LIMITS: Limits = Limits {
         per_address: Some(10),
@@ -75,15 +76,17 @@ mod tests {
     fn what_is_probed_fast_while_down_counts_as_fast() {
         let mut origins = Origins::default();
         for port in 1..=5 {
-            let spec = CheckSpec {
+            let spec = CheckDraft {
                 interval: Duration::from_secs(30),
                 down_interval: Some(Duration::from_millis(100)),
-                ..CheckSpec::tcp(([192, 0, 2, 1], port).into())
-            };
+                ..CheckDraft::tcp(([192, 0, 2, 1], port).into())
+            }
+            .build()
+            .unwrap();
             origins.tenants.insert(spec.id(), "greedy".into());
             origins.checks.insert(spec.id(), Arc::new(spec));
         }
-        let modest = CheckSpec::tcp(([192, 0, 2, 1], 6).into());
+        let modest = CheckDraft::tcp(([192, 0, 2, 1], 6).into()).build().unwrap();
         origins.checks.insert(modest.id(), Arc::new(modest.clone()));
         let crowds = origins.crowds(&LIMITS);
         let addr = modest.target.ip();

@@ -382,14 +382,14 @@ fn translate(report: engine::Report) -> Option<Report> {
         } => ReportKind::Measured {
             verdict,
             reason: match reason {
-                Reason::Passed if report.degraded => Reason::Degraded.code(),
-                reason => reason.code(),
+                Reason::Passed if report.degraded => Reason::Degraded.cause(),
+                reason => reason.cause(),
             },
             contrary,
             latency_us,
         },
         engine::ReportKind::Unmeasured { reason, in_a_row } => ReportKind::Unmeasured {
-            reason: reason.code(),
+            reason: reason.cause(),
             in_a_row,
         },
         engine::ReportKind::Opinion {
@@ -400,7 +400,7 @@ fn translate(report: engine::Report) -> Option<Report> {
         } if ask & LOOK != 0 => ReportKind::Sight {
             ask,
             sight: Sight {
-                code: outcome.code(),
+                cause: outcome.cause(),
                 degraded: phases.degraded,
                 status: phases.status.unwrap_or(0),
                 connect_us: phases.connect_us,
@@ -423,7 +423,8 @@ fn translate(report: engine::Report) -> Option<Report> {
 #[cfg(test)]
 mod tests {
     use watchfire_core::node::NodeConfig;
-    use watchfire_probe_core::check::CheckSpec;
+    use watchfire_probe_core::CheckDraft;
+
     use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
 
     use super::*;
@@ -440,7 +441,9 @@ mod tests {
         let options = WriterOptions::new(node.actor(), "me");
         let table = Writer::open_in(home.clone(), &options, 1).unwrap();
         let mut host = Host::new(node, "me", table);
-        let spec = CheckSpec::tcp(([127, 0, 0, 1], 80).into());
+        let spec = CheckDraft::tcp(([127, 0, 0, 1], 80).into())
+            .build()
+            .unwrap();
         let mut origins = Origins::default();
         origins.names.insert("shop".into(), spec.id().into());
         origins.checks.insert(spec.id(), Arc::new(spec.clone()));

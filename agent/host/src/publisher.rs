@@ -314,7 +314,7 @@ fn entry_of(what: Published, carried: bool) -> Entry {
     } else {
         Flags::NONE
     };
-    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.code();
+    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.cause();
     let degraded = if is_degraded {
         Flags::DEGRADED
     } else {
@@ -357,7 +357,7 @@ fn unknown(me: NodeId, reason: Unmeasured, wall_ms: u64) -> Entry {
     Entry {
         verdict: TableVerdict::Unknown,
         flags: Flags::NONE,
-        reason: reason.code(),
+        reason: reason.cause(),
         since_ms: wall_ms,
         latency_us: 0,
         owner: Some(me),

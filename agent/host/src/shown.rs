@@ -156,7 +156,7 @@ fn forced(decision: &Decision, measured: Entry) -> Entry {
     Entry {
         verdict: verdict_of(decision.op),
         flags: Flags::FORCED,
-        reason: Unmeasured::Operator.code(),
+        reason: Unmeasured::Operator.cause(),
         since_ms: decision.at_ms,
         latency_us: measured.latency_us,
         owner: Some(decision.id.by.node),
@@ -171,7 +171,7 @@ fn as_of(freeze: &Decision, now: Entry) -> Entry {
     }
     Entry {
         verdict: TableVerdict::Unknown,
-        reason: Unmeasured::Operator.code(),
+        reason: Unmeasured::Operator.cause(),
         ..now
     }
 }

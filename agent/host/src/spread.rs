@@ -17,8 +17,7 @@ use watchfire_core::io::Published;
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{CheckId, First, NodeId, Reason, Time, Unmeasured, Verdict};
+use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use crate::combine::{Combine, Together, together};
 use crate::effect::Probing;
@@ -96,7 +95,7 @@ impl Spreads {
                     parts,
                 };
                 self.checks.insert(check, spread);
-                let known = inherited.map(|it| word(it.verdict, Reason::Passed.code(), 0, 0));
+                let known = inherited.map(|it| word(it.verdict, Reason::Passed.cause(), 0, 0));
                 let joining = Joining {
                     known,
                     first,
@@ -280,7 +279,7 @@ impl Spreads {
                 };
                 let same = part.held.filter(|held| held.verdict == verdict);
                 let since_ms = same.map_or_else(|| now.as_millis(), |held| held.since_ms);
-                part.held = Some(word(verdict, reason.code(), since_ms, latency_us));
+                part.held = Some(word(verdict, reason.cause(), since_ms, latency_us));
                 part.contrary = contrary;
                 let passing = matches!(reason, Reason::Passed | Reason::Degraded);
                 let (outcomes, were) = part.undecided;
@@ -335,7 +334,7 @@ impl Spreads {
             let held = part.held.map(|held| held.verdict);
             held == Some(what.verdict)
         });
-        let mut reason = Reason::from_code(what.reason).unwrap_or(Reason::Passed);
+        let mut reason = what.reason.reason().unwrap_or(Reason::Passed);
         if what.verdict == Verdict::Down
             && reason == Reason::Passed
             && let Some(ReportKind::Measured { reason: last, .. }) = of.map(|it| it.kind)
@@ -383,7 +382,7 @@ impl Spreads {
                     Outcome::NotMeasured(_) => Verdict::Unknown,
                 };
                 // Of many that pass the slowest is told of.
-                Some(word(verdict, outcome.code(), phases.total_us.into(), 0))
+                Some(word(verdict, outcome.cause(), phases.total_us.into(), 0))
             })
             .collect();
         let Together::Is(place, _) = together(asked.combine, &held) else {
@@ -396,10 +395,10 @@ impl Spreads {
         let saw_all = asked.parts.iter().all(|(_, said)| measured(said));
         let answer = match outcome {
             // Who cannot reach the address that another found dead refutes nobody.
-            Outcome::Pass if asked.combine == Combine::All && !saw_all => Answer::Silent,
-            Outcome::Pass => Answer::Pass,
-            Outcome::Fail(_) => Answer::Fail,
-            Outcome::NotMeasured(_) => Answer::Silent,
+            Outcome::Pass if asked.combine == Combine::All && !saw_all => Vote::Silent,
+            Outcome::Pass => Vote::Pass,
+            Outcome::Fail(_) => Vote::Fail,
+            Outcome::NotMeasured(_) => Vote::Silent,
         };
         Some(Report {
             check: asked.check,
@@ -457,7 +456,7 @@ impl Spread {
             .iter()
             .map(|part| match part.unmeasured {
                 Some((reason, in_a_row)) if in_a_row >= SILENT_AFTER || part.held.is_none() => {
-                    Some(word(Verdict::Unknown, reason.code(), 0, 0))
+                    Some(word(Verdict::Unknown, reason.cause(), 0, 0))
                 }
                 _ => part.held,
             })
@@ -476,7 +475,7 @@ fn combine_of(spec: &CheckSpec) -> Combine {
     }
 }
 
-fn word(verdict: Verdict, reason: u8, since_ms: u64, latency_us: u32) -> Published {
+fn word(verdict: Verdict, reason: Cause, since_ms: u64, latency_us: u32) -> Published {
     Published {
         verdict,
         reason,

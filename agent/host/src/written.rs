@@ -80,7 +80,7 @@ impl<H: Home> Written<H> {
     /// What a name shows, if that was measured at some time.
     pub(crate) fn verdict_shown(&self, name: &str) -> Option<Entry> {
         self.measured(name).filter(|entry| {
-            entry.verdict != TableVerdict::Unknown && entry.reason != Unmeasured::NotYet.code()
+            entry.verdict != TableVerdict::Unknown && entry.reason != Unmeasured::NotYet.cause()
         })
     }
 

@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use watchfire_origin::{Farm, FarmOptions, Kind as FarmKind};
 use watchfire_probe::{BenchOptions, BenchRate, BenchResult, Options as ProbeOptions, bench};
 use watchfire_probe_core::keys::Value;
-use watchfire_probe_core::{CheckSpec, KIND_KEYS};
+use watchfire_probe_core::{CheckDraft, KIND_KEYS};
 
 use super::answer::{Failure, Format, print_json};
 use super::check::BackendName;
@@ -164,7 +164,7 @@ fn spec(
     options: &ProbeVerb,
     addr: SocketAddr,
     target: Option<&Target>,
-) -> Result<CheckSpec, String> {
+) -> Result<CheckDraft, String> {
     let text = |text: &str| Value::Text(text.to_owned());
     let host = target.map_or_else(|| addr.to_string(), Target::host_header);
     let path = target.map_or("/", |target| &target.path);
@@ -182,14 +182,14 @@ fn spec(
     if let Some(tls) = &mut tls {
         tls.verify &= !options.no_verify;
     }
-    Ok(CheckSpec {
+    Ok(CheckDraft {
         kind,
         tls,
-        ..CheckSpec::tcp(addr)
+        ..CheckDraft::tcp(addr)
     })
 }
 
-fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckSpec>, Failure> {
+fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckDraft>, Failure> {
     let file = File::open(path).map_err(|error| {
         format!(
             "--targets {}: {error}\n  help: name a number of built-in origins, or a file with one \
@@ -214,7 +214,9 @@ fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckSpec>, Fail
         }
         let addr = target.resolve().map_err(place)?;
         let spec = spec(options, addr, Some(&target)).map_err(place)?;
-        spec.validate().map_err(|error| place(error.to_string()))?;
+        spec.clone()
+            .build()
+            .map_err(|error| place(error.to_string()))?;
         specs.push(spec);
     }
     Ok(specs)

@@ -12,7 +12,7 @@ use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::keys::Value;
 use watchfire_probe_core::tape::Tape;
-use watchfire_probe_core::{CheckSpec, HealthRule};
+use watchfire_probe_core::{CheckDraft, CheckSpec, HealthRule};
 use watchfire_wire::{CheckId, Reason};
 
 use super::answer::{Failure, Format, print_json};
@@ -117,8 +117,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         return run_configured(&options.target, file, options.format);
     }
     let target = Target::parse(&options.target)?;
-    let spec = spec(options, &target)?;
-    spec.validate()?;
+    let spec = spec(options, &target)?.build()?;
     let probe = ProbeOptions {
         backend: options.backend.into(),
         user_agent: user_agent(USER_AGENT, "check"),
@@ -198,7 +197,7 @@ fn probe_configured(
     if let Some(host) = &spec.name {
         let known = crate::names::once(&config.resolver, host)?;
         match addresses_of(spec, Some(&known), &config.judge()) {
-            Ok(addresses) => *spec = spec.at_all(&addresses),
+            Ok(addresses) => *spec = spec.at_all(&addresses).build()?,
             Err(why) => refused = Some(why),
         }
     }
@@ -272,7 +271,7 @@ fn tell(spec: &CheckSpec, probe: &ProbeOptions, format: Format) -> Result<(), Fa
     ends(report.outcome == Outcome::Pass)
 }
 
-fn spec(options: &Options, target: &Target) -> Result<CheckSpec, Failure> {
+fn spec(options: &Options, target: &Target) -> Result<CheckDraft, Failure> {
     let addr = target.resolve()?;
     let text = |text: &str| Value::Text(text.to_owned());
     let method = match options.method {
@@ -302,7 +301,7 @@ fn spec(options: &Options, target: &Target) -> Result<CheckSpec, Failure> {
     if let Some(tls) = &mut tls {
         tls.verify &= !options.no_verify;
     }
-    Ok(CheckSpec {
+    Ok(CheckDraft {
         target: addr,
         name: None,
         addresses: Addresses::First,

@@ -15,7 +15,6 @@ use super::text::{ago, columns};
 use crate::clock;
 use crate::config::{AgentConfig, TABLE};
 use crate::pattern::fits;
-use crate::reason::{reason_key, reason_words};
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
@@ -369,7 +368,7 @@ fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
         ago(entry.since_ms),
         format!("{:.1} ms", f64::from(entry.latency_us) / 1_000.0),
         owner(reader, entry),
-        reason_words(entry.reason).to_owned(),
+        entry.reason.words().to_owned(),
     ]
 }
 
@@ -383,8 +382,8 @@ fn json_entry(
         "name": String::from_utf8_lossy(name),
         "verdict": entry.verdict.as_str(),
         "flags": entry.flags.to_string(),
-        "reason": reason_key(entry.reason),
-        "because": reason_words(entry.reason),
+        "reason": entry.reason.key(),
+        "because": entry.reason.words(),
         "since_ms": entry.since_ms,
         "latency_us": entry.latency_us,
         "owner": owner(reader, entry),

@@ -81,44 +81,8 @@ pub(super) fn why(options: &WhyOptions) -> Result<(), Failure> {
 
 /// What there is to tell of an origin now.
 pub(super) fn story(why: &Why, most: Most) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines = headlines(why);
     let decides = &why.decides;
-    match &why.operator {
-        Some(it) => {
-            lines.push(format!(
-                "{} is {} by {}, for {}{}{}",
-                why.origin,
-                shown_as(&it.op),
-                it.who,
-                ago(it.at_ms),
-                until(it.until_ms),
-                because(&it.why)
-            ));
-            lines.push(fact(
-                "measured",
-                &format!("{}: {}", decides.verdict, decides.because),
-            ));
-        }
-        None => lines.push(format!(
-            "{} is {}: {}",
-            why.origin, decides.verdict, decides.because
-        )),
-    }
-    if let Some(it) = &why.frozen {
-        let by = format!(
-            "by {} {} ago{}: tables keep what they showed{}",
-            it.who,
-            ago(it.at_ms),
-            until(it.until_ms),
-            because(&it.why)
-        );
-        lines.push(fact("FROZEN", &by));
-    }
-    if decides.held {
-        let held = "whoever probes it calls nothing Down now: so much fails at once that the way \
-                    to all origins may be at fault (docs/runbook.md, \"WatchfireBraked\")";
-        lines.push(fact("HELD", held));
-    }
     let since = match decides.since_ms {
         0 => "not yet".to_owned(),
         since_ms => format!("{} ago", ago(since_ms)),
@@ -159,6 +123,49 @@ pub(super) fn story(why: &Why, most: Most) -> Vec<String> {
     lines.push(runbook(&decides.reason));
     lines.extend(probes::story(decides, most.probes));
     lines.extend(transitions(&why.history, most.transitions));
+    lines
+}
+
+/// What tables show, and whatever keeps them from showing what is measured.
+fn headlines(why: &Why) -> Vec<String> {
+    let mut lines = Vec::new();
+    let decides = &why.decides;
+    match &why.operator {
+        Some(it) => {
+            lines.push(format!(
+                "{} is {} by {}, for {}{}{}",
+                why.origin,
+                shown_as(&it.op),
+                it.who,
+                ago(it.at_ms),
+                until(it.until_ms),
+                because(&it.why)
+            ));
+            lines.push(fact(
+                "measured",
+                &format!("{}: {}", decides.verdict, decides.because),
+            ));
+        }
+        None => lines.push(format!(
+            "{} is {}: {}",
+            why.origin, decides.verdict, decides.because
+        )),
+    }
+    if let Some(it) = &why.frozen {
+        let by = format!(
+            "by {} {} ago{}: tables keep what they showed{}",
+            it.who,
+            ago(it.at_ms),
+            until(it.until_ms),
+            because(&it.why)
+        );
+        lines.push(fact("FROZEN", &by));
+    }
+    if decides.held {
+        let held = "whoever probes it calls nothing Down now: so much fails at once that the way \
+                    to all origins may be at fault (docs/runbook.md, \"WatchfireBraked\")";
+        lines.push(fact("HELD", held));
+    }
     lines
 }
 

@@ -211,16 +211,13 @@ impl AgentConfig {
             return Err(ConfigErrors(errors));
         }
         let (probe, join_patience) = probe;
+        let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
         // The proxies read the table; what it says is what they may ask.
         let admin_group = admin.group.or_else(|| table.group.clone());
         Ok(Self {
             file: path.to_owned(),
             capacity: raw.node.capacity.unwrap_or(100),
-            state_dir: base.join(
-                raw.node
-                    .state_dir
-                    .unwrap_or_else(|| "/var/lib/watchfire".into()),
-            ),
+            state_dir: path_or(raw.node.state_dir, "/var/lib/watchfire"),
             gossip,
             probe,
             policy,
@@ -228,11 +225,7 @@ impl AgentConfig {
             brake,
             join_patience,
             table,
-            admin_socket: base.join(
-                admin
-                    .socket
-                    .unwrap_or_else(|| "/run/watchfire/admin.sock".into()),
-            ),
+            admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
             admin_group,
             admin_tcp,
             metrics_listen,

@@ -121,29 +121,36 @@ fn fault_to_table(spec: &CheckSpec, fails: u8, period: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use watchfire_probe_core::CheckDraft;
 
     use super::*;
 
     #[test]
     fn a_fault_is_told_after_the_fails_the_last_timeout_and_the_second_opinion() {
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             interval: Duration::from_secs(1),
             timeout: Duration::from_millis(500),
-            ..CheckSpec::tcp(([192, 0, 2, 1], 80).into())
-        };
+            ..CheckDraft::tcp(([192, 0, 2, 1], 80).into())
+        }
+        .build()
+        .unwrap();
         let period = Duration::from_millis(200);
         let ms = |spec: &CheckSpec, fails| fault_to_table(spec, fails, period).as_millis();
         assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_000 + 500 + 650 + 200);
-        let fast = CheckSpec {
+        let fast = CheckDraft {
             fast_interval: Some(Duration::from_millis(200)),
-            ..spec.clone()
-        };
+            ..spec.to_draft()
+        }
+        .build()
+        .unwrap();
         assert_eq!(ms(&fast, 3), 1_000 + 2 * 500 + 500 + 650 + 200);
 
-        let other = CheckSpec {
+        let other = CheckDraft {
             target: ([192, 0, 2, 2], 80).into(),
-            ..spec.clone()
-        };
+            ..spec.to_draft()
+        }
+        .build()
+        .unwrap();
         let mut origins = Origins::default();
         for spec in [spec, fast, other] {
             origins.checks.insert(spec.id(), Arc::new(spec));

@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::keys::headers_of;
+use super::named_files::headers_of;
 use super::source::{ConfigError, Source};
 
 /// Where events go.

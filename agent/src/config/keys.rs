@@ -9,7 +9,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -18,11 +17,12 @@ use toml::{Spanned, Value as Toml};
 
 use watchfire_probe_core::keys::{KeyError, Keys, Value};
 use watchfire_probe_core::kind::KINDS;
-use watchfire_probe_core::stream::tls::{CLIENT_KEY, FILE_KEYS};
+use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 
 pub(super) use super::keyed::{Table, Taken};
-use super::source::{ConfigError, Source, Unread, author_of, is_operator, read_regular};
+use super::named_files::{HEADERS_FILE, file_of};
+use super::source::{ConfigError, Source, author_of, is_operator};
 
 /// The keys that every kind of check has, beside name and address.
 const COMMON: &[&str] = &[
@@ -488,86 +488,6 @@ fn reference_default(key: &str) -> Option<Value> {
         "fall" => Some(Value::Number(2)),
         _ => None,
     }
-}
-
-/// The key that names a file of headers.
-const HEADERS_FILE: &str = "headers_file";
-
-/// Largest file of headers, bytes. A larger one is refused.
-const HEADERS_FILE_BYTES: u64 = 64 * 1_024;
-
-/// Largest file of certificates or a key, bytes. A larger one is refused.
-const PEM_FILE_BYTES: u64 = 256 * 1_024;
-
-/// What a key is that names a file: its headers, or its text.
-fn file_of(key: &'static str, path: &Path, by: &Path) -> Result<Value, KeyError> {
-    match key {
-        HEADERS_FILE => {
-            let text = |(name, value)| (name, Value::Text(value));
-            let headers = headers_in(path, &text_of(key, path, by)?)?;
-            Ok(Value::Table(headers.into_iter().map(text).collect()))
-        }
-        _ => text_of(key, path, by).map(Value::Text),
-    }
-}
-
-/// Reads a file that a key of an origins file names. A secret is refused where others
-/// than its owner may use it, and where whoever wrote the origins file could not read it.
-fn text_of(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError> {
-    let error =
-        |what: String, hint: &str| KeyError::new(key, format!("{}: {what}", path.display()), hint);
-    let is_secret = key == HEADERS_FILE || key == CLIENT_KEY;
-    let (most, holds) = match key {
-        HEADERS_FILE => (HEADERS_FILE_BYTES, "name a file of a few headers"),
-        _ => (
-            PEM_FILE_BYTES,
-            "name a file of PEM, of what this origin needs",
-        ),
-    };
-    let (meta, bytes) = read_regular(path, most).map_err(|unread| match unread {
-        Unread::Failed(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
-            error(cause.to_string(), "create the file, or correct its path")
-        }
-        Unread::Failed(cause) => error(cause.to_string(), "let the agent's user read it"),
-        Unread::NoFile => error("it is no regular file".to_owned(), holds),
-        Unread::TooLong => error(format!("it has more than {most} bytes"), holds),
-    })?;
-    if is_secret && meta.permissions().mode() & 0o077 != 0 {
-        return Err(error(
-            "others than its owner may use it".to_owned(),
-            "chmod 600 it, for it may be a secret",
-        ));
-    }
-    let author = author_of(by);
-    if is_secret && !is_operator(author) && author.as_raw() != meta.uid() {
-        return Err(error(
-            "it belongs to another account than the origins file".to_owned(),
-            "name a secret of the same owner",
-        ));
-    }
-    String::from_utf8(bytes).map_err(|_| error("it is no text".to_owned(), holds))
-}
-
-/// Reads a file of headers that the agent's own file names, one `Name: value` a line.
-/// They may be secrets: a file that others may read is refused.
-pub(crate) fn headers_of(path: &Path) -> Result<Vec<(String, String)>, KeyError> {
-    headers_in(path, &text_of(HEADERS_FILE, path, path)?)
-}
-
-fn headers_in(path: &Path, text: &str) -> Result<Vec<(String, String)>, KeyError> {
-    let lines = text.lines().enumerate();
-    let written = lines.filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
-    let header = |(index, line): (usize, &str)| {
-        let (name, value) = line.split_once(':').ok_or_else(|| {
-            KeyError::new(
-                HEADERS_FILE,
-                format!("{}: line {} is no header", path.display(), index + 1),
-                "write one \"Name: value\" a line",
-            )
-        })?;
-        Ok((name.to_owned(), value.trim().to_owned()))
-    };
-    written.map(header).collect()
 }
 
 /// A value of TOML as checks are given it.

@@ -56,7 +56,7 @@ pub(crate) use self::signals::{hold_back, let_through};
 use self::supervisor::Supervisor;
 use crate::config::AgentConfig;
 use crate::files::{Kept, OwnFiles};
-use crate::gossip::command::Command;
+use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{Ending, Gossip};
 use crate::limits::{COMMANDS, LEAVE_PATIENCE, NEWS_AT_ONCE, ORIGINS_WATCH, WAYS_WATCH};
 use crate::recorder::Recorder;
@@ -98,23 +98,11 @@ async fn control(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlEr
     } = parts;
     let mut signals = Signals::listen()?;
     let mut socket = listeners.serve(&handles, config)?;
-    tracing::info!(
-        node = config.name,
-        gossip = %config.gossip.bind,
-        origins = configuration.origins(),
-        table = %config.table.path.display(),
-        version = crate::version::VERSION,
-        "started"
-    );
+    log_start(config, configuration.origins());
 
     let supervisor = Supervisor::from_environment();
     let commands = gossip.commands.clone();
-    let watched_over = async {
-        if let Some(supervisor) = &supervisor {
-            supervisor.watch_over(&commands, config).await;
-        }
-        std::future::pending::<()>().await
-    };
+    let watched_over = watch_over(supervisor.as_ref(), &commands, config);
     tokio::pin!(watched_over);
     let mut look = every(ORIGINS_WATCH);
     let mut ways = every(WAYS_WATCH);
@@ -175,6 +163,29 @@ async fn control(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlEr
             }
         }
     }
+}
+
+fn log_start(config: &AgentConfig, origins: usize) {
+    tracing::info!(
+        node = config.name,
+        gossip = %config.gossip.bind,
+        origins,
+        table = %config.table.path.display(),
+        version = crate::version::VERSION,
+        "started"
+    );
+}
+
+/// Keeps the supervisor informed, if there is one. It never ends.
+async fn watch_over(
+    supervisor: Option<&Supervisor>,
+    commands: &CommandSender,
+    config: &AgentConfig,
+) {
+    if let Some(supervisor) = supervisor {
+        supervisor.watch_over(commands, config).await;
+    }
+    std::future::pending().await
 }
 
 /// What connections get.

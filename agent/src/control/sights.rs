@@ -13,7 +13,6 @@ use crate::gossip::Timings;
 use crate::gossip::status::Status;
 use crate::gossip::why::{CheckWhy, Why};
 use crate::names::{NameStatus, NamesStatus, NamesView};
-use crate::reason::reason_key;
 use crate::recorder::{self, Recorder};
 
 /// See the module.
@@ -51,7 +50,7 @@ impl Sights {
         };
         let last = |part: &CheckSpec| {
             let traced = self.statistics.trace(part.id())?;
-            Some(reason_key(traced.probes.last()?.code).to_owned())
+            Some(traced.probes.last()?.cause.key().to_owned())
         };
         why.resolved = NameStatus::of(&self.names.book(), spec, last);
         why.sent = spec.kind.sent(&self.user_agent, spec.tls.is_some());

@@ -6,8 +6,7 @@ use mio::Registry;
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_host::{Effect, Probing};
 use watchfire_probe::{Prober, Start};
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{CheckId, NodeId, Verdict};
+use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
 use super::glance;
@@ -205,14 +204,14 @@ fn record(
 }
 
 /// Hands what others said of a Down to the recorder.
-fn record_opinions(shell: &Shell, check: CheckId, said: Vec<(NodeId, Option<Answer>)>) {
+fn record_opinions(shell: &Shell, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
     let node = shell.host.node();
     let said = said.into_iter().map(|(peer, answer)| Said {
         node: name_of(node, peer),
         said: match answer {
-            Some(Answer::Pass) => "pass",
-            Some(Answer::Fail) => "fail",
-            Some(Answer::Silent) | None => "silent",
+            Some(Vote::Pass) => "pass",
+            Some(Vote::Fail) => "fail",
+            Some(Vote::Silent) | None => "silent",
         }
         .to_owned(),
     });

@@ -14,7 +14,6 @@ use watchfire_wire::{CheckId, NodeId, Unmeasured};
 use super::members::name_of;
 use super::shell::Shell;
 use crate::clock;
-use crate::reason::{reason_key, reason_outcome, reason_words};
 
 /// What one member saw.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
@@ -124,19 +123,19 @@ impl Looking {
 }
 
 fn of(member: String, sight: Option<Sight>) -> Seen {
-    let outcome = sight.map(|sight| reason_outcome(sight.code));
+    let outcome = sight.map(|sight| sight.cause.outcome_key());
     let because = match sight {
         None => "no answer in time: its agent is stopped, cut off, or too old to know the question",
-        Some(Sight { code, .. }) if code == Unmeasured::NotYet.code() => {
+        Some(Sight { cause, .. }) if cause == Unmeasured::NotYet.cause() => {
             "it does not probe this check: not configured there, refused there, or it cannot measure"
         }
-        Some(sight) => reason_words(sight.code),
+        Some(sight) => sight.cause.words(),
     };
     Seen {
         member,
         check: None,
         outcome: outcome.map(str::to_owned),
-        reason: sight.map(|sight| reason_key(sight.code).to_owned()),
+        reason: sight.map(|sight| sight.cause.key().to_owned()),
         because: because.to_owned(),
         status: sight.map(|sight| sight.status).filter(|status| *status > 0),
         degraded: sight.is_some_and(|sight| sight.degraded),

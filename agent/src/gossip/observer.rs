@@ -149,6 +149,7 @@ impl Observer {
 #[cfg(test)]
 mod tests {
     use watchfire_wire::Actor;
+    use watchfire_wire::Cause;
 
     use super::*;
 
@@ -159,7 +160,7 @@ mod tests {
     fn word(verdict: Verdict, owner: NodeId, since_ms: u64) -> Option<Published> {
         Some(Published {
             verdict,
-            reason: 0,
+            reason: Cause::PASSED,
             since_ms,
             latency_us: 1,
             owner,

@@ -140,7 +140,7 @@ pub(super) fn evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
 
 /// Who put this agent out of the POP, if somebody did.
 pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
-    let decision = host.node().evicted()?;
+    let decision = host.node().evictions().own()?;
     let own = &host.node().members().next()?.profile.name;
     Some(OverrideStatus::of(own, decision, true, host))
 }

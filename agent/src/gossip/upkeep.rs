@@ -134,7 +134,7 @@ impl Upkeep {
                  places, would help"
             );
         }
-        if let Some(decision) = node.evicted() {
+        if let Some(decision) = node.evictions().own() {
             log::evicted(decision);
             return;
         }

@@ -14,7 +14,6 @@ use super::members::name_of;
 use super::overrides::OverrideStatus;
 use super::shell::Shell;
 use crate::names::NameStatus;
-use crate::reason::{reason_key, reason_words};
 use crate::recorder::{AnswerRecord, Decisions, ProbeRecord, Record};
 
 /// Why an origin has its verdict: the shape of `watchfire why --json`.
@@ -165,10 +164,10 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Why> {
 fn not_yet(all: &[CheckWhy]) -> Option<CheckWhy> {
     let waits = all.iter().find(|check| check.verdict == "unknown");
     let check = waits.or_else(|| all.first())?.clone();
-    let reason = Unmeasured::NotYet.code();
+    let reason = Unmeasured::NotYet.cause();
     Some(CheckWhy {
         verdict: "unknown".to_owned(),
-        reason: reason_key(reason).to_owned(),
+        reason: reason.key().to_owned(),
         because: "one of its checks has no verdict yet, and decides".to_owned(),
         ..check
     })
@@ -193,10 +192,10 @@ fn of_check(name: &str, check: CheckId, shell: &Shell) -> Option<CheckWhy> {
         && refusal.is_none()
         && winner.is_none_or(|winner| winner.is_undecided());
     let reason = match (refusal, winner) {
-        _ if is_assumed => Unmeasured::NotYet.code(),
+        _ if is_assumed => Unmeasured::NotYet.cause(),
         (_, Some(winner)) => winner.reason,
-        (Some(refusal), None) => refusal.reason.code(),
-        (None, None) => Unmeasured::NotYet.code(),
+        (Some(refusal), None) => refusal.reason.cause(),
+        (None, None) => Unmeasured::NotYet.cause(),
     };
     let undecided = winner.is_none_or(|winner| winner.is_undecided());
     let carried = carried(name, shell).filter(|_| undecided);
@@ -213,20 +212,20 @@ fn of_check(name: &str, check: CheckId, shell: &Shell) -> Option<CheckWhy> {
             Some(winner) => winner.verdict.as_str().to_owned(),
             None => Verdict::Unknown.as_str().to_owned(),
         },
-        reason: reason_key(reason).to_owned(),
+        reason: reason.key().to_owned(),
         because: match refusal {
             _ if carried.is_some() => format!(
                 "{}, as was known before; this definition, or this start, has no verdict yet",
-                reason_words(reason)
+                reason.words()
             ),
             Some(refusal) if winner.is_some() => format!(
                 "{}; this server takes no part: {}",
-                reason_words(reason),
+                reason.words(),
                 refusal.because
             ),
-            Some(refusal) => format!("{}: {}", reason_words(reason), refusal.because),
+            Some(refusal) => format!("{}: {}", reason.words(), refusal.because),
             None if is_assumed => "not decided yet, and `initial` says so until then".to_owned(),
-            None => reason_words(reason).to_owned(),
+            None => reason.words().to_owned(),
         },
         since_ms: match carried {
             Some(entry) => entry.since_ms,

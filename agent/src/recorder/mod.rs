@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, after, bounded, never};
 use crossbeam::select;
-use watchfire_wire::{CheckId, Verdict};
+use watchfire_wire::{Cause, CheckId, Verdict};
 
 pub(crate) use self::decisions::{Decided, Decisions};
 pub(crate) use self::journal::{Journal, Query};
@@ -34,7 +34,6 @@ use crate::clock;
 use crate::config::Events;
 use crate::events::{self, Post, Posting};
 use crate::limits::{HAPPENINGS, HISTORY_BYTES, RETOLD_MS, TRANSITIONS};
-use crate::reason::{reason_key, reason_words};
 
 /// How often it is tried again to write what waits, and to say the log's summary.
 const EVERY: Duration = Duration::from_millis(250);
@@ -64,7 +63,7 @@ pub(crate) struct Turned {
     /// or the check's definition. Then, and where it was unknown, history may know more.
     pub(crate) from: Option<Verdict>,
     pub(crate) to: Verdict,
-    pub(crate) reason: u8,
+    pub(crate) reason: Cause,
     pub(crate) since_ms: u64,
     pub(crate) latency_us: u32,
     pub(crate) owner: String,
@@ -319,7 +318,7 @@ impl Thread {
                 origin: origin.to_string(),
                 from,
                 to: turned.to.as_str().to_owned(),
-                reason: reason_key(turned.reason).to_owned(),
+                reason: turned.reason.key().to_owned(),
                 owner: turned.owner.clone(),
                 latency_us: turned.latency_us,
                 opinions: opinions.clone(),
@@ -375,7 +374,7 @@ impl Thread {
         if !self.told.has_line(turned.at_ms, &record.to, &record.reason) {
             return;
         }
-        let because = reason_words(turned.reason);
+        let because = turned.reason.words();
         if turned.to == Verdict::Down {
             tracing::warn!(
                 origin = record.origin, from = record.from, to = record.to,

@@ -3,10 +3,9 @@
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use watchfire_wire::{CheckId, Verdict};
+use watchfire_wire::{Cause, CheckId, Verdict};
 
 use super::record::{Record, Said};
-use crate::reason::{reason_code, reason_key};
 
 /// A [`Record`], without its origin's name.
 #[derive(Debug)]
@@ -20,7 +19,7 @@ pub(super) struct Packed {
     latency_us: u32,
     from: Verdict,
     to: Verdict,
-    reason: u8,
+    reason: Cause,
     /// This agent has sent it to where events go.
     pub(super) sent: bool,
 }
@@ -42,7 +41,7 @@ impl Packed {
             latency_us: record.latency_us,
             from: verdict(&record.from)?,
             to: verdict(&record.to)?,
-            reason: reason_code(&record.reason)?,
+            reason: Cause::from_key(&record.reason)?,
             sent: false,
         })
     }
@@ -55,7 +54,7 @@ impl Packed {
             origin: origin.to_owned(),
             from: self.from.as_str().to_owned(),
             to: self.to.as_str().to_owned(),
-            reason: reason_key(self.reason).to_owned(),
+            reason: self.reason.key().to_owned(),
             owner: self.owner.to_string(),
             latency_us: self.latency_us,
             opinions: self.opinions.as_deref().unwrap_or_default().to_vec(),

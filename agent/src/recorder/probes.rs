@@ -6,8 +6,6 @@ use utoipa::ToSchema;
 use watchfire_probe::Traced;
 use watchfire_wire::Time;
 
-use crate::reason::{reason_key, reason_outcome, reason_words};
-
 /// One probe. Times are true to within a part in a hundred.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
 pub(crate) struct ProbeRecord {
@@ -53,8 +51,8 @@ pub(crate) fn told(traced: Traced, zero_ms: u64) -> (Vec<ProbeRecord>, Vec<Answe
     let wall_ms = |at: Time| zero_ms + at.as_millis();
     let probes = traced.probes.into_iter().map(|probe| ProbeRecord {
         at_ms: wall_ms(probe.at),
-        outcome: reason_outcome(probe.code).to_owned(),
-        reason: reason_key(probe.code).to_owned(),
+        outcome: probe.cause.outcome_key().to_owned(),
+        reason: probe.cause.key().to_owned(),
         connect_us: probe.phases.connect_us,
         tls_us: probe.phases.tls_us,
         first_byte_us: probe.phases.first_byte_us,
@@ -64,8 +62,8 @@ pub(crate) fn told(traced: Traced, zero_ms: u64) -> (Vec<ProbeRecord>, Vec<Answe
     let answers = traced.answers.into_iter().map(|it| AnswerRecord {
         at_ms: wall_ms(it.at),
         to: it.to.as_str().to_owned(),
-        reason: reason_key(it.code).to_owned(),
-        because: reason_words(it.code).to_owned(),
+        reason: it.cause.key().to_owned(),
+        because: it.cause.words().to_owned(),
         tls: it.tls.map(Into::into),
         head: it.answer.into(),
     });

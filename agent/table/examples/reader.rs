@@ -5,7 +5,6 @@
 use std::error::Error;
 use std::path::Path;
 
-use watchfire_table::entry::reason_words;
 use watchfire_table::{PoolRule, Reader, Usage, WhenStale, monotonic_ns};
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -27,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             println!(
                 "  {} because {}, says {}",
                 entry.verdict,
-                reason_words(entry.reason),
+                entry.reason.words(),
                 owner.as_deref().unwrap_or("an unknown node"),
             );
         }

@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use crate::entry::{TableVerdict, reason_words};
+use crate::entry::TableVerdict;
 use crate::limits::{DOWNS_TOLD, DRAINS_TOLD, NAME_BYTES};
 use crate::rule::{self, Usage, WhenStale};
 use crate::view::Lookup;
@@ -111,11 +111,11 @@ impl Told {
             Lookup::Found { entry, .. } => match entry.verdict {
                 TableVerdict::Draining => return self.drain(name),
                 TableVerdict::Unknown => {
-                    return format!("#unknown: {}\n", reason_words(entry.reason));
+                    return format!("#unknown: {}\n", entry.reason.words());
                 }
                 TableVerdict::Up if usage == Usage::Use => String::new(),
                 TableVerdict::Up | TableVerdict::Down => {
-                    format!(" #{}", reason_words(entry.reason))
+                    format!(" #{}", entry.reason.words())
                 }
             },
         };
@@ -151,6 +151,7 @@ mod tests {
     use super::*;
     use crate::entry::Entry;
     use crate::view::Freshness;
+    use watchfire_wire::Cause;
 
     const FRESH: Freshness = Freshness {
         age_ns: 1,
@@ -165,7 +166,7 @@ mod tests {
         Lookup::Found {
             entry: Entry {
                 verdict,
-                reason: 1,
+                reason: Cause::from_code(1),
                 ..Entry::default()
             },
             freshness,

@@ -41,7 +41,7 @@ impl Answer {
             latency_us: entry.latency_us,
             verdict: entry.verdict as u8,
             flags: entry.flags.0,
-            reason: entry.reason,
+            reason: entry.reason.code(),
             fresh: u8::from(freshness.fresh),
         }
     }

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::ops::BitOr;
 
-use watchfire_wire::{NodeId, Reason, Unmeasured, Verdict};
+use watchfire_wire::{Cause, NodeId, Verdict};
 
 /// A verdict as the proxy reads it.
 ///
@@ -124,8 +124,8 @@ pub struct Entry {
     pub verdict: TableVerdict,
     /// Remarks on it.
     pub flags: Flags,
-    /// Why: code of a [`Reason`] or an [`Unmeasured`].
-    pub reason: u8,
+    /// Why.
+    pub reason: Cause,
     /// Since when, milliseconds since 1970 on the owner's clock; 48 bits are
     /// kept.
     pub since_ms: u64,
@@ -157,7 +157,9 @@ impl Packed {
             entry.since_ms.min(SINCE_MASK)
                 | u64::from(entry.verdict as u8) << 48
                 | u64::from(entry.flags.0 & Flags::ALL) << 56,
-            u64::from(entry.latency_us) | u64::from(owner) << 32 | u64::from(entry.reason) << 48,
+            u64::from(entry.latency_us)
+                | u64::from(owner) << 32
+                | u64::from(entry.reason.code()) << 48,
         ])
     }
 
@@ -169,7 +171,7 @@ impl Packed {
         Some(Entry {
             verdict,
             flags: Flags((self.0[0] >> 56) as u8),
-            reason: (self.0[1] >> 48) as u8,
+            reason: Cause::from_code((self.0[1] >> 48) as u8),
             since_ms: self.0[0] & SINCE_MASK,
             latency_us: self.0[1] as u32,
             owner: (owner != 0).then_some(NodeId(owner)),
@@ -206,15 +208,6 @@ impl Packed {
     }
 }
 
-/// The reason with this code, in words to follow "because".
-#[must_use]
-pub fn reason_words(code: u8) -> &'static str {
-    if let Some(reason) = Reason::from_code(code) {
-        return reason.words();
-    }
-    Unmeasured::from_code(code).map_or("of a reason that this version does not know", |r| r.words())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,7 +217,7 @@ mod tests {
         let entry = Entry {
             verdict: TableVerdict::Draining,
             flags: Flags::FORCED | Flags::FROZEN,
-            reason: 143,
+            reason: Cause::from_code(143),
             since_ms: SINCE_MASK - 1,
             latency_us: u32::MAX - 5,
             owner: None,

@@ -116,3 +116,4 @@ pub fn monotonic_ns() -> u64 {
         seconds * 1_000_000_000 + u64::try_from(now.tv_nsec()).unwrap_or(0)
     })
 }
+pub use watchfire_wire::Cause;

@@ -19,6 +19,7 @@ use common::{folder, options};
 use watchfire_table::{
     Entry, Reader, TableVerdict, WhenStale, Writer, WriterOptions, monotonic_ns,
 };
+use watchfire_wire::Cause;
 
 const UP: [&str; 2] = ["2", "0"];
 const DOWN: [&str; 2] = ["0", "0"];
@@ -150,7 +151,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     let mut set = |name: &str, verdict| {
         let entry = Entry {
             verdict,
-            reason: 1,
+            reason: Cause::from_code(1),
             ..Entry::default()
         };
         writer.set(name.as_bytes(), &entry).expect("it fits");

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use watchfire_probe::floor::{self, FloorKind, FloorOptions};
-use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckSpec};
+use watchfire_floor::{self as floor, FloorKind, FloorOptions};
+use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckDraft};
 
 /// Which kind of check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,11 +134,11 @@ const REQUEST: &[u8] =
     Accept: */*\r\nConnection: close\r\n\r\n";
 
 impl Kind {
-    pub(super) fn spec(self, target: SocketAddrV4, reuse: bool) -> CheckSpec {
+    pub(super) fn spec(self, target: SocketAddrV4, reuse: bool) -> CheckDraft {
         match self {
-            Self::Tcp => CheckSpec::tcp(target.into()),
+            Self::Tcp => CheckDraft::tcp(target.into()),
             Self::Http => {
-                let mut spec = CheckSpec::http(target.into(), "/health");
+                let mut spec = CheckDraft::http(target.into(), "/health");
                 if let watchfire_probe::Kind::Http(http) = &mut spec.kind {
                     http.reuse = reuse;
                 }

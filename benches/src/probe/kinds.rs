@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use watchfire_probe::{CheckSpec, Kind};
+use watchfire_probe::{CheckDraft, Kind};
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::stream::tls::TlsOptions;
@@ -128,21 +128,21 @@ fn check(
     kind: &str,
     addr: SocketAddr,
     keys: Vec<(&'static str, Value)>,
-) -> Result<CheckSpec, Box<dyn Error>> {
+) -> Result<CheckDraft, Box<dyn Error>> {
     let mut keys = Given(keys);
     let read = Kind::read(kind, &mut keys, &addr).ok_or("no such kind")?;
     let (kind, in_tls) = read?;
     let options = TlsOptions::read(&mut keys)?;
-    let spec = CheckSpec {
+    let spec = CheckDraft {
         kind,
         tls: in_tls.then(|| TlsSpec {
             server_name: "origin.test".to_owned(),
             verify: true,
             options: options.map(Arc::new),
         }),
-        ..CheckSpec::tcp(addr)
+        ..CheckDraft::tcp(addr)
     };
-    spec.validate()?;
+    spec.clone().build()?;
     match keys.0.first() {
         None => Ok(spec),
         Some((key, _)) => Err(format!("nobody took {key}").into()),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use watchfire_origin::KernelCounts;
-use watchfire_probe::{Backend, BenchOptions, BenchRate, BenchResult, CheckSpec, Kind};
+use watchfire_probe::{Backend, BenchOptions, BenchRate, BenchResult, CheckDraft, Kind};
 use watchfire_probe_core::TcpSpec;
 use watchfire_probe_core::check::HealthRule;
 
@@ -103,7 +103,7 @@ pub(super) const WARM_UP: Duration = Duration::from_millis(1_100);
 
 /// Runs checks of one kind on a schedule; `interval` is about that of each.
 pub(super) fn run(
-    specs: Vec<CheckSpec>,
+    specs: Vec<CheckDraft>,
     core: Option<usize>,
     rate_per_s: u32,
     interval: Duration,
@@ -115,7 +115,7 @@ pub(super) fn run(
 /// The same after another warm-up.
 fn run_after(
     warm_up: Duration,
-    specs: Vec<CheckSpec>,
+    specs: Vec<CheckDraft>,
     core: Option<usize>,
     rate_per_s: u32,
     interval: Duration,
@@ -152,14 +152,14 @@ fn run_after(
 /// `wanted` different checks of these targets. What a check is called follows
 /// from its content, so copies differ by microseconds of timeout; the
 /// addresses stay few, to leave the kernel's own caches out of it.
-fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckSpec> {
+fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckDraft> {
     let rounds = wanted.div_ceil(targets.len()) as u64;
     (0..rounds)
         .flat_map(|round| {
             targets.iter().map(move |&target| {
-                let spec = CheckSpec::tcp(target.into());
+                let spec = CheckDraft::tcp(target.into());
                 let timeout = spec.timeout - Duration::from_micros(round);
-                CheckSpec { timeout, ..spec }
+                CheckDraft { timeout, ..spec }
             })
         })
         .take(wanted)
@@ -167,11 +167,11 @@ fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckSpec> {
 }
 
 /// Every other one over HTTP, and every fourth with a whole connection.
-fn mixed(mut specs: Vec<CheckSpec>) -> Vec<CheckSpec> {
+fn mixed(mut specs: Vec<CheckDraft>) -> Vec<CheckDraft> {
     for (n, spec) in specs.iter_mut().enumerate() {
         spec.rule = HealthRule::RiseFall { rise: 1, fall: 3 };
         spec.kind = match n % 4 {
-            0 | 2 => CheckSpec::http(spec.target, "/health").kind,
+            0 | 2 => CheckDraft::http(spec.target, "/health").kind,
             1 => Kind::Tcp(TcpSpec { half_open: false }),
             _ => continue,
         };
@@ -214,9 +214,9 @@ mod tests {
             "127.0.0.2:1".parse().unwrap(),
         ];
         let specs = copies(&targets, 5);
-        let ids: std::collections::HashSet<_> = specs.iter().map(CheckSpec::id).collect();
+        let ids: std::collections::HashSet<_> = specs.iter().map(CheckDraft::id).collect();
         assert_eq!((specs.len(), ids.len()), (5, 5));
-        assert!(specs.iter().all(|spec| spec.validate().is_ok()));
+        assert!(specs.iter().all(|spec| spec.clone().build().is_ok()));
     }
 
     #[test]

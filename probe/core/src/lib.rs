@@ -11,7 +11,7 @@
 //! use std::sync::Arc;
 //! use std::time::Duration;
 //!
-//! use watchfire_probe_core::check::CheckSpec;
+//! use watchfire_probe_core::check::CheckDraft;
 //! use watchfire_probe_core::engine::{Action, Config, Engine, Event, Pacing, ReportKind, Start};
 //! use watchfire_probe_core::rate::Caps;
 //! use watchfire_probe_core::schedule::Schedule;
@@ -27,7 +27,7 @@
 //!     seed: [7; 32],
 //! };
 //! let mut engine = Engine::new(config, now);
-//! let check = Arc::new(CheckSpec::tcp(([192, 0, 2, 10], 80).into()));
+//! let check = Arc::new(CheckDraft::tcp(([192, 0, 2, 10], 80).into()).build().unwrap());
 //! engine.start(check.id(), &check, Start::default(), Caps::default(), now)?;
 //!
 //! let mut verdict = Verdict::Unknown;
@@ -83,7 +83,7 @@ mod tenant;
 pub mod trace;
 mod wheel;
 
-pub use check::{CheckSpec, HealthRule, HostName, SpecError};
+pub use check::{CheckDraft, CheckSpec, HealthRule, HostName, SpecError};
 pub use egress::Egress;
 pub use engine::Engine;
 pub use health::{Health, Transition};

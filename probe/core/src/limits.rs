@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 /// Shortest interval of any kind, fast and down intervals too. A shorter one
-/// is refused by [`CheckSpec::validate`](crate::check::CheckSpec::validate).
+/// is refused by [`CheckDraft::build`](crate::check::CheckDraft::build).
 pub const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Longest interval. A longer one is refused.

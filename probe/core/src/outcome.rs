@@ -1,6 +1,6 @@
 //! What one probe found.
 
-use watchfire_wire::{Reason, Unmeasured};
+use watchfire_wire::{Cause, Reason, Unmeasured};
 
 /// The outcome of one probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,13 +14,13 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// The number of the reason, as reports and records carry it.
+    /// Its reason, as reports and records carry it.
     #[must_use]
-    pub const fn code(self) -> u8 {
+    pub const fn cause(self) -> Cause {
         match self {
-            Self::Pass => Reason::Passed.code(),
-            Self::Fail(reason) => reason.code(),
-            Self::NotMeasured(unmeasured) => unmeasured.code(),
+            Self::Pass => Reason::Passed.cause(),
+            Self::Fail(reason) => reason.cause(),
+            Self::NotMeasured(unmeasured) => unmeasured.cause(),
         }
     }
 

@@ -170,7 +170,7 @@ impl Stats {
                 self.by_unmeasured[usize::from(unmeasured.code() - FIRST_UNMEASURED)] += 1;
             }
             Outcome::Pass | Outcome::Fail(_) => {
-                self.by_reason[usize::from(outcome.code())] += 1;
+                self.by_reason[usize::from(outcome.cause().code())] += 1;
             }
         }
     }

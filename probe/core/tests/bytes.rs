@@ -8,7 +8,7 @@ use watchfire_probe_core::engine::{Action, Config, Engine, Event, Pacing, Report
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
-use watchfire_probe_core::{CheckSpec, Kind, Schedule, TlsSpec};
+use watchfire_probe_core::{CheckDraft, Kind, Schedule, TlsSpec};
 use watchfire_wire::Time;
 
 struct Given(Option<(&'static str, Value)>);
@@ -23,20 +23,20 @@ impl Keys for Given {
 }
 
 /// Checks of every kind that listens to bytes.
-fn specs() -> Vec<CheckSpec> {
+fn specs() -> Vec<CheckDraft> {
     let target = "192.0.2.7:80".parse().unwrap();
     let text = |text: &str| Value::Text(text.to_owned());
     let of = |kind: &str, key: &'static str, value: Value| {
         let read = Kind::read(kind, &mut Given(Some((key, value))), &target);
         let (kind, tls) = read.unwrap().unwrap();
-        CheckSpec {
+        CheckDraft {
             kind,
             tls: tls.then(|| TlsSpec {
                 server_name: "a.example".to_owned(),
                 verify: false,
                 options: None,
             }),
-            ..CheckSpec::tcp(target)
+            ..CheckDraft::tcp(target)
         }
     };
     let step = |verb: &str| Value::Table(vec![(verb.to_owned(), text("a"))]);
@@ -87,7 +87,7 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
 
 /// How many words a probe of `spec` ends in, if these pieces come on each of
 /// its connections.
-fn words(spec: &CheckSpec, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
+fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
     let now = Time(5_000_000);
     let config = Config {
         slots: 4,
@@ -98,7 +98,7 @@ fn words(spec: &CheckSpec, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
         seed: [7; 32],
     };
     let mut engine = Engine::new(config, now);
-    let spec = Arc::new(spec.clone());
+    let spec = Arc::new(spec.clone().build().unwrap());
     engine.ask(spec.id(), &spec, 1, Caps::default(), now);
     engine.advance(now);
     let mut actions = Vec::new();

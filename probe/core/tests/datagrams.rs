@@ -10,9 +10,8 @@ use watchfire_probe_core::engine::{
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_probe_core::rate::Caps;
-use watchfire_probe_core::{CheckSpec, Kind, Outcome, Schedule};
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{Reason, Time, Unmeasured};
+use watchfire_probe_core::{CheckDraft, Kind, Outcome, Schedule};
+use watchfire_wire::{Reason, Time, Unmeasured, Vote};
 
 const START: Time = Time(5_000_000);
 
@@ -36,10 +35,14 @@ impl Probe {
         let target = ([192, 0, 2, 7], 7).into();
         let mut keys = Given(vec![("steps", steps), ("silence", text(silence))]);
         let (kind, _) = Kind::read("udp", &mut keys, &target).unwrap().unwrap();
-        let spec = Arc::new(CheckSpec {
-            kind,
-            ..CheckSpec::tcp(target)
-        });
+        let spec = Arc::new(
+            CheckDraft {
+                kind,
+                ..CheckDraft::tcp(target)
+            }
+            .build()
+            .unwrap(),
+        );
         let config = Config {
             slots: 4,
             pacing: Pacing::Scheduled,
@@ -77,7 +80,7 @@ impl Probe {
         self.at(ms)
     }
 
-    fn came_to(&mut self) -> Option<(Outcome, Answer, bool)> {
+    fn came_to(&mut self) -> Option<(Outcome, Vote, bool)> {
         match self.0.poll_report()?.kind {
             ReportKind::Opinion {
                 outcome,
@@ -93,12 +96,9 @@ impl Probe {
 #[test]
 fn what_nothing_answers_is_sent_again_once_and_then_silence_is_what_the_check_says() {
     for (silence, came_to) in [
-        (
-            "fail",
-            (Outcome::Fail(Reason::NoAnswer), Answer::Fail, false),
-        ),
+        ("fail", (Outcome::Fail(Reason::NoAnswer), Vote::Fail, false)),
         // It refutes nobody who heard more.
-        ("pass", (Outcome::Pass, Answer::Silent, true)),
+        ("pass", (Outcome::Pass, Vote::Silent, true)),
     ] {
         let mut probe = Probe::asked(silence);
         assert_eq!(probe.at(248), []);
@@ -122,11 +122,11 @@ fn what_is_no_answer_is_passed_over_but_not_for_ever() {
     }];
     assert_eq!(probe.hears(1, Event::Received(b"")), closes);
     let failed = Outcome::Fail(Reason::BadContent);
-    assert_eq!(probe.came_to(), Some((failed, Answer::Fail, false)));
+    assert_eq!(probe.came_to(), Some((failed, Vote::Fail, false)));
     let mut probe = Probe::asked("fail");
     assert_eq!(probe.hears(1, Event::Received(b"?")), [Action::Receive(0)]);
     assert_eq!(probe.hears(2, Event::Received(b"PONG")), closes);
-    assert_eq!(probe.came_to(), Some((Outcome::Pass, Answer::Pass, false)));
+    assert_eq!(probe.came_to(), Some((Outcome::Pass, Vote::Pass, false)));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn silence_while_we_did_not_look_is_nobodys_word() {
         }
         assert_eq!(probe.at(1_002), [Action::Cancel(0)]);
         let late = Outcome::NotMeasured(Unmeasured::Late);
-        assert_eq!(probe.came_to(), Some((late, Answer::Silent, false)));
+        assert_eq!(probe.came_to(), Some((late, Vote::Silent, false)));
     }
     // Not even a socket was made in time.
     let mut probe = Probe::begin("pass");

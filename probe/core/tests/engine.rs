@@ -9,9 +9,8 @@ use proptest::prelude::*;
 use watchfire_probe_core::engine::{Action, Event, Inherited, Report, ReportKind, Start};
 use watchfire_probe_core::limits::ASKS;
 use watchfire_probe_core::rate::Caps;
-use watchfire_probe_core::{CheckSpec, HealthRule, Kind, Outcome};
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{First, Reason, Unmeasured, Verdict};
+use watchfire_probe_core::{CheckDraft, HealthRule, Kind, Outcome};
+use watchfire_wire::{First, Reason, Unmeasured, Verdict, Vote};
 use world::{End, Net, OK, SECOND, World, http, keeping, tcp};
 
 #[test]
@@ -94,7 +93,7 @@ fn verdicts_follow_rise_and_fall_and_only_news_is_reported() {
 #[test]
 fn doubt_is_settled_at_the_fast_interval() {
     let mut world = World::new(16);
-    let spec = CheckSpec {
+    let spec = CheckDraft {
         timeout: Duration::from_millis(100),
         fast_interval: Some(Duration::from_millis(100)),
         down_interval: Some(SECOND * 5),
@@ -233,7 +232,7 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
                 let (mut world, rtt) = (World::new(16), Duration::from_millis(80));
                 let plain = if http_check { http(1) } else { tcp(1) };
                 let timeout = timeout.max(rtt);
-                world.start(&CheckSpec { timeout, ..plain }, None);
+                world.start(&CheckDraft { timeout, ..plain }, None);
                 // Up to the turn that wants the operation in question: the
                 // open of a half-open check, the exchange of another.
                 let (slot, wanted) = loop {
@@ -282,7 +281,7 @@ fn a_busy_thread_still_finds_an_origin_that_hangs() {
     world.net = Net::Hangs;
     let timeout = Duration::from_millis(500);
     for n in 0..4 {
-        world.start(&CheckSpec { timeout, ..tcp(n) }, None);
+        world.start(&CheckDraft { timeout, ..tcp(n) }, None);
     }
     for _ in 0..2 * SECOND.as_millis() / 3 {
         world.stall(Duration::from_millis(3));
@@ -298,7 +297,7 @@ fn a_late_turn_is_given_back_once() {
     let mut world = World::new(16);
     world.net = Net::Hangs;
     let timeout = Duration::from_millis(500);
-    world.start(&CheckSpec { timeout, ..http(1) }, None);
+    world.start(&CheckDraft { timeout, ..http(1) }, None);
     while world.starts.is_empty() {
         world.now += Duration::from_millis(1);
         world.turn(Duration::ZERO);
@@ -397,7 +396,7 @@ fn a_cap_refuses_what_is_beyond_it_and_calls_nobody_down() {
 #[test]
 fn a_question_is_answered_once_and_beside_the_schedule() {
     let mut world = World::new(16);
-    let spec = Arc::new(tcp(1));
+    let spec = Arc::new(tcp(1).build().unwrap());
     for (ask, net) in [(7, Net::Answers), (8, Net::Refuses), (9, Net::NoFiles)] {
         world.net = net;
         world
@@ -405,7 +404,7 @@ fn a_question_is_answered_once_and_beside_the_schedule() {
             .ask(spec.id(), &spec, ask, Caps::default(), world.now);
         world.run(Duration::from_millis(20));
     }
-    let answers: Vec<(u64, Answer)> = world
+    let answers: Vec<(u64, Vote)> = world
         .reports
         .iter()
         .map(|report| match report.kind {
@@ -415,7 +414,7 @@ fn a_question_is_answered_once_and_beside_the_schedule() {
         .collect();
     assert_eq!(
         answers,
-        [(7, Answer::Pass), (8, Answer::Fail), (9, Answer::Silent)]
+        [(7, Vote::Pass), (8, Vote::Fail), (9, Vote::Silent)]
     );
     assert_eq!((world.starts.len(), world.engine.checks()), (3, 0));
 }
@@ -424,7 +423,7 @@ fn a_question_is_answered_once_and_beside_the_schedule() {
 fn questions_beyond_the_limit_are_answered_with_silence() {
     let mut world = World::new(4);
     world.net = Net::Hangs;
-    let spec = Arc::new(tcp(1));
+    let spec = Arc::new(tcp(1).build().unwrap());
     for ask in 0..ASKS as u64 + 5 {
         world
             .engine
@@ -444,7 +443,7 @@ fn questions_beyond_the_limit_are_answered_with_silence() {
 #[test]
 fn a_new_generation_goes_on_and_reports_under_its_own_number() {
     let mut world = World::new(16);
-    let spec = Arc::new(tcp(1));
+    let spec = Arc::new(tcp(1).build().unwrap());
     let id = world.start(&spec, None);
     world.run(SECOND * 3);
     world.reports.clear();
@@ -465,7 +464,7 @@ fn a_new_generation_goes_on_and_reports_under_its_own_number() {
 #[test]
 fn a_taker_whose_phase_has_passed_probes_when_told() {
     let mut world = World::new(16);
-    let spec = Arc::new(tcp(1));
+    let spec = Arc::new(tcp(1).build().unwrap());
     let first = world.now + Duration::from_millis(37);
     let start = Start {
         first: First::At(first),
@@ -592,7 +591,7 @@ proptest! {
                     world.engine.stop(spec(n, true).id());
                 }
                 Deed::Ask(n) => {
-                    let spec = Arc::new(spec(n, false));
+                    let spec = Arc::new(spec(n, false).build().unwrap());
                     world.engine.ask(spec.id(), &spec, asked, Caps::default(), world.now);
                     asked += 1;
                 }
@@ -647,7 +646,7 @@ fn who_remembers_probes_is_told_of_each_and_of_what_came_when_it_turned() {
     assert_eq!(told.len(), world.starts.len(), "each is told once");
 
     // A question is nobody's history, and what was never started is one's.
-    let spec = Arc::new(http(2));
+    let spec = Arc::new(http(2).build().unwrap());
     let now = world.now;
     world.engine.ask(spec.id(), &spec, 7, Caps::default(), now);
     world.engine.stop(id);

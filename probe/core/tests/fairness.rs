@@ -6,7 +6,7 @@ mod world;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use watchfire_probe_core::CheckSpec;
+use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::engine::ReportKind;
 use watchfire_wire::Unmeasured;
 use world::{Net, SECOND, World, http, keeping};
@@ -53,7 +53,7 @@ fn short_delays_of_ours_add_up() {
     let timeout = Duration::from_millis(10);
     let interval = SECOND;
     world.start(
-        &CheckSpec {
+        &CheckDraft {
             timeout,
             interval,
             ..http(1)
@@ -87,7 +87,7 @@ fn long_timeouts_of_one_tenant_cost_the_others_no_probe() {
         if hostile {
             // Each is in flight for every other interval.
             for n in 0..20_000_u32 {
-                let mut spec = CheckSpec::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
+                let mut spec = CheckDraft::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
                 (spec.timeout, spec.interval) = (SECOND * 30, SECOND * 30);
                 world.start_for("hostile", &spec);
             }
@@ -120,7 +120,7 @@ fn a_mass_of_silent_origins_leaves_places_for_those_that_answer() {
     world.silent = Some(([203, 0, 113, 9], 80).into());
     for n in 0..1_000_u16 {
         world.start_for("one", &http(n));
-        let mut spec = CheckSpec::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
+        let mut spec = CheckDraft::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
         (spec.timeout, spec.interval) = (SECOND, SECOND);
         world.start_for("one", &spec);
     }
@@ -156,7 +156,7 @@ fn who_finds_no_place_does_not_make_the_thread_sick() {
     world.silent = Some(([203, 0, 113, 9], 80).into());
     world.start_for("quiet", &http(1));
     for n in 0..200 {
-        let spec = CheckSpec::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
+        let spec = CheckDraft::http(([203, 0, 113, 9], 80).into(), &format!("/{n}"));
         world.start_for("hostile", &spec);
     }
     for _ in 0..10 {

@@ -9,12 +9,12 @@ use std::time::Duration;
 use watchfire_probe_core::check::HostName;
 use watchfire_probe_core::engine::Action;
 use watchfire_probe_core::rate::Caps;
-use watchfire_probe_core::{CheckSpec, Kind};
+use watchfire_probe_core::{CheckDraft, Kind};
 use watchfire_wire::{Reason, Unmeasured, Verdict};
 use world::{Net, SECOND, World, http, tcp};
 
-fn named(spec: CheckSpec) -> CheckSpec {
-    CheckSpec {
+fn named(spec: CheckDraft) -> CheckDraft {
+    CheckDraft {
         name: Some(HostName::parse("a.example").unwrap()),
         ..spec
     }
@@ -24,8 +24,8 @@ fn address(last: u8) -> IpAddr {
     [192, 0, 2, last].into()
 }
 
-fn retarget(world: &mut World, spec: &CheckSpec, to: IpAddr) -> SocketAddr {
-    let spec = Arc::new(spec.at((to, 0).into()));
+fn retarget(world: &mut World, spec: &CheckDraft, to: IpAddr) -> SocketAddr {
+    let spec = Arc::new(spec.at((to, 0).into()).build().unwrap());
     world.engine.retarget(spec.id(), &spec, Caps::default());
     spec.target
 }
@@ -107,7 +107,7 @@ fn without_an_address_nothing_is_opened_and_nothing_measured() {
     world.start(&spec, None);
     world.engine.ask(
         spec.id(),
-        &Arc::new(spec.clone()),
+        &Arc::new(spec.clone().build().unwrap()),
         7,
         Caps::default(),
         world.now,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use openssl::Given;
 use watchfire_probe::{
-    Backend, CheckSpec, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Tenant,
+    Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Tenant,
 };
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::Value;
@@ -47,13 +47,13 @@ pub(crate) fn check_of(
     name: &str,
     addr: SocketAddr,
     keys: Vec<(&'static str, Value)>,
-) -> CheckSpec {
+) -> CheckDraft {
     let mut keys = Given(keys);
     let read = Kind::read(name, &mut keys, &addr).expect("a kind");
     let (kind, in_tls) = read.expect("good keys");
     let verify = keys.0.iter().any(|(key, _)| *key == "ca_file");
     let options = TlsOptions::read(&mut keys).expect("good keys");
-    let spec = CheckSpec {
+    let spec = CheckDraft {
         kind,
         tls: in_tls.then(|| TlsSpec {
             server_name: "origin.test".to_owned(),
@@ -62,9 +62,8 @@ pub(crate) fn check_of(
         }),
         interval: Duration::from_secs(5),
         timeout: Duration::from_secs(5),
-        ..CheckSpec::tcp(addr)
+        ..CheckDraft::tcp(addr)
     };
-    assert_eq!(spec.validate(), Ok(()), "{name}");
     assert!(keys.0.is_empty(), "{name} takes all its keys");
     spec
 }
@@ -96,8 +95,9 @@ impl Bench {
     }
 
     /// Probes a check of nobody's from now on.
-    pub(crate) fn start(&mut self, spec: impl Into<Arc<CheckSpec>>, start: Start) {
-        self.prober.start_check(Tenant::NOBODY, spec.into(), start);
+    pub(crate) fn start(&mut self, spec: CheckDraft, start: Start) {
+        self.prober
+            .start_check(Tenant::NOBODY, Arc::new(spec.build().unwrap()), start);
     }
 
     /// The next report, within `patience`.
@@ -127,13 +127,13 @@ impl Bench {
 
     /// Probes each spec once, all at the same time; the outcomes in order. On
     /// a machine that is too busy to measure, asks again for a while.
-    pub(crate) fn ask_all(&mut self, specs: &[CheckSpec]) -> Vec<(Outcome, Phases)> {
+    pub(crate) fn ask_all(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
         let mut found = self.ask_once(specs);
         for _ in 0..ASK_AGAIN {
             let late: Vec<usize> = (0..specs.len())
                 .filter(|&place| found[place].0 == Outcome::NotMeasured(Unmeasured::Late))
                 .collect();
-            let again: Vec<CheckSpec> = late.iter().map(|&place| specs[place].clone()).collect();
+            let again: Vec<CheckDraft> = late.iter().map(|&place| specs[place].clone()).collect();
             for (place, answer) in late.into_iter().zip(self.ask_once(&again)) {
                 found[place] = answer;
             }
@@ -141,11 +141,12 @@ impl Bench {
         found
     }
 
-    fn ask_once(&mut self, specs: &[CheckSpec]) -> Vec<(Outcome, Phases)> {
+    fn ask_once(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
         let base = self.asked;
         self.asked += specs.len() as u64;
         for (spec, ask) in specs.iter().zip(base..) {
-            self.prober.ask(Tenant::NOBODY, Arc::new(spec.clone()), ask);
+            self.prober
+                .ask(Tenant::NOBODY, Arc::new(spec.clone().build().unwrap()), ask);
         }
         let mut found = vec![None; specs.len()];
         for _ in specs {
@@ -168,7 +169,7 @@ impl Bench {
         found.into_iter().map(Option::unwrap).collect()
     }
 
-    pub(crate) fn ask(&mut self, spec: &CheckSpec) -> (Outcome, Phases) {
+    pub(crate) fn ask(&mut self, spec: &CheckDraft) -> (Outcome, Phases) {
         self.ask_all(std::slice::from_ref(spec))[0]
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use watchfire_probe::CheckSpec;
+use watchfire_probe::CheckDraft;
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::stream::tls::TlsOptions;
@@ -178,9 +178,9 @@ pub(crate) fn file(dir: &Path, name: &str) -> Value {
 }
 
 /// A check of this server with these keys, which verifies `origin.test`.
-pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckSpec {
+pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckDraft {
     let options = TlsOptions::read(&mut Given(keys)).expect("good keys");
-    CheckSpec {
+    CheckDraft {
         interval: Duration::from_secs(5),
         timeout: Duration::from_secs(5),
         tls: Some(TlsSpec {
@@ -188,6 +188,6 @@ pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> Check
             verify: true,
             options: options.map(Arc::new),
         }),
-        ..CheckSpec::http(addr, "/")
+        ..CheckDraft::http(addr, "/")
     }
 }

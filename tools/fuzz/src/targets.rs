@@ -6,7 +6,7 @@ use std::sync::Arc;
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::TlsContext;
-use watchfire_probe_core::{CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
+use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
 
 use crate::origin;
 
@@ -105,12 +105,12 @@ pub(crate) fn all() -> Vec<Target> {
     let tls = Arc::new(tls);
     let probe = |name, kind: &str, keys: &str, corpus| {
         let spec = check(&format!("kind = \"{kind}\"\n{keys}")).expect("it is valid");
-        let headed = CheckSpec {
+        let headed = CheckDraft {
             proxy: Some(ProxyHeader::V1),
-            ..spec.clone()
+            ..spec.to_draft()
         };
-        let mut specs = vec![Arc::new(spec), Arc::new(headed)];
-        specs.retain(|spec| spec.validate().is_ok());
+        let specs = [spec].into_iter().chain(headed.build().ok());
+        let specs: Vec<_> = specs.map(Arc::new).collect();
         let tls = Arc::clone(&tls);
         let take = move |input: &[u8]| {
             for spec in &specs {
@@ -205,14 +205,14 @@ fn check(text: &str) -> Option<CheckSpec> {
     } else {
         None
     };
-    let spec = CheckSpec {
+    let spec = CheckDraft {
         kind,
         tls,
         proxy: ProxyHeader::read(&mut keys).ok()?,
         egress: Egress::read(&mut keys).ok()?,
-        ..CheckSpec::tcp(target)
+        ..CheckDraft::tcp(target)
     };
-    spec.validate().ok()?;
+    let spec = spec.build().ok()?;
     assert_eq!(spec.id(), spec.clone().id(), "a name is a name");
     assert!(!spec.to_string().is_empty(), "people can read it");
     Some(spec)

@@ -192,19 +192,7 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
             let length = seconds(lab, 12);
             vec![Act::Cut { agents, way }, sleep(length), Act::Mend]
         }
-        6 => {
-            let how = [Failure::Status, Failure::Silent, Failure::Refuse][lab.below(3)];
-            let origins = Pick::Random(1 + lab.below(checks / 4));
-            let within = Span(Duration::from_secs(60));
-            let flip = Flip {
-                origins,
-                how,
-                within,
-                times: 1,
-                and_back: true,
-            };
-            vec![Act::Flip(flip)]
-        }
+        6 => vec![Act::Flip(flip(lab))],
         7 => {
             let changed = lab.below(2) == 0;
             let agents = Pick::All;
@@ -228,6 +216,18 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
             let (loops, length) = (2 + lab.below(20), seconds(lab, 8));
             vec![Act::Busy { loops, length }]
         }
+    }
+}
+
+/// Up to a quarter of the origins fail in some way, and recover.
+fn flip(lab: &mut Lab) -> Flip {
+    let checks = lab.scenario.pop.checks;
+    Flip {
+        how: [Failure::Status, Failure::Silent, Failure::Refuse][lab.below(3)],
+        origins: Pick::Random(1 + lab.below(checks / 4)),
+        within: Span(Duration::from_secs(60)),
+        times: 1,
+        and_back: true,
     }
 }
 

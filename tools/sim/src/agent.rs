@@ -63,6 +63,24 @@ pub fn keys(sealed: bool) -> Keys {
     Keys::Sealed(KeyRing::of(id, Key::from_bytes(&[7; 32])))
 }
 
+/// Whether this build can plant bugs.
+///
+/// # Errors
+/// It cannot, and what to do.
+pub const fn can_plant() -> Result<(), &'static str> {
+    if cfg!(feature = "mutations") {
+        return Ok(());
+    }
+    Err("this simulator has no seeded bugs; build it with `--features mutations`")
+}
+
+fn planted(mutation: Mutation) -> Mutations {
+    #[cfg(feature = "mutations")]
+    return Mutations::only(mutation);
+    #[cfg(not(feature = "mutations"))]
+    panic!("{}: {:?}", mutation.as_str(), can_plant());
+}
+
 /// A running agent: the production host, with its table on the heap.
 #[derive(Debug)]
 pub struct Agent {
@@ -83,7 +101,7 @@ impl Agent {
         config.rng_seed = boot.rng_seed;
         config.protocol.1 = boot.protocol_max;
         config.ownership.brake.enabled = boot.brake;
-        config.mutations = boot.mutation.map_or(Mutations::NONE, Mutations::only);
+        config.mutations = boot.mutation.map_or(Mutations::NONE, planted);
         config.keys = keys(boot.sealed);
         if let Some(least) = boot.foreign_least {
             config.replica.foreign_least = least;

@@ -163,8 +163,9 @@ impl Summary {
 #[must_use]
 pub fn replay(options: &Options, seed: u64) -> String {
     let defaults = Options::default();
+    let features = options.mutation.map_or("", |_| " --features mutations");
     let mut command = format!(
-        "cargo run --release -p watchfire-sim -- run --nodes {} --checks {} --seeds 1 --first-seed {seed} --faults {}",
+        "cargo run --release -p watchfire-sim{features} -- run --nodes {} --checks {} --seeds 1 --first-seed {seed} --faults {}",
         options.nodes, options.checks, options.faults
     );
     let mut option = |differs: bool, text: String| {

@@ -7,8 +7,9 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::cause::Cause;
 use crate::ids::{Actor, CheckId, NodeId};
-use crate::verdict::Verdict;
+use crate::verdict::{Verdict, Vote};
 
 /// A replication body.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
@@ -145,7 +146,7 @@ pub struct Weather {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Sight {
     /// The code of a [`Reason`](crate::Reason) or an [`Unmeasured`](crate::Unmeasured).
-    pub code: u8,
+    pub cause: Cause,
     /// It passed, and showed a sign of trouble all the same.
     pub degraded: bool,
     /// The response's status; 0 for none.
@@ -163,9 +164,9 @@ pub struct Sight {
 impl Sight {
     /// One that says nothing but this code.
     #[must_use]
-    pub const fn of_code(code: u8) -> Self {
+    pub const fn of(cause: Cause) -> Self {
         Self {
-            code,
+            cause,
             degraded: false,
             status: 0,
             connect_us: None,
@@ -195,19 +196,7 @@ pub struct Opinion {
     /// What was asked about.
     pub check: CheckId,
     /// What the probe found.
-    pub answer: Answer,
-}
-
-/// What a second opinion says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
-pub enum Answer {
-    /// The origin answered as expected.
-    Pass,
-    /// The origin failed here too.
-    Fail,
-    /// Measured nothing, or does not know the check.
-    Silent,
+    pub answer: Vote,
 }
 
 /// "I hold everything that this actor wrote, up to this."
@@ -315,7 +304,7 @@ pub struct Value {
     /// After rise and fall.
     pub verdict: Verdict,
     /// Code of a [`crate::Reason`] or an [`crate::Unmeasured`].
-    pub reason: u8,
+    pub reason: Cause,
     /// Contrary outcomes counted so far; set only by a graceful handover.
     pub contrary: u8,
     /// Answers that agreed when a second opinion was asked.

@@ -3,6 +3,7 @@
 use super::Node;
 use crate::budget::Class;
 use crate::counters::{Counter, Family};
+use crate::replica::ReplicaCounters;
 
 impl Node {
     /// All counters, since the start.
@@ -46,6 +47,12 @@ impl Node {
             .chain(self.duties.holdings().counters().each())
             .chain(self.overrides.counters().each())
             .collect()
+    }
+
+    /// What replication has counted.
+    #[must_use]
+    pub const fn replica_counters(&self) -> ReplicaCounters {
+        self.replicator.counters()
     }
 
     /// Frames that do not authenticate though their key is known.

@@ -14,201 +14,177 @@ use std::sync::Arc;
 use rkyv::rancor::Failure;
 use watchfire_wire::message::Body;
 use watchfire_wire::message::overrides::{ArchivedOverrides, Decision as Said};
-use watchfire_wire::{NodeId, Time};
-
-use super::Node;
-use super::transport::Datagram;
-use crate::budget::Class;
-use crate::mutations::Mutation;
-use crate::overrides::{Decision, Op, Refused, Request, member_key, member_of};
+use watchfire_wire::{Actor, NodeId, Time};
 
 use super::bar::Bar;
+use super::transport::Datagram;
+use crate::budget::Class;
+use crate::mutations::{Mutation, Mutations};
+use crate::overrides::{Decision, Op, Overrides, Refused, Request, member_key, member_of};
+use crate::swim::Swim;
 
 /// A name that is forgotten is put out for so long: by then all have heard of it.
 const FORGETTING: Duration = Duration::from_secs(10);
 
-/// From one word to an evicted member that it is to the next.
+/// From one notice to an evicted member that it is to the next.
 const TOLD_EVERY: Duration = Duration::from_secs(2);
 
-impl Node {
-    /// Who is out of the POP, or being forgotten.
+/// Who is out of the POP, or being forgotten.
+#[derive(Clone, Debug)]
+pub struct Evictions {
+    bars: BTreeMap<NodeId, Bar>,
+    own: Option<Arc<Decision>>,
+    mutations: Mutations,
+}
+
+/// What the node's other parts are to do about a member.
+pub(super) enum BarChange {
+    /// Forget it and hear nothing of it, once it was sent this.
+    Out(NodeId, Option<Datagram>),
+    /// Hear it again.
+    Back(NodeId),
+}
+
+impl Evictions {
+    pub(super) const fn new(mutations: Mutations) -> Self {
+        Self {
+            bars: BTreeMap::new(),
+            own: None,
+            mutations,
+        }
+    }
+
+    /// Those of other members.
     #[must_use]
-    pub const fn bars(&self) -> &BTreeMap<NodeId, Bar> {
+    pub const fn others(&self) -> &BTreeMap<NodeId, Bar> {
         &self.bars
     }
 
     /// The decision by which this node itself was put out, as far as it knows.
     #[must_use]
-    pub const fn evicted(&self) -> Option<&Arc<Decision>> {
-        self.evicted.as_ref()
+    pub const fn own(&self) -> Option<&Arc<Decision>> {
+        self.own.as_ref()
+    }
+
+    /// When a forgetting ends.
+    pub(super) fn next_timeout(&self) -> Time {
+        let ends = self.bars.values().filter_map(|bar| bar.until);
+        ends.min().unwrap_or(Time::NEVER)
     }
 
     /// Whether this can be decided here.
-    pub(super) fn may_decide(&self, request: &Request) -> Result<(), Refused> {
-        if self.evicted.is_some() {
+    pub(super) fn may_decide(&self, request: &Request, swim: &Swim) -> Result<(), Refused> {
+        if self.own.is_some() {
             return Err(Refused::Evicted);
         }
         for name in request.names.iter().filter_map(|key| member_of(key)) {
             let node = NodeId::of_name(name);
-            if request.op == Op::Evict && node == self.own.actor.node {
+            let is_me = node == swim.actor().node;
+            if request.op == Op::Evict && is_me {
                 return Err(Refused::Itself(name.to_owned()));
             }
-            let lives = self.member(node).is_some_and(|it| it.state.is_living());
-            if request.op == Op::Forget && lives {
+            if request.op == Op::Forget && (is_me || swim.living_ids().contains(&node)) {
                 return Err(Refused::Lives(name.to_owned()));
             }
         }
         Ok(())
     }
 
-    /// Does what was decided about members since the last time.
-    pub(super) fn tend_bars(&mut self, now: Time) {
-        for (key, decision, in_force) in self.overrides.take_members() {
-            let Some(name) = member_of(&key) else {
+    /// Takes what was decided about members since the last time, and ends what is over.
+    pub(super) fn update(
+        &mut self,
+        now: Time,
+        overrides: &mut Overrides,
+        swim: &Swim,
+    ) -> Vec<BarChange> {
+        let (me, mut changes) = (swim.actor(), Vec::new());
+        for (key, decision, in_force) in overrides.take_members() {
+            let Some(node) = member_of(&key).map(NodeId::of_name) else {
                 continue;
             };
-            let node = NodeId::of_name(name);
-            let guess_ms = self.overrides.clock().guess_ms(now);
             // Whoever hears of it later does nothing: the name may be in use again.
-            let passed = guess_ms.saturating_sub(decision.at_ms);
+            let passed = overrides
+                .clock()
+                .guess_ms(now)
+                .saturating_sub(decision.at_ms);
             let left = FORGETTING.saturating_sub(Duration::from_millis(passed));
             let forgets = decision.op == Op::Forget && !left.is_zero();
             let evicts = decision.op == Op::Evict && in_force;
-            if node == self.own.actor.node {
-                self.evicted = evicts.then_some(decision);
-            } else if evicts || forgets {
-                let until = forgets.then(|| now + left);
-                self.bar(now, node, key, decision, until);
-            } else {
-                self.unbar(node);
+            if node == me.node {
+                self.own = evicts.then_some(decision);
+            } else if !evicts && !forgets {
+                changes.extend(self.bars.remove(&node).map(|_| BarChange::Back(node)));
+            } else if !self.mutations.on(Mutation::EvictedIsHeard) {
+                let addr = swim.member(node).map(|member| member.addr);
+                let bar = Bar {
+                    key,
+                    decision,
+                    until: forgets.then(|| now + left),
+                    addr: addr.or(self.bars.get(&node).and_then(|bar| bar.addr)),
+                    next_told: now,
+                };
+                self.bars.insert(node, bar);
+                let notice = addr.and_then(|addr| self.remind(now, me, (node, addr), overrides));
+                changes.push(BarChange::Out(node, notice.map(|(notice, _)| notice)));
             }
         }
-        let over = |bar: &Bar| bar.until.is_some_and(|until| until <= now);
-        let ended: Vec<NodeId> = self
-            .bars
-            .iter()
-            .filter(|(_, bar)| over(bar))
-            .map(|(&node, _)| node)
-            .collect();
-        for node in ended {
-            self.unbar(node);
+        if self.next_timeout() <= now {
+            self.bars.retain(|&node, bar| {
+                let is_over = bar.until.is_some_and(|until| until <= now);
+                changes.extend(is_over.then_some(BarChange::Back(node)));
+                !is_over
+            });
         }
-        if self.peers_changed {
-            self.settle(now);
-        }
-    }
-
-    /// When a forgetting ends.
-    pub(super) fn next_unbar(&self) -> Time {
-        let ends = self.bars.values().filter_map(|bar| bar.until);
-        ends.min().unwrap_or(Time::NEVER)
-    }
-
-    fn bar(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        key: Arc<str>,
-        decision: Arc<Decision>,
-        until: Option<Time>,
-    ) {
-        if self.config.mutations.on(Mutation::EvictedIsHeard) {
-            return;
-        }
-        let addr = self.swim.member(node).map(|member| member.addr);
-        let known = self.bars.get(&node).and_then(|bar| bar.addr);
-        let bar = Bar {
-            key,
-            decision,
-            until,
-            addr: addr.or(known),
-            next_told: now,
-        };
-        let is_eviction = bar.is_eviction();
-        self.bars.insert(node, bar);
-        if let Some(addr) = addr.filter(|_| is_eviction) {
-            self.tell_evicted(now, node, addr, usize::MAX);
-        }
-        self.swim.bar(node, &mut self.swim_out);
-        self.replicator.bar(node);
-        self.collector.forget(node);
-        self.peers_changed = true;
-    }
-
-    fn unbar(&mut self, node: NodeId) {
-        if self.bars.remove(&node).is_some() {
-            self.swim.unbar(node);
-            self.replicator.unbar(node);
-        }
+        changes
     }
 
     /// Nothing of this sender is heard: it was put out, or is where one was that
     /// was put out and where no member is.
-    pub(super) fn is_barred(&self, sender: NodeId, from: SocketAddr) -> bool {
-        if self.bars.is_empty() {
-            return false;
-        }
+    pub(super) fn bars(&self, sender: NodeId, from: SocketAddr, swim: &Swim) -> bool {
+        let is_taken = || {
+            swim.members()
+                .any(|it| it.addr == from && it.state.is_living())
+        };
         self.bars.contains_key(&sender)
-            || (self.bars.values().any(|bar| bar.addr == Some(from))
-                && !self
-                    .swim
-                    .members()
-                    .any(|member| member.addr == from && member.state.is_living()))
+            || (self.bars.values().any(|bar| bar.addr == Some(from)) && !is_taken())
     }
 
-    /// A datagram of one who was put out came: it is told so, now and then, and
-    /// with no more bytes than came where its address is not known.
-    pub(super) fn drop_barred(&mut self, now: Time, node: NodeId, from: SocketAddr, came: usize) {
-        self.counters.evicted += 1;
-        let Some(bar) = self.bars.get(&node) else {
-            return;
-        };
+    /// What tells a member at this address that it was put out, now and then; and whether
+    /// that is where it is known to be.
+    pub(super) fn remind(
+        &mut self,
+        now: Time,
+        me: Actor,
+        (node, to): (NodeId, SocketAddr),
+        overrides: &Overrides,
+    ) -> Option<(Datagram, bool)> {
+        let bar = self.bars.get_mut(&node)?;
         if !bar.is_eviction() || bar.next_told > now {
-            return;
+            return None;
         }
-        let most = if bar.addr == Some(from) {
-            usize::MAX
-        } else {
-            came
-        };
-        self.tell_evicted(now, node, from, most);
-    }
-
-    fn tell_evicted(&mut self, now: Time, node: NodeId, to: SocketAddr, most: usize) {
-        let Some(bar) = self.bars.get_mut(&node) else {
-            return;
-        };
         bar.next_told = now + TOLD_EVERY;
-        let Some(body) = self.overrides.telling(&bar.key, &bar.decision) else {
-            return;
-        };
-        let datagram = Datagram {
-            from: self.own.actor,
+        let notice = Datagram {
+            from: me,
             to,
             class: Class::Opinion,
-            body: Body::Overrides(body),
+            body: Body::Overrides(overrides.telling(&bar.key, &bar.decision)?),
             rumors: Vec::new(),
         };
-        let out = &mut self.out;
-        self.transport.send(now, datagram, most, out);
+        Some((notice, bar.addr == Some(to)))
     }
+}
 
-    /// Somebody who is no member to this node says something of decisions: only
-    /// that this node was put out is heard of it, for then nobody else answers.
-    pub(super) fn hear_of_own_eviction(&mut self, now: Time, body: &ArchivedOverrides) {
-        let ArchivedOverrides::Decisions { decisions, .. } = body else {
-            return;
-        };
-        let own = member_key(&self.own.profile.name);
-        let decisions = rkyv::deserialize::<Vec<Said>, Failure>(decisions);
-        for said in decisions.unwrap_or_default() {
-            if said.op == Op::Evict && said.names.iter().any(|name| **name == *own) {
-                let said = Said {
-                    names: vec![own.to_string()],
-                    ..said
-                };
-                self.overrides.hear_own(now, &said, &mut self.out);
-            }
-        }
+/// The evictions of this name among what a message holds. That is all that a node takes from
+/// somebody who is no member to it, for once it is out nobody else answers.
+pub(super) fn evictions_of(name: &str, body: &ArchivedOverrides) -> Vec<Said> {
+    let ArchivedOverrides::Decisions { decisions, .. } = body else {
+        return Vec::new();
+    };
+    let key = member_key(name).to_string();
+    let mut decisions = rkyv::deserialize::<Vec<Said>, Failure>(decisions).unwrap_or_default();
+    decisions.retain(|said| said.op == Op::Evict && said.names.contains(&key));
+    for said in &mut decisions {
+        said.names = vec![key.clone()];
     }
+    decisions
 }

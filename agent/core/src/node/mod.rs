@@ -5,46 +5,43 @@
 //! time. The same inputs with the same seed give the same outputs. The shell
 //! polls until nothing is left after every input.
 
+mod arrival;
 mod bar;
 mod config;
 mod counted;
 mod counters;
-mod decide;
+mod courier;
 mod evict;
 mod joining;
 mod load;
-mod looking;
 mod retention;
 mod settle;
 mod transport;
 
-use core::net::SocketAddr;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use rkyv::rancor::Failure;
-use watchfire_wire::message::replica::{ArchivedReplica, Opinion, Question, Sight, Weather};
+use watchfire_wire::message::replica::Sight;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::{ArchivedBody, ArchivedPacket};
-use watchfire_wire::{Actor, CheckId, NodeId, Time};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
 
 pub use self::bar::Bar;
 pub use self::config::{NodeConfig, Retention};
 pub use self::counters::{NodeCounters, TransportCounters};
+pub use self::evict::Evictions;
 use self::joining::Joining;
 use self::load::Load;
 use self::retention::Collector;
 use self::transport::Transport;
 use crate::budget::Budget;
 use crate::gate::{Gate, Keys};
-use crate::io::{BulkEvent, CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
+use crate::io::{CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
 use crate::limits;
-use crate::look::Looks;
+use crate::look::{Looks, TooManyLooks};
 use crate::mutations::Mutation;
-use crate::overrides::{Decision, Kept, Overrides, Wall};
-use crate::ownership::{Duties, OwnershipCounters, View};
-use crate::replica::{self, Peer, Replicator, Store};
+use crate::overrides::{Decided, Kept, Overrides, Refused, Request, Wall};
+use crate::ownership::{Duties, OwnershipCounters};
+use crate::replica::{self, Replicator, Store};
 use crate::rng::Rng;
 use crate::swim::{self, Member, State, Swim};
 
@@ -59,10 +56,7 @@ pub struct Node {
     duties_counters: OwnershipCounters,
     looks: Looks,
     overrides: Overrides,
-    /// Who was put out of the POP.
-    bars: BTreeMap<NodeId, Bar>,
-    /// The decision by which this node itself was.
-    evicted: Option<Arc<Decision>>,
+    evictions: Evictions,
     rng: Rng,
     /// This node as a member.
     own: Member,
@@ -77,7 +71,7 @@ pub struct Node {
     /// Members came or went since the others were told who there is.
     peers_changed: bool,
     /// Questions and answers that come before this wait for it.
-    next_questions: Time,
+    questions_open_at: Time,
     out: VecDeque<Output>,
     swim_out: Vec<swim::Output>,
     replica_out: Vec<replica::Out>,
@@ -110,18 +104,7 @@ impl Node {
             epoch: first_epoch(wall_ms, config.persisted_epoch),
             boot: config.boot,
         };
-        let profile = Profile {
-            name: config.name.clone(),
-            addr: config.addr,
-            capacity: config.capacity,
-            draining: false,
-            prober_healthy: true,
-            braked: [false; 2],
-            checks: 0,
-            keys: config.keys.ids(),
-            protocol_min: config.protocol.0,
-            protocol_max: config.protocol.1,
-        };
+        let profile = first_profile(&config);
         let mut swim_config = config.swim.clone();
         swim_config.datagram_bytes = config.datagram_bytes;
         swim_config.mutations = config.mutations;
@@ -139,14 +122,12 @@ impl Node {
             at_zero_ms: config.wall_at_zero_ms,
             synchronised: config.wall_synchronised,
         };
-        let lost = Kept::default();
-        let kept = if config.mutations.on(Mutation::OverrideLostAtRestart) {
-            &lost
-        } else {
-            &config.overrides
-        };
+        let mut kept = core::mem::take(&mut config.overrides);
+        if config.mutations.on(Mutation::OverrideLostAtRestart) {
+            kept = Kept::default();
+        }
         let overrides = Overrides::new(
-            kept,
+            &kept,
             wall,
             config.datagram_bytes,
             config.mutations,
@@ -166,8 +147,7 @@ impl Node {
             duties_counters: OwnershipCounters::default(),
             overrides,
             looks: Looks::numbered_from(me.boot >> 2),
-            bars: BTreeMap::new(),
-            evicted: None,
+            evictions: Evictions::new(config.mutations),
             own: Member {
                 actor: me,
                 addr: config.addr,
@@ -183,7 +163,7 @@ impl Node {
             own_seq: 0,
             load: Load::default(),
             peers_changed: false,
-            next_questions: now,
+            questions_open_at: now,
             out: VecDeque::new(),
             swim_out: Vec::new(),
             replica_out: Vec::new(),
@@ -193,7 +173,6 @@ impl Node {
         };
         node.out.push_back(Output::PersistEpoch(me.epoch));
         node.set_wall(wall);
-        node.config.overrides = Kept::default();
         node.present(now);
         node
     }
@@ -249,6 +228,63 @@ impl Node {
         self.settle(now);
     }
 
+    /// An operator decides. What follows comes as outputs, of which
+    /// [`Output::KeepOverrides`] has to be on disk before the operator is told.
+    ///
+    /// # Errors
+    /// What cannot be decided; then nothing changed.
+    pub fn decide(&mut self, now: Time, request: Request) -> Result<Decided, Refused> {
+        self.prepare(now);
+        self.evictions.may_decide(&request, &self.swim)?;
+        let me = self.own.actor;
+        let decided = self.overrides.decide(now, me, request, &mut self.out);
+        self.pass_time(now);
+        self.settle(now);
+        decided
+    }
+
+    /// Operators' decisions.
+    #[must_use]
+    pub const fn overrides(&self) -> &Overrides {
+        &self.overrides
+    }
+
+    /// This node's own wall clock was set, or looked at again.
+    fn set_wall(&mut self, wall: Wall) {
+        self.overrides.clock_mut().set_own(wall);
+        self.swim.set_wall(wall.at_zero_ms, wall.synchronised);
+    }
+
+    /// Every living member probes this check once and says what it found, because
+    /// a person asks: [`Output::Looked`] brings it all, under the number that is
+    /// given here. Call [`handle`](Self::handle) next.
+    ///
+    /// # Errors
+    /// Too many are being looked at; then nothing happens.
+    pub fn look(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        timeout: Duration,
+    ) -> Result<u64, TooManyLooks> {
+        let me = self.own.actor.node;
+        let others = self.swim.living_ids().iter().copied();
+        let (look, ask) = self.looks.begin(now, check, timeout, me, others)?;
+        if self.duties.checks().is_able(check) {
+            self.out.push_back(Output::Ask { check, ask });
+        } else {
+            self.looks
+                .probed(ask, Sight::of(Unmeasured::NotYet.cause()));
+        }
+        Ok(look)
+    }
+
+    /// Whom operators have put out of the POP.
+    #[must_use]
+    pub const fn evictions(&self) -> &Evictions {
+        &self.evictions
+    }
+
     /// What to do next, in order; nothing if all is done.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.out.pop_front()
@@ -271,12 +307,12 @@ impl Node {
             .min(self.duties.next_timeout())
             .min(self.overrides.next_timeout())
             .min(self.looks.next_timeout())
-            .min(self.next_unbar())
+            .min(self.evictions.next_timeout())
             .min(self.collector.next())
             .min(self.next_step())
             .min(self.replicator.next_answer())
             .min(if self.duties.has_questions() {
-                self.next_questions
+                self.questions_open_at
             } else {
                 Time::NEVER
             })
@@ -398,12 +434,6 @@ impl Node {
         })
     }
 
-    /// What replication has counted.
-    #[must_use]
-    pub const fn replica_counters(&self) -> replica::ReplicaCounters {
-        self.replicator.counters()
-    }
-
     /// The replicated map, to look at.
     #[must_use]
     pub const fn store(&self) -> &Store {
@@ -435,169 +465,21 @@ impl Node {
     pub const fn gate(&self) -> &Gate {
         &self.transport.gate
     }
+}
 
-    /// An authentic datagram of so many bytes came.
-    fn datagram(&mut self, now: Time, from: SocketAddr, packet: &ArchivedPacket, came: usize) {
-        let sender = Actor::from(&packet.from);
-        if self.is_barred(sender.node, from) {
-            return self.drop_barred(now, sender.node, from, came);
-        }
-        let home = self.living_peer(sender);
-        if home.is_some_and(|peer| peer.addr == from) {
-            self.transport.gate.at_home(from);
-        }
-        if sender != self.own.actor {
-            self.packet(now, from, packet);
-        }
-    }
-
-    fn packet(&mut self, now: Time, from: SocketAddr, packet: &ArchivedPacket) {
-        let sender = Actor::from(&packet.from);
-        let rumors = packet.rumors.as_slice();
-        match &packet.body {
-            ArchivedBody::Swim(body) => {
-                self.swim
-                    .handle(now, from, sender, body, rumors, &mut self.swim_out);
-            }
-            ArchivedBody::Overrides(body) => {
-                self.hear_overrides(now, from, sender, body.get());
-                if self
-                    .living_peer(sender)
-                    .is_some_and(|peer| peer.addr == from)
-                {
-                    self.swim
-                        .hear(now, from, sender, rumors, &mut self.swim_out);
-                }
-            }
-            ArchivedBody::Replica(body) => {
-                // A captured datagram that somebody sends again from elsewhere
-                // is none of the member's.
-                let known = self.living_peer(sender);
-                let Some(peer) = known.filter(|peer| peer.addr == from) else {
-                    self.counters.strangers += 1;
-                    return;
-                };
-                self.swim
-                    .hear(now, from, sender, rumors, &mut self.swim_out);
-                self.take_in(now, peer, body.get());
-            }
-        }
-    }
-
-    /// A living member says something of checks.
-    fn take_in(&mut self, now: Time, peer: Peer, body: &ArchivedReplica) {
-        let node = peer.actor.node;
-        match body {
-            ArchivedReplica::Ask { questions } => {
-                let questions = rkyv::deserialize::<Vec<Question>, Failure>(questions);
-                self.with_duties(now, |duties, ctx| {
-                    for question in questions.unwrap_or_default() {
-                        duties.asked(ctx, peer.actor, question);
-                    }
-                });
-            }
-            ArchivedReplica::Opinion { opinions } => {
-                let opinions = rkyv::deserialize::<Vec<Opinion>, Failure>(opinions);
-                self.with_duties(now, |duties, ctx| {
-                    for opinion in opinions.unwrap_or_default() {
-                        duties.opinion(ctx, node, opinion);
-                    }
-                });
-            }
-            ArchivedReplica::Look { question } => {
-                if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
-                    self.asked_to_look(now, peer.actor, question);
-                }
-            }
-            ArchivedReplica::Seen { look, check, sight } => {
-                let check = rkyv::deserialize::<CheckId, Failure>(check);
-                let sight = rkyv::deserialize::<Sight, Failure>(sight);
-                if let (Ok(check), Ok(sight)) = (check, sight) {
-                    self.looks.seen(node, look.to_native(), check, sight);
-                }
-            }
-            ArchivedReplica::Weather { weather } => {
-                let weather = rkyv::deserialize::<[Weather; 2], Failure>(weather);
-                if let Ok(weather) = weather {
-                    self.with_duties(now, |duties, ctx| {
-                        duties.hear_weather(ctx, node, weather);
-                    });
-                }
-            }
-            ArchivedReplica::SetAsk { set, from, sums } => {
-                let most = limits::prefixes_per_part(self.config.datagram_bytes);
-                let sums: Vec<u64> = sums.iter().map(|sum| sum.to_native()).collect();
-                let (set, from) = (set.to_native(), from.to_native());
-                let holdings = self.duties.holdings_mut();
-                holdings.asked(now, node, set, from, &sums, most);
-            }
-            ArchivedReplica::SetPart {
-                set,
-                from,
-                last,
-                differ,
-                prefixes,
-            } => {
-                let prefixes: Vec<u64> = prefixes.iter().map(|prefix| prefix.to_native()).collect();
-                let (set, from) = (set.to_native(), from.to_native());
-                let (last, differ) = (last.to_native(), differ.to_native());
-                let holdings = self.duties.holdings_mut();
-                holdings.answered(now, set, from, last, differ, &prefixes);
-                self.with_duties(now, Duties::settle_holdings);
-            }
-            body => self
-                .replicator
-                .handle(now, peer, body, &mut self.replica_out),
-        }
-    }
-
-    fn bulk(&mut self, now: Time, conn: ConnId, event: BulkEvent<'_>) {
-        let bytes = match event {
-            BulkEvent::Frame(bytes) => bytes,
-            BulkEvent::Closed => {
-                self.replicator
-                    .bulk_closed(now, conn, &mut self.replica_out);
-                return;
-            }
-        };
-        let Some(packet) = self.transport.open_bulk(now, bytes, &mut self.out) else {
-            self.replicator.refuse_bulk(conn, &mut self.replica_out);
-            return;
-        };
-        let sender = Actor::from(&packet.from);
-        match (&packet.body, self.living_peer(sender)) {
-            (ArchivedBody::Replica(body), Some(peer)) => {
-                self.replicator
-                    .handle_bulk(now, conn, peer, body.get(), &mut self.replica_out);
-            }
-            _ => {
-                self.counters.strangers += 1;
-                self.replicator.refuse_bulk(conn, &mut self.replica_out);
-            }
-        }
-    }
-
-    /// A living member in its present life, and where it listens. Answers go
-    /// there and nowhere else.
-    fn living_peer(&self, actor: Actor) -> Option<Peer> {
-        let member = self.swim.member(actor.node)?;
-        (member.actor == actor && member.state.is_living()).then_some(Peer {
-            actor,
-            addr: member.addr,
-        })
-    }
-
-    fn view_of(member: &Member) -> View {
-        View {
-            actor: member.actor,
-            living: member.state.is_living(),
-            suspect: member.state == State::Suspect,
-            capacity: member.profile.capacity,
-            draining: member.profile.draining,
-            healthy: member.profile.prober_healthy,
-            braked: member.profile.braked,
-            checks: member.profile.checks,
-        }
+/// What a node says of itself before it has configured or probed anything.
+fn first_profile(config: &NodeConfig) -> Profile {
+    Profile {
+        name: config.name.clone(),
+        addr: config.addr,
+        capacity: config.capacity,
+        draining: false,
+        prober_healthy: true,
+        braked: [false; 2],
+        checks: 0,
+        keys: config.keys.ids(),
+        protocol_min: config.protocol.0,
+        protocol_max: config.protocol.1,
     }
 }
 

@@ -1,23 +1,20 @@
 //! Carries what one part says to the others until nobody has anything to say.
 
-use core::net::SocketAddr;
 use core::time::Duration;
 
 use watchfire_wire::message::Body;
-use watchfire_wire::message::replica::Replica;
-use watchfire_wire::message::swim::Rumor;
-use watchfire_wire::{Actor, NodeId, Time};
+use watchfire_wire::{NodeId, Time};
 
+use super::courier::Courier;
+use super::evict::BarChange;
 use super::joining::Known;
-use super::transport::Datagram;
 use super::{Node, Phase};
-use crate::budget::Class;
 use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::ownership::{Ctx, Duties, Load};
-use crate::replica::{Frame, Out, Peer};
-use crate::swim;
+use crate::ownership::{Ctx, Duties, Load, View};
+use crate::replica::{Out, Peer};
+use crate::swim::{self, Member, State};
 
 impl Node {
     /// Tells the node's parts how much may be sent now, and whether this node is late.
@@ -133,11 +130,7 @@ impl Node {
             }
         }
         self.tend_overrides(now);
-        self.send_questions(now);
-        self.tend_looks(now);
-        self.send_weather(now);
-        self.send_set_messages(now);
-        self.feed_streams(now);
+        self.send_waiting(now);
         self.prepare(now);
         self.swim.set_digest(self.digest());
     }
@@ -230,7 +223,7 @@ impl Node {
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
-        let view = Self::view_of(&self.own);
+        let view = view_of(&self.own);
         let me = self.own.actor.node;
         self.with_duties(now, |duties, ctx| duties.set_member(ctx, me, Some(view)));
     }
@@ -264,7 +257,7 @@ impl Node {
                 to,
                 body,
                 rumors,
-            } => self.send(now, class, to, Body::Swim(body), rumors),
+            } => self.courier(now).send(class, to, Body::Swim(body), rumors),
             swim::Output::Admitted => {}
             swim::Output::Joined(actor) => {
                 if let Phase::Joining(joining) = &mut self.phase {
@@ -329,7 +322,8 @@ impl Node {
     fn carry_out_replica(&mut self, now: Time, out: Out) {
         match out {
             Out::Send { class, to, body } => {
-                self.send(now, class, to, Body::Replica(body), Vec::new());
+                self.courier(now)
+                    .send(class, to, Body::Replica(body), Vec::new());
             }
             Out::BulkConnect { conn, to, hello } => {
                 let me = self.own.actor;
@@ -368,7 +362,7 @@ impl Node {
         self.out.push_back(Output::PersistEpoch(me.epoch));
         self.out
             .push_back(Output::Event(Event::EpochTaken(me.epoch)));
-        let view = Self::view_of(&self.own);
+        let view = view_of(&self.own);
         self.with_duties(now, |duties, ctx| {
             duties.set_member(ctx, me.node, Some(view));
         });
@@ -380,7 +374,7 @@ impl Node {
             return;
         }
         self.peers_changed = true;
-        let view = self.swim.member(node).map(Self::view_of);
+        let view = self.swim.member(node).map(view_of);
         self.with_duties(now, |duties, ctx| duties.set_member(ctx, node, view));
     }
 
@@ -391,22 +385,6 @@ impl Node {
             self.overrides.set_peers(peers.clone());
             self.replicator.set_peers(peers);
             self.transport.gate.set_protocol(self.swim.protocol());
-        }
-    }
-
-    /// Sends frames of bulk answers as fast as the budget allows.
-    fn feed_streams(&mut self, now: Time) {
-        while self.replicator.has_frames() && self.transport.budget.grant_bulk(now) {
-            let Some(Frame { conn, body, last }) = self.replicator.next_frame() else {
-                return;
-            };
-            let me = self.own.actor;
-            if let Some(bytes) = self.transport.seal_bulk(now, me, body) {
-                self.out.push_back(Output::BulkSend { conn, bytes });
-            }
-            if last {
-                self.out.push_back(Output::BulkClose { conn });
-            }
         }
     }
 
@@ -422,86 +400,77 @@ impl Node {
             .collect()
     }
 
-    /// Sends questions and answers for second opinions: the first at once, what
-    /// comes soon after together.
-    fn send_questions(&mut self, now: Time) {
-        if now < self.next_questions || !self.duties.has_questions() {
-            return;
-        }
-        let spare = self.transport.spare(now);
-        let missing = 10_u32.saturating_sub(spare.tenths());
-        self.next_questions = now + limits::QUESTION_GAP * (1 + 2 * missing);
-        if !spare.has(Class::Opinion) {
-            return;
-        }
-        let most = limits::questions_per_datagram(self.config.datagram_bytes);
-        for (peer, questions) in self.duties.take_questions() {
-            let Some(to) = self.living_addr(peer) else {
-                continue;
-            };
-            for questions in questions.chunks(most) {
-                let questions = questions.to_vec();
-                let body = Body::Replica(Replica::Ask { questions });
-                self.send(now, Class::Opinion, to, body, Vec::new());
-            }
-        }
-        for (Actor { node, .. }, opinions) in self.duties.take_answers() {
-            let Some(to) = self.living_addr(node) else {
-                continue;
-            };
-            for opinions in opinions.chunks(most) {
-                let opinions = opinions.to_vec();
-                let body = Body::Replica(Replica::Opinion { opinions });
-                self.send(now, Class::Opinion, to, body, Vec::new());
-            }
-        }
-    }
-
-    /// Tells a few members how this node's probes fare.
-    fn send_weather(&mut self, now: Time) {
-        let Some(weather) = self.duties.take_weather() else {
-            return;
+    /// Sends what the node's parts have put by.
+    fn send_waiting(&mut self, now: Time) {
+        let mut courier = Courier {
+            now,
+            me: self.own.actor,
+            swim: &self.swim,
+            transport: &mut self.transport,
+            out: &mut self.out,
         };
-        let peers = self.peers();
-        let most = self.config.ownership.brake.peers.min(peers.len());
-        let first = self.rng.below(peers.len().max(1));
-        for peer in peers.iter().cycle().skip(first).take(most) {
-            let to = peer.addr;
-            let body = Body::Replica(Replica::Weather { weather });
-            self.send(now, Class::Opinion, to, body, Vec::new());
+        for send in self.overrides.take_sends() {
+            courier.send(send.class, send.to, Body::Overrides(send.body), Vec::new());
         }
+        courier.opinions(&mut self.duties, &mut self.questions_open_at);
+        courier.looks(&mut self.looks);
+        let members = self.config.ownership.brake.peers;
+        courier.weather(&mut self.duties, members, &mut self.rng);
+        courier.holdings(&mut self.duties);
+        courier.frames(&mut self.replicator);
     }
 
-    fn send_set_messages(&mut self, now: Time) {
-        for (node, body) in self.duties.holdings_mut().take_out() {
-            if let Some(to) = self.living_addr(node) {
-                self.send(now, Class::Pull, to, Body::Replica(body), Vec::new());
+    /// Runs what is due of operators' decisions, and does what they say of members.
+    fn tend_overrides(&mut self, now: Time) {
+        let others = match self.phase {
+            Phase::Joining(_) => None,
+            _ => Some(self.swim.living()),
+        };
+        let me = self.own.actor;
+        self.overrides.tick(now, me, others, &mut self.out);
+        for change in self.evictions.update(now, &mut self.overrides, &self.swim) {
+            match change {
+                BarChange::Out(node, notice) => {
+                    if let Some(notice) = notice {
+                        self.transport.send(now, notice, usize::MAX, &mut self.out);
+                    }
+                    self.swim.bar(node, &mut self.swim_out);
+                    self.replicator.bar(node);
+                    self.collector.forget(node);
+                    self.peers_changed = true;
+                }
+                BarChange::Back(node) => {
+                    self.swim.unbar(node);
+                    self.replicator.unbar(node);
+                }
             }
         }
+        if self.peers_changed {
+            self.settle(now);
+        }
     }
 
-    pub(super) fn living_addr(&self, node: NodeId) -> Option<SocketAddr> {
-        let member = self.swim.member(node)?;
-        member.state.is_living().then_some(member.addr)
+    const fn courier(&mut self, now: Time) -> Courier<'_> {
+        Courier {
+            now,
+            me: self.own.actor,
+            swim: &self.swim,
+            transport: &mut self.transport,
+            out: &mut self.out,
+        }
     }
+}
 
-    /// Sends a datagram, if what its class may send is not used up.
-    pub(super) fn send(
-        &mut self,
-        now: Time,
-        class: Class,
-        to: SocketAddr,
-        body: Body,
-        rumors: Vec<Rumor>,
-    ) {
-        let datagram = Datagram {
-            from: self.own.actor,
-            to,
-            class,
-            body,
-            rumors,
-        };
-        let out = &mut self.out;
-        self.transport.send(now, datagram, usize::MAX, out);
+/// What ownership needs to know of it.
+fn view_of(member: &Member) -> View {
+    View {
+        actor: member.actor,
+        living: member.state.is_living(),
+        suspect: member.state == State::Suspect,
+        capacity: member.profile.capacity,
+        draining: member.profile.draining,
+        healthy: member.profile.prober_healthy,
+        braked: member.profile.braked,
+        checks: member.profile.checks,
     }
 }

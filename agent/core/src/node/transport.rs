@@ -22,7 +22,7 @@ pub(super) struct Transport {
     pub(super) budget: Budget,
     counters: TransportCounters,
     /// Largest datagram, bytes.
-    datagram_bytes: usize,
+    pub(super) datagram_bytes: usize,
     /// Planted bugs.
     mutations: Mutations,
     /// No unknown key is named before this.

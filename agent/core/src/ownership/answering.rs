@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Answer, Opinion, Question};
-use watchfire_wire::{Actor, CheckId, NodeId, Time};
+use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
 use crate::limits;
 use crate::rate::Rate;
@@ -19,7 +19,7 @@ pub(super) struct Answering {
     /// With the answer, once there is one: the datagram that carried it may be
     /// lost, and then the question comes again. A peer may also be called late,
     /// so these outlive the question by the longest life of a round.
-    known: BTreeMap<(Actor, u64), Option<Answer>>,
+    known: BTreeMap<(Actor, u64), Option<Vote>>,
     /// Of each asker's present life the greatest question that has expired.
     /// Lives number their questions upwards, so nothing up to it is news: it
     /// came late, or somebody sent a captured datagram again.
@@ -110,7 +110,7 @@ impl Answering {
         }
         let full = self.by_time.len() >= limits::OPINIONS;
         if !able || full || !self.rate.take(now) {
-            self.answer(from, ask, check, Answer::Silent);
+            self.answer(from, ask, check, Vote::Silent);
             return Taken::Refused;
         }
         let pending = Pending {
@@ -138,7 +138,7 @@ impl Answering {
     }
 
     /// A probe thread answers. Whose question that was, if anybody still waits.
-    pub(super) fn probed(&mut self, id: u64, answer: Answer) -> Option<For> {
+    pub(super) fn probed(&mut self, id: u64, answer: Vote) -> Option<For> {
         let pending = self.pending.remove(&id)?;
         let Some((asker, ask)) = pending.asker else {
             return Some(For::Me);
@@ -215,7 +215,7 @@ impl Answering {
         self.spent.retain(|&node, _| is_member(node));
     }
 
-    fn answer(&mut self, to: Actor, ask: u64, check: CheckId, answer: Answer) {
+    fn answer(&mut self, to: Actor, ask: u64, check: CheckId, answer: Vote) {
         let opinion = Opinion { ask, check, answer };
         self.answers.entry(to).or_default().push(opinion);
     }
@@ -254,7 +254,7 @@ mod tests {
             answering.tick(now);
             if let Taken::Probe(id) = answering.asked(now, actor(2), question(7), true, LINGER) {
                 probes.push(at_ms);
-                assert_eq!(answering.probed(id, Answer::Pass), Some(For::Peer));
+                assert_eq!(answering.probed(id, Vote::Pass), Some(For::Peer));
             }
             if !answering.take_answers().is_empty() {
                 answered.push(at_ms);
@@ -274,7 +274,7 @@ mod tests {
         let taken = answering.asked(now, actor(2), question(1), false, LINGER);
         assert_eq!(taken, Taken::Refused);
         let answers = answering.take_answers();
-        assert_eq!(answers[&actor(2)][0].answer, Answer::Silent);
+        assert_eq!(answers[&actor(2)][0].answer, Vote::Silent);
         let probes = (2..5_000)
             .filter(|&ask| {
                 let taken = answering.asked(now, actor(2), question(ask), true, LINGER);

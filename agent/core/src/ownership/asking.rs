@@ -11,8 +11,8 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
-use watchfire_wire::message::replica::{Answer, Opinion, Question};
-use watchfire_wire::{CheckId, NodeId, Time};
+use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
@@ -64,7 +64,7 @@ pub(super) struct Heard {
     pub(super) complete: bool,
     pub(super) asked_at: Time,
     /// Who was asked, and what they said.
-    pub(super) said: Vec<(NodeId, Option<Answer>)>,
+    pub(super) said: Vec<(NodeId, Option<Vote>)>,
 }
 
 /// What a round goes by.
@@ -84,7 +84,7 @@ struct Round {
     subject: Subject,
     ask: u64,
     /// All that were asked, and what they said.
-    peers: SmallVec<[(NodeId, Option<Answer>); limits::PEERS_ASKED]>,
+    peers: SmallVec<[(NodeId, Option<Vote>); limits::PEERS_ASKED]>,
     asked_at: Time,
     ends: Time,
     due: Time,
@@ -94,14 +94,14 @@ struct Round {
 
 impl Round {
     /// How many have answered so.
-    fn count(&self, what: Answer) -> usize {
+    fn count(&self, what: Vote) -> usize {
         let given = self.peers.iter().filter(|(_, given)| *given == Some(what));
         given.count()
     }
 
     /// As many saw the origin fail as saw it pass.
     fn is_split(&self) -> bool {
-        let (agreed, dissented) = (self.count(Answer::Fail), self.count(Answer::Pass));
+        let (agreed, dissented) = (self.count(Vote::Fail), self.count(Vote::Pass));
         agreed > 0 && agreed == dissented && !self.waits()
     }
 
@@ -113,8 +113,8 @@ impl Round {
         let count = |what| u8::try_from(self.count(what)).unwrap_or(u8::MAX);
         Heard {
             ix: self.subject.ix,
-            agreed: count(Answer::Fail),
-            dissented: count(Answer::Pass),
+            agreed: count(Vote::Fail),
+            dissented: count(Vote::Pass),
             answered: self.peers.iter().any(|(_, given)| given.is_some()),
             complete: !self.waits(),
             asked_at: self.asked_at,
@@ -195,7 +195,7 @@ impl Asking {
         let waiting: Vec<CheckIx> = rounds.map(|(&ix, _)| ix).collect();
         waiting
             .into_iter()
-            .filter_map(|ix| self.say(terms, ix, node, Answer::Silent))
+            .filter_map(|ix| self.say(terms, ix, node, Vote::Silent))
             .collect()
     }
 
@@ -292,7 +292,7 @@ impl Asking {
         let Terms { now, config, peers } = terms;
         let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_split());
         let before = round.peers.len();
-        let silent = round.count(Answer::Silent);
+        let silent = round.count(Vote::Silent);
         let room = wanted
             .saturating_sub(before - silent)
             .min(limits::PEERS_CALLED - before);
@@ -321,20 +321,14 @@ impl Asking {
     }
 
     /// A peer has said what it will say.
-    fn say(
-        &mut self,
-        terms: Terms<'_>,
-        ix: CheckIx,
-        from: NodeId,
-        answer: Answer,
-    ) -> Option<Heard> {
+    fn say(&mut self, terms: Terms<'_>, ix: CheckIx, from: NodeId, answer: Vote) -> Option<Heard> {
         let mut round = self.take(ix)?;
         for (peer, given) in &mut round.peers {
             if *peer == from && given.is_none() {
                 *given = Some(answer);
             }
         }
-        if answer == Answer::Silent || round.is_split() {
+        if answer == Vote::Silent || round.is_split() {
             let _ = self.call(terms, &mut round);
         }
         if round.waits() {
@@ -388,7 +382,7 @@ mod tests {
         Terms { now, config, peers }
     }
 
-    fn opinion(asking: &Asking, answer: Answer) -> Opinion {
+    fn opinion(asking: &Asking, answer: Vote) -> Opinion {
         Opinion {
             ask: asking.next_ask,
             check: SUBJECT.check,
@@ -412,10 +406,10 @@ mod tests {
         assert_eq!(asked, Asked::Out { new: true });
         let first: Vec<u64> = asking.take_questions().keys().map(|node| node.0).collect();
         assert_eq!(first, [1, 2]);
-        assert_eq!(say(&mut asking, 1, Answer::Silent), (None, vec![3]));
-        assert_eq!(say(&mut asking, 2, Answer::Fail), (None, vec![]));
-        assert_eq!(say(&mut asking, 3, Answer::Pass), (None, vec![4]));
-        let (heard, _) = say(&mut asking, 4, Answer::Fail);
+        assert_eq!(say(&mut asking, 1, Vote::Silent), (None, vec![3]));
+        assert_eq!(say(&mut asking, 2, Vote::Fail), (None, vec![]));
+        assert_eq!(say(&mut asking, 3, Vote::Pass), (None, vec![4]));
+        let (heard, _) = say(&mut asking, 4, Vote::Fail);
         let heard = heard.expect("all have said what they will");
         assert_eq!((heard.agreed, heard.dissented), (2, 1));
         assert_eq!(asking.next_timeout(), Time::NEVER);

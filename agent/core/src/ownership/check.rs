@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, CheckId, Time, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, Time, Verdict};
 
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
@@ -107,7 +107,7 @@ pub(super) enum Basis {
 pub(super) struct Unmeasurable {
     pub(super) since: Time,
     pub(super) in_a_row: u32,
-    pub(super) reason: u8,
+    pub(super) reason: Cause,
     /// That it has lasted for long was seen to.
     pub(super) said: bool,
 }
@@ -116,7 +116,7 @@ pub(super) struct Unmeasurable {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Measured {
     pub(super) verdict: Verdict,
-    pub(super) reason: u8,
+    pub(super) reason: Cause,
     pub(super) contrary: u8,
     pub(super) latency_us: u32,
 }

@@ -9,8 +9,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Time, Vote};
 
 use super::asking::Heard;
 use super::config::OwnershipConfig;
@@ -193,8 +192,8 @@ impl Doubt {
     }
 
     /// One of those probes ended. True if this node sees again.
-    pub(super) fn saw(&mut self, answer: Answer) -> bool {
-        self.seen += usize::from(answer == Answer::Pass);
+    pub(super) fn saw(&mut self, answer: Vote) -> bool {
+        self.seen += usize::from(answer == Vote::Pass);
         self.blind && 2 * self.seen > self.rechecked
     }
 
@@ -256,9 +255,9 @@ mod tests {
         let checks = doubt.recheck(later, &config).map(Iterator::count);
         assert_eq!(checks, Some(config.blind_checks));
         doubt.rechecks(3);
-        assert!(!doubt.saw(Answer::Pass));
-        assert!(!doubt.saw(Answer::Fail));
-        assert!(doubt.saw(Answer::Pass));
+        assert!(!doubt.saw(Vote::Pass));
+        assert!(!doubt.saw(Vote::Fail));
+        assert!(doubt.saw(Vote::Pass));
         doubt.end();
         assert!(!doubt.is_blind());
         assert!(!doubt.has_reason(later, pop, Duration::MAX, &config));

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Answer, Hold, Opinion, Question, Weather};
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict};
+use watchfire_wire::message::replica::{Hold, Opinion, Question, Weather};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
 use super::answering::{Answering, For, Taken};
 use super::asking::Heard;
@@ -306,13 +306,13 @@ impl Duties {
     }
 
     /// A probe thread answers a question.
-    fn probed_once(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Answer) {
+    fn probed_once(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
         // Where everything fails here it says nothing of an origin.
         let of_other = self.answering.check_of(ask);
         let ix = of_other.and_then(|check| self.checks.ix(check));
-        let fails = ix.filter(|_| answer == Answer::Fail);
+        let fails = ix.filter(|_| answer == Vote::Fail);
         let answer = if fails.is_some_and(|ix| self.sees_nothing(ctx, ix)) {
-            Answer::Silent
+            Vote::Silent
         } else {
             answer
         };

@@ -4,8 +4,8 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Answer, Opinion, Question};
-use watchfire_wire::{CheckId, NodeId, Time};
+use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
 use super::asking::{Asked, Asking, Heard, Subject, Terms};
 use super::checks::Checks;
@@ -166,7 +166,7 @@ impl Opinions {
     }
 
     /// One of those probes ended. True if this node sees again.
-    pub(super) fn saw(&mut self, answer: Answer) -> bool {
+    pub(super) fn saw(&mut self, answer: Vote) -> bool {
         self.doubt.saw(answer)
     }
 

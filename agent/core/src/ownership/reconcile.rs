@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::replica::{Hold, Value};
-use watchfire_wire::{CheckId, Time, Unmeasured, Verdict};
+use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
 
 use super::brake::{Brake, Gate, Survey, failing, family_of};
 use super::case::Case;
@@ -150,7 +150,7 @@ impl Reconciler<'_, '_> {
     /// The others see the origin: whatever this node sees is its own trouble.
     pub(super) fn overruled(&mut self, ix: CheckIx, dissented: u8) {
         let standing = self.standing(ix);
-        self.give_up(ix, &standing, Unmeasured::Blind.code(), dissented);
+        self.give_up(ix, &standing, Unmeasured::Blind.cause(), dissented);
     }
 
     /// A node that stays late gives checks away, one at a time, where somebody
@@ -169,7 +169,7 @@ impl Reconciler<'_, '_> {
             let standing = self.standing(ix);
             if self.case(ix, &standing).has_alternative() {
                 self.ctx.counters.given_away += 1;
-                self.give_up(ix, &standing, Unmeasured::Late.code(), 0);
+                self.give_up(ix, &standing, Unmeasured::Late.cause(), 0);
                 return;
             }
         }
@@ -313,7 +313,7 @@ impl Reconciler<'_, '_> {
             // Others must know that somebody is at it.
             let stood = standing.verdict();
             if standing.evidence.is_none() && stood != Verdict::Unknown {
-                self.put_weak(ix, standing, stood, Unmeasured::Blind.code());
+                self.put_weak(ix, standing, stood, Unmeasured::Blind.cause());
             }
             return None;
         }
@@ -374,7 +374,7 @@ impl Reconciler<'_, '_> {
     }
 
     /// Writes that this node is at it and cannot tell.
-    fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: u8) {
+    fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: Cause) {
         self.put(ix, write::weak(verdict, reason, standing, self.stamp()));
         self.ctx.counters.weak_words += 1;
         let check = &mut self.checks[ix];
@@ -460,7 +460,7 @@ impl Reconciler<'_, '_> {
             // Of many that measure nothing few are reported: the rest has the same reason.
             let (reason, in_a_row) = probing
                 .unmeasured
-                .map_or((Unmeasured::Late.code(), 0), |it| (it.reason, it.in_a_row));
+                .map_or((Unmeasured::Late.cause(), 0), |it| (it.reason, it.in_a_row));
             self.ctx.counters.outcomes_overdue += 1;
             self.take_unmeasured(ix, reason, in_a_row + 1);
         }
@@ -479,7 +479,7 @@ impl Reconciler<'_, '_> {
     /// try: at once if it has never measured it, after a few times otherwise.
     /// Where nobody is known to be at it, it says that it is, and that it cannot
     /// tell.
-    fn take_unmeasured(&mut self, ix: CheckIx, reason: u8, in_a_row: u32) {
+    fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
         let limit = if check.measured_before {
@@ -519,14 +519,14 @@ impl Reconciler<'_, '_> {
 
     /// Nobody has been able to measure a check for long: what was known of it
     /// is known no more.
-    fn forget_verdict(&mut self, ix: CheckIx, reason: u8) {
+    fn forget_verdict(&mut self, ix: CheckIx, reason: Cause) {
         let standing = self.standing(ix);
         let weak = standing.evidence == Some(self.ctx.me()) && standing.is_weak();
         if !weak || standing.verdict() == Verdict::Unknown {
             return;
         }
         let reason = if self.roster.ranks().eligible() > 1 {
-            Unmeasured::Nobody.code()
+            Unmeasured::Nobody.cause()
         } else {
             reason
         };
@@ -534,12 +534,12 @@ impl Reconciler<'_, '_> {
     }
 
     /// Declines a check for a while that grows with each time.
-    fn give_up(&mut self, ix: CheckIx, standing: &Standing, reason: u8, dissented: u8) {
+    fn give_up(&mut self, ix: CheckIx, standing: &Standing, reason: Cause, dissented: u8) {
         self.stop(ix, Release::Declined);
         let (now, config) = (self.ctx.now, self.ctx.config);
         // A moment's lateness is soon over, and then each check given up for it moves
         // back: early, while the POP is busy anyway, and not into the calm after it.
-        let brief = reason == Unmeasured::Late.code() && !self.lateness.lasts(now);
+        let brief = reason == Unmeasured::Late.cause() && !self.lateness.lasts(now);
         let retry = if brief {
             config.retry_late
         } else {

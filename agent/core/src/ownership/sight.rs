@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{Reason, Time};
+use watchfire_wire::{Cause, Reason, Time};
 
 /// What a probe of a check showed of the path to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,12 +23,12 @@ pub(super) struct Sight {
 impl Sight {
     /// A measured outcome of a check, good until then or not. True if it is the
     /// first failure of a good one.
-    pub(super) fn see(&mut self, now: Time, good: bool, reason: u8, took: Duration) -> bool {
-        if reason == Reason::Silent.code() {
+    pub(super) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {
+        if reason == Reason::Silent.cause() {
             self.failing = false;
             return false;
         }
-        let fails = !Reason::from_code(reason).is_some_and(Reason::is_answer);
+        let fails = !reason.reason().is_some_and(Reason::is_answer);
         let first = fails && !self.failing && good;
         if first {
             self.failed_at = Some(now - took);

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{NodeId, Unmeasured, Verdict};
+use watchfire_wire::{NodeId, Verdict};
 
 use super::check::Check;
 use super::context::Ctx;
@@ -73,5 +73,5 @@ pub(super) fn declined(check: &Check, store: &Store, roster: &Roster) -> Decline
 
 /// A weak word keeps the verdict that stood and says why nobody can confirm it.
 pub(super) fn is_weak(word: Word) -> bool {
-    Unmeasured::from_code(word.slot.value.reason).is_some()
+    word.slot.value.reason.unmeasured().is_some()
 }

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Unmeasured, Verdict};
 
 use super::*;
 use crate::io::{Carried, CheckMeta, Output, Report, ReportKind};
@@ -129,7 +129,7 @@ impl Bench {
             n,
             ReportKind::Measured {
                 verdict,
-                reason: u8::from(verdict == Verdict::Down),
+                reason: Cause::from_code(u8::from(verdict == Verdict::Down)),
                 contrary: 0,
                 latency_us: 1,
             },
@@ -233,7 +233,7 @@ fn what_was_never_measured_is_given_up_at_once_and_what_was_at_the_third() {
         .filter(|&n| bench.duties.checks().is_probed(check(n)))
         .collect();
     let late = |in_a_row| ReportKind::Unmeasured {
-        reason: Unmeasured::Late.code(),
+        reason: Unmeasured::Late.cause(),
         in_a_row,
     };
     bench.tell(mine[0], late(1));
@@ -262,7 +262,7 @@ fn a_late_node_gives_up_little_at_a_time() {
     bench.late = true;
     let held = bench.duties.probing();
     for &n in &mine {
-        let reason = Unmeasured::Late.code();
+        let reason = Unmeasured::Late.cause();
         let kind = ReportKind::Unmeasured {
             reason,
             in_a_row: 3,
@@ -284,7 +284,7 @@ fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
         .unwrap();
     let probes = |bench: &Bench| bench.duties.checks().is_probed(check(mine));
     bench.late = true;
-    let reason = Unmeasured::Late.code();
+    let reason = Unmeasured::Late.cause();
     let kind = ReportKind::Unmeasured {
         reason,
         in_a_row: 1,
@@ -400,7 +400,7 @@ fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
 fn an_origin_that_nobody_can_measure_says_why() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
-    let reason = Unmeasured::NetUnreachable.code();
+    let reason = Unmeasured::NetUnreachable.cause();
     // The probe threads report the first few, and then ever fewer.
     for in_a_row in 1..5 {
         bench.tell(0, ReportKind::Unmeasured { reason, in_a_row });

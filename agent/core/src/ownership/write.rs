@@ -2,7 +2,7 @@
 //! what. Pure functions of what is known.
 
 use watchfire_wire::message::replica::{Hold, Value};
-use watchfire_wire::{NodeId, Reason, Time, Verdict};
+use watchfire_wire::{Cause, NodeId, Reason, Time, Verdict};
 
 use super::check::{Measured, Probing};
 use super::standing::{Standing, is_weak};
@@ -110,7 +110,7 @@ pub(super) fn measured(
 
 /// That this node is at it and cannot tell. The verdict that stood goes on standing, for
 /// that nobody measures now says nothing against it.
-pub(super) fn weak(verdict: Verdict, reason: u8, standing: &Standing, stamp: Stamp) -> Value {
+pub(super) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|word| word.slot.value);
     let kept = stood.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
@@ -126,7 +126,7 @@ pub(super) fn weak(verdict: Verdict, reason: u8, standing: &Standing, stamp: Sta
 }
 
 /// That this node has given the check up, for this reason and with so many who dissented.
-pub(super) fn given_up(reason: u8, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
+pub(super) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|word| word.slot.value);
     Value {
         verdict: standing.verdict(),
@@ -142,8 +142,8 @@ pub(super) fn given_up(reason: u8, dissented: u8, standing: &Standing, stamp: St
 
 /// Whether an outcome that agrees with the verdict says otherwise than the last
 /// word whether the origin is degraded.
-fn tells_degraded(measured: &Measured, said: u8) -> bool {
-    let degraded = |reason| reason == Reason::Degraded.code();
+fn tells_degraded(measured: &Measured, said: Cause) -> bool {
+    let degraded = |reason| reason == Reason::Degraded.cause();
     measured.contrary == 0
         && measured.verdict == Verdict::Up
         && degraded(measured.reason) != degraded(said)
@@ -175,7 +175,7 @@ mod tests {
                 hold: Hold::Live,
                 value: Value {
                     verdict,
-                    reason: 0,
+                    reason: Cause::PASSED,
                     contrary: 0,
                     agreed: 0,
                     dissented: 0,
@@ -206,7 +206,7 @@ mod tests {
             let mut probing = Probing::new(Basis::Shadow, Time::ZERO, Time::NEVER);
             let measured = Measured {
                 verdict,
-                reason: 0,
+                reason: Cause::PASSED,
                 contrary,
                 latency_us: 1,
             };

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::hash::Hasher;
 
 use watchfire_wire::message::replica::{Head, Hold, Slot, Value};
-use watchfire_wire::{Actor, CheckId, NodeId, Unmeasured, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Ends a chain.
@@ -53,7 +53,7 @@ pub(super) struct Cell {
     pub(super) log: u32,
     pub(super) hold: Hold,
     pub(super) verdict: Verdict,
-    pub(super) reason: u8,
+    pub(super) reason: Cause,
     pub(super) contrary: u8,
     pub(super) agreed: u8,
     pub(super) dissented: u8,
@@ -74,7 +74,7 @@ impl Cell {
         log: NIL,
         hold: Hold::Live,
         verdict: Verdict::Unknown,
-        reason: 0,
+        reason: Cause::PASSED,
         contrary: 0,
         agreed: 0,
         dissented: 0,
@@ -137,7 +137,7 @@ impl Cell {
             u64::from_le_bytes([
                 self.hold as u8,
                 self.verdict.code(),
-                self.reason,
+                self.reason.code(),
                 self.contrary,
                 self.agreed,
                 self.dissented,
@@ -153,7 +153,7 @@ impl Cell {
 
     /// It says that its author could not measure.
     pub(super) fn is_weak(&self) -> bool {
-        Unmeasured::from_code(self.reason).is_some()
+        self.reason.unmeasured().is_some()
     }
 }
 

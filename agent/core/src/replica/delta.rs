@@ -200,7 +200,7 @@ pub const LAST: Actor = Actor {
 
 /// A range of actors, both ends within.
 #[must_use]
-#[cfg(any(test, feature = "mutations"))]
+#[cfg(any(test, feature = "exhaustive"))]
 pub(super) const fn cover(first: Actor, last: Actor) -> Cover {
     Cover { first, last }
 }

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
 use watchfire_wire::message::replica::{Claim, Delta, Floor, Value};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::delta::{FIRST, LAST};
@@ -475,7 +475,7 @@ const fn value(node: u8, flip: u8) -> Value {
         } else {
             Verdict::Up
         },
-        reason: 0,
+        reason: Cause::PASSED,
         contrary: 0,
         agreed: 0,
         dissented: 0,
@@ -497,7 +497,6 @@ mod tests {
         assert!(walk.states > 10_000, "{}", walk.states);
     }
 
-    #[cfg(feature = "mutations")]
     #[test]
     fn a_rule_taken_out_is_noticed() {
         use crate::mutations::Mutation;

@@ -12,7 +12,7 @@ mod compare;
 mod config;
 mod context;
 mod delta;
-#[cfg(any(test, feature = "mutations"))]
+#[cfg(any(test, feature = "exhaustive"))]
 pub mod exhaustive;
 mod fetch;
 mod floors;

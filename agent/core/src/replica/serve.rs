@@ -188,6 +188,7 @@ const fn without_slots(delta: &Delta) -> Delta {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_wire::Cause;
     use watchfire_wire::message::replica::{Hold, Value};
     use watchfire_wire::{CheckId, NodeId, Verdict};
 
@@ -251,7 +252,7 @@ mod tests {
             hold: Hold::Live,
             value: Value {
                 verdict: Verdict::Up,
-                reason: 0,
+                reason: Cause::PASSED,
                 contrary: 0,
                 agreed: 0,
                 dissented: 0,

@@ -86,6 +86,7 @@ pub(super) fn foreign(arena: &Arena, node: NodeId) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_wire::Cause;
     use watchfire_wire::message::replica::{Hold, Slot, Value};
     use watchfire_wire::{Actor, Verdict};
 
@@ -116,7 +117,7 @@ mod tests {
                 hold: Hold::Live,
                 value: Value {
                     verdict: Verdict::Up,
-                    reason: 0,
+                    reason: Cause::PASSED,
                     contrary: 0,
                     agreed: 0,
                     dissented: 0,

@@ -492,7 +492,7 @@ impl Store {
         xxh3_64(&bytes)
     }
 
-    #[cfg(any(test, feature = "mutations"))]
+    #[cfg(any(test, feature = "exhaustive"))]
     pub(super) const fn mutations(&self) -> Mutations {
         self.mutations
     }

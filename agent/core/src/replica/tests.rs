@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use watchfire_wire::message::replica::{Delta, Hold, Value};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use super::delta::{Answer, FIRST, LAST, cover};
 use super::{Applied, Collect, Store};
@@ -24,7 +24,7 @@ fn check(n: u64) -> CheckId {
 fn value(n: u64) -> Value {
     Value {
         verdict: Verdict::from_code((n % 3) as u8).expect("below 3"),
-        reason: (n % 200) as u8,
+        reason: Cause::from_code((n % 200) as u8),
         contrary: 0,
         agreed: 0,
         dissented: 0,

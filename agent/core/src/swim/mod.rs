@@ -162,6 +162,11 @@ impl Swim {
         self.due = self.next_timeout().max(now);
     }
 
+    /// The other members that live, in order.
+    pub(crate) fn living_ids(&self) -> &[NodeId] {
+        self.router.members.living_ids()
+    }
+
     /// When to call [`tick`](Self::tick) next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {

@@ -19,9 +19,8 @@ use watchfire_core::node::{Node, NodeConfig};
 use watchfire_core::overrides::{Decided, Decision, Kept, Op, Request};
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, TAG_BYTES};
-use watchfire_wire::message::replica::Answer;
 use watchfire_wire::message::{ArchivedBody, access};
-use watchfire_wire::{CheckId, First, NodeId, Reason, Time, Verdict};
+use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Verdict, Vote};
 
 pub const INTERVAL: Duration = Duration::from_secs(1);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
@@ -476,11 +475,11 @@ impl Pop {
             } => {
                 if self.hosts[host].starts == start {
                     let answer = if self.unmeasurable.contains(&(host, check)) {
-                        Answer::Silent
+                        Vote::Silent
                     } else if self.passes(host, check) {
-                        Answer::Pass
+                        Vote::Pass
                     } else {
-                        Answer::Fail
+                        Vote::Fail
                     };
                     self.report(host, check, 0, ReportKind::Opinion { ask, answer });
                 }
@@ -524,7 +523,7 @@ impl Pop {
         } else if unmeasurable {
             prober.unmeasured += 1;
             Some(ReportKind::Unmeasured {
-                reason: 131,
+                reason: Cause::from_code(131),
                 in_a_row: prober.unmeasured,
             })
         } else {
@@ -545,9 +544,9 @@ impl Pop {
             attend.then_some(ReportKind::Measured {
                 verdict: prober.verdict,
                 reason: if passes {
-                    Reason::Passed.code()
+                    Reason::Passed.cause()
                 } else {
-                    Reason::ConnectRefused.code()
+                    Reason::ConnectRefused.cause()
                 },
                 contrary: prober.run,
                 latency_us: 300,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use watchfire_core::overrides::{DecisionId, Op};
+use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::check::{CheckSpec, HealthRule};
 use watchfire_table::{HeapHome, HeapReader, WriterOptions};
 use watchfire_wire::Actor;
@@ -21,7 +22,9 @@ struct Bed {
 }
 
 fn add(checks: &mut BTreeMap<CheckId, Arc<CheckSpec>>, port: u16) -> CheckId {
-    let spec = CheckSpec::tcp(([127, 0, 0, 1], port).into());
+    let spec = CheckDraft::tcp(([127, 0, 0, 1], port).into())
+        .build()
+        .unwrap();
     let id = spec.id();
     checks.insert(id, Arc::new(spec));
     id
@@ -103,7 +106,7 @@ impl Bed {
         let id = self.publisher.catalogue().checks_of(name).unwrap().ids()[place];
         let what = Published {
             verdict,
-            reason: reason.code(),
+            reason: reason.cause(),
             since_ms,
             latency_us: 6,
             owner: OTHER,
@@ -259,14 +262,14 @@ fn a_refused_check_says_so_and_nothing_else_does() {
     let allowed = bed.origins.clone();
     let change = OriginChange::between(allowed.as_ref(), &refused);
     bed.publisher.configure(&change, 5);
-    let denied = (TableVerdict::Unknown, Unmeasured::Denied.code());
+    let denied = (TableVerdict::Unknown, Unmeasured::Denied.cause());
     assert_eq!(reason(&bed), denied);
     bed.publish("a", Verdict::Up);
     assert_eq!(reason(&bed), denied, "what is refused has no verdict");
     assert_eq!(bed.publisher.catalogue().refused(), 1);
     let change = OriginChange::between(Some(&refused), allowed.as_ref().unwrap());
     bed.publisher.configure(&change, 6);
-    let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.code());
+    let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.cause());
     assert_eq!(reason(&bed), not_yet);
     bed.publish("a", Verdict::Up);
     assert_eq!(bed.shown("a"), Some((TableVerdict::Up, false)));
@@ -277,12 +280,13 @@ fn until_outcomes_decide_proxies_are_told_the_initial_verdict() {
     let mut bed = Bed::new();
     let mut origins = Origins::default();
     for (name, port, initial) in [("a", 80, Verdict::Down), ("b", 81, Verdict::Up)] {
-        let mut spec = CheckSpec::tcp(([127, 0, 0, 1], port).into());
+        let mut spec = CheckDraft::tcp(([127, 0, 0, 1], port).into());
         spec.rule = HealthRule::Window {
             window: 5,
             threshold: 3,
             initial,
         };
+        let spec = spec.build().unwrap();
         origins.names.insert(name.into(), spec.id().into());
         origins.checks.insert(spec.id(), Arc::new(spec));
     }

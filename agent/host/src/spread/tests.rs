@@ -1,6 +1,6 @@
 //! Checks of several addresses, between a core and probe threads that are played.
 
-use watchfire_probe_core::{Health, HostName};
+use watchfire_probe_core::{CheckDraft, Health, HostName};
 
 use super::*;
 
@@ -17,11 +17,13 @@ struct Bed {
 
 impl Bed {
     fn new(addresses: Addresses, at: &[[u8; 4]]) -> Self {
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             name: Some(HostName::parse("a.example").unwrap()),
             addresses,
-            ..CheckSpec::tcp(([0, 0, 0, 0], 80).into())
-        };
+            ..CheckDraft::tcp(([0, 0, 0, 0], 80).into())
+        }
+        .build()
+        .unwrap();
         let mut bed = Self {
             spreads: Spreads::default(),
             spec: Arc::new(spec),
@@ -37,7 +39,7 @@ impl Bed {
 
     fn at(&self, at: &[[u8; 4]]) -> Arc<CheckSpec> {
         let addresses: Vec<_> = at.iter().map(|ip| (*ip, 0).into()).collect();
-        Arc::new(self.spec.at_all(&addresses))
+        Arc::new(self.spec.at_all(&addresses).build().unwrap())
     }
 
     fn tell(&mut self, what: Probing) -> Option<Report> {
@@ -246,12 +248,12 @@ fn a_question_is_answered_once_all_addresses_were_asked() {
         || Addresses::Any(Arc::from([])),
     );
     for (addresses, first, second, answer) in [
-        (all(), refused, Outcome::Pass, Answer::Fail),
-        (any(), refused, Outcome::Pass, Answer::Pass),
-        (any(), refused, silent, Answer::Silent),
+        (all(), refused, Outcome::Pass, Vote::Fail),
+        (any(), refused, Outcome::Pass, Vote::Pass),
+        (any(), refused, silent, Vote::Silent),
         // Who reaches one of two does not know that both pass.
-        (all(), Outcome::Pass, silent, Answer::Silent),
-        (any(), Outcome::Pass, silent, Answer::Pass),
+        (all(), Outcome::Pass, silent, Vote::Silent),
+        (any(), Outcome::Pass, silent, Vote::Pass),
     ] {
         let mut bed = Bed::new(addresses, &[A, B]);
         let ask = Probing::Ask {
@@ -264,7 +266,7 @@ fn a_question_is_answered_once_all_addresses_were_asked() {
         assert_eq!(bed.told.len(), 2);
         let says = |outcome| ReportKind::Opinion {
             ask: 9,
-            answer: Answer::Silent,
+            answer: Vote::Silent,
             outcome,
             phases: Phases::default(),
         };

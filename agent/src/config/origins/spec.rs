@@ -10,7 +10,7 @@ use watchfire_probe_core::check::{
 use watchfire_probe_core::keys::{self, KeyError, Keys, Value};
 use watchfire_probe_core::kind::usual_port;
 use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
-use watchfire_probe_core::{Egress, HostName, Kind, ProxyHeader, TlsSpec};
+use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsSpec};
 use watchfire_wire::Verdict;
 
 use super::super::duration;
@@ -31,7 +31,7 @@ pub(super) fn read(
     let read = read_keys(layers);
     let spec = read.map_err(|error| layers.error(&error))?;
     layers.refuse_the_rest(spec.kind_key(), taken, is_last)?;
-    spec.validate().map_err(|error| match error {
+    let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
         other => {
             let [key, otherwise] = keys_of(&other);
@@ -72,7 +72,7 @@ fn nothing_is_lost(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyE
     Ok(())
 }
 
-fn read_keys(layers: &mut Layers<'_>) -> Result<CheckSpec, KeyError> {
+fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
     let kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
     let knows_ports = usual_port(&kind) != Some(0);
     let Where { name, target, zone } = Where::read(layers, knows_ports)?;
@@ -113,7 +113,7 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckSpec, KeyError> {
     }
     let interval = span(layers, "interval")?.unwrap_or(DEFAULT_INTERVAL);
     let addresses = addresses(layers, name.is_some())?;
-    Ok(CheckSpec {
+    Ok(CheckDraft {
         target,
         name,
         addresses,

@@ -162,7 +162,7 @@ fn of_many_that_may_not_be_probed_some_are_named() {
     let mut set = OriginSet::default();
     for index in 0..DENIED_NAMED + 2 {
         let name: Arc<str> = format!("o{index}").into();
-        let id = CheckSpec::tcp(([127, 0, 0, 1], 80).into()).id();
+        let id = watchfire_probe_core::CheckDraft::tcp(([127, 0, 0, 1], 80).into()).id();
         set.origins.names.insert(Arc::clone(&name), id.into());
         let because: Arc<str> = "no".into();
         let reason = Unmeasured::Denied;

@@ -147,6 +147,11 @@ impl Page {
             "cause",
             &ailments,
         )?;
+        self.records(put)
+    }
+
+    /// What the log and the recorder hold, and have lost.
+    fn records(&self, put: &mut Put<'_, '_>) -> Done {
         put.count(
             "log_lines_lost",
             "Log lines dropped because nobody read them.",

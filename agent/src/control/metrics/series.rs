@@ -11,7 +11,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::config::Chosen;
 use crate::gossip::status::Status;
 use crate::limits::ORIGIN_SERIES;
-use crate::reason::reason_key;
 
 /// One origin's.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,7 +76,7 @@ impl Origin {
         Self {
             name,
             verdict: entry.verdict.as_str(),
-            reason: reason_key(entry.reason),
+            reason: entry.reason.key(),
             since_s: seconds(entry.since_ms, 1e3),
             latency_s: seconds(u64::from(entry.latency_us), 1e6),
         }
@@ -107,7 +106,7 @@ impl<'a> Speaker<'a> {
         if entry.owner != Some(self.me) {
             return false;
         }
-        if self.living.is_empty() || SAID_BY_ALL.iter().all(|it| it.code() != entry.reason) {
+        if self.living.is_empty() || SAID_BY_ALL.iter().all(|it| it.cause() != entry.reason) {
             return true;
         }
         let turn = xxh3_64(name.as_bytes()) % self.living.len() as u64;
@@ -124,13 +123,14 @@ fn seconds(count: u64, per_second: f64) -> f64 {
 mod tests {
     use glob::Pattern;
     use watchfire_table::Flags;
+    use watchfire_wire::Cause;
     use watchfire_wire::Reason;
 
     use super::*;
 
     const ME: NodeId = NodeId(1);
 
-    fn entry(verdict: TableVerdict, reason: u8, owner: NodeId) -> Entry {
+    fn entry(verdict: TableVerdict, reason: Cause, owner: NodeId) -> Entry {
         Entry {
             verdict,
             flags: Flags::NONE,
@@ -155,7 +155,7 @@ mod tests {
         let members = [1, 2, 3].map(NodeId);
         let mut shown = Vec::new();
         for me in members {
-            let no_way = entry(TableVerdict::Unknown, Unmeasured::NoWay.code(), me);
+            let no_way = entry(TableVerdict::Unknown, Unmeasured::NoWay.cause(), me);
             let all = (0..100).map(|n| (format!("o{n}").into_bytes(), no_way));
             let of = Origins::of(all.collect(), &speaker(me, &members), &Chosen::default());
             assert!((10..60).contains(&of.shown.len()), "{}", of.shown.len());
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_reference_is_no_origin() {
-        let down = entry(TableVerdict::Down, Reason::ConnectTimeout.code(), ME);
+        let down = entry(TableVerdict::Down, Reason::ConnectTimeout.cause(), ME);
         let entries = ["shop", "world-1"].map(|name| (name.as_bytes().to_vec(), down));
         let of = Origins::of(entries.to_vec(), &speaker(ME, &[ME]), &Chosen::default());
         assert_eq!((&*of.shown[0].name, of.shown.len()), ("shop", 1));
@@ -180,10 +180,10 @@ mod tests {
 
     #[test]
     fn only_ones_own_trouble_and_what_was_chosen_has_series() {
-        let refused = Reason::ConnectRefused.code();
+        let refused = Reason::ConnectRefused.cause();
         let entries = [
-            ("up", entry(TableVerdict::Up, 0, ME)),
-            ("chosen", entry(TableVerdict::Up, 0, ME)),
+            ("up", entry(TableVerdict::Up, Cause::PASSED, ME)),
+            ("chosen", entry(TableVerdict::Up, Cause::PASSED, ME)),
             ("down", entry(TableVerdict::Down, refused, ME)),
             ("elsewhere", entry(TableVerdict::Down, refused, NodeId(2))),
         ];
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn the_number_of_series_is_bounded_and_what_is_left_out_is_counted() {
-        let down = entry(TableVerdict::Down, 1, ME);
+        let down = entry(TableVerdict::Down, Cause::from_code(1), ME);
         let entries = (0..ORIGIN_SERIES + 7).map(|n| (format!("o{n}").into_bytes(), down));
         let origins = Origins::of(entries.collect(), &speaker(ME, &[ME]), &Chosen::default());
         assert_eq!((origins.shown.len(), origins.left_out), (ORIGIN_SERIES, 7));

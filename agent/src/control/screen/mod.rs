@@ -26,7 +26,6 @@ use crate::gossip::status::{Latency, latency};
 use crate::limits::{
     FOLLOW_AGAIN, FOLLOW_EVERY, FOLLOW_IDLE, FOLLOW_WAIT, FOLLOWERS, GLANCE_EVERY, SCREEN_EVENTS,
 };
-use crate::reason::reason_key;
 use crate::recorder::{Query, Record};
 
 /// What a screen has seen already.
@@ -278,7 +277,7 @@ impl Rows {
                 &mut reasons,
                 entry.reason,
                 &mut columns.reasons,
-                || reason_key(entry.reason).to_owned(),
+                || entry.reason.key().to_owned(),
             ));
             columns
                 .owner

@@ -352,11 +352,11 @@ mod reasons {
     use std::ffi::CString;
     use std::sync::LazyLock;
 
-    use watchfire_table::entry::reason_words;
+    use watchfire_table::Cause;
 
     pub(super) static WORDS: LazyLock<Vec<CString>> = LazyLock::new(|| {
         (0..=u8::MAX)
-            .map(|code| CString::new(reason_words(code)).unwrap_or_default())
+            .map(|code| CString::new(Cause::from_code(code).words()).unwrap_or_default())
             .collect()
     });
 }

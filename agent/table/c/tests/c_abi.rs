@@ -17,8 +17,8 @@ use watchfire_table::{
     Condition, Cursor, Entry, Flags, PopState, Reader, TableVerdict, Usage, WhenStale, Writer,
     monotonic_ns,
 };
-use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
+use watchfire_wire::{Cause, NodeId};
 
 /// How to link.
 #[derive(Clone, Copy)]
@@ -133,7 +133,7 @@ fn c_reads_what_rust_wrote() {
         let entry = Entry {
             verdict,
             flags,
-            reason: verdict as u8,
+            reason: Cause::from_code(verdict as u8),
             since_ms: 1_700_000_000_123,
             latency_us: 4_321,
             owner: Some(owner),

@@ -3,7 +3,7 @@
 
 use tempfile::TempDir;
 use watchfire_table::{Entry, Flags, TableVerdict, WriterOptions};
-use watchfire_wire::{Actor, NodeId};
+use watchfire_wire::{Actor, Cause, NodeId};
 
 /// A folder in memory, removed at the end.
 pub(crate) fn folder() -> TempDir {
@@ -37,7 +37,7 @@ pub(crate) fn entry(n: u64) -> Entry {
     Entry {
         verdict: verdicts[(n % 4) as usize],
         flags: Flags((n % 16) as u8),
-        reason: (n % 251) as u8,
+        reason: Cause::from_code((n % 251) as u8),
         since_ms: n & ((1 << 48) - 1),
         latency_us: (n as u32).wrapping_mul(2_654_435_761),
         owner: None,

@@ -5,13 +5,13 @@ use core::net::SocketAddr;
 use watchfire_wire::CheckId;
 
 use super::addresses::Addresses;
+use super::draft::CheckDraft;
 use super::encoding::Canonical;
 use super::rule::HealthRule;
-use super::spec::CheckSpec;
 use crate::egress::Egress;
 use crate::stream::proxy::ProxyHeader;
 
-impl CheckSpec {
+impl CheckDraft {
     /// The check's name: the hash of its [canonical bytes](Self::canonical).
     #[must_use]
     pub fn id(&self) -> CheckId {

@@ -19,8 +19,8 @@ fn target() -> SocketAddr {
     "192.0.2.7:8080".parse().unwrap()
 }
 
-fn with_http(change: impl FnOnce(&mut http::Spec)) -> CheckSpec {
-    let mut spec = CheckSpec::http(target(), "/health");
+fn with_http(change: impl FnOnce(&mut http::Spec)) -> CheckDraft {
+    let mut spec = CheckDraft::http(target(), "/health");
     if let Kind::Http(http) = &mut spec.kind {
         change(http);
     }
@@ -29,10 +29,10 @@ fn with_http(change: impl FnOnce(&mut http::Spec)) -> CheckSpec {
 
 #[test]
 fn the_defaults_are_valid() {
-    assert_eq!(CheckSpec::tcp(target()).validate(), Ok(()));
-    assert_eq!(CheckSpec::http(target(), "/").validate(), Ok(()));
+    assert_eq!(CheckDraft::tcp(target()).validate(), Ok(()));
+    assert_eq!(CheckDraft::http(target(), "/").validate(), Ok(()));
     assert_eq!(
-        CheckSpec::http("[2001:db8::1]:80".parse().unwrap(), "/").validate(),
+        CheckDraft::http("[2001:db8::1]:80".parse().unwrap(), "/").validate(),
         Ok(())
     );
 }
@@ -46,50 +46,50 @@ fn the_name_follows_the_content_and_only_the_content() {
             options: None,
         })
     };
-    let base = CheckSpec::http(target(), "/health");
+    let base = CheckDraft::http(target(), "/health");
     let fast = Some(Duration::from_millis(600));
     let by = |change: fn(&mut Egress)| {
         let mut egress = Box::<Egress>::default();
         change(&mut egress);
-        CheckSpec {
+        CheckDraft {
             egress: Some(egress),
             ..base.clone()
         }
     };
     let variants = [
-        CheckSpec::tcp(target()),
+        CheckDraft::tcp(target()),
         base.clone(),
         with_http(|http| http.method = Method::Head),
         with_http(|http| http.path = "/healthz".into()),
         with_http(|http| http.host = "a.example".into()),
         with_http(|http| http.expect = "200".parse().unwrap()),
         with_http(|http| http.reuse = true),
-        CheckSpec {
+        CheckDraft {
             tls: tls("a.example", true),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             tls: tls("a.example", false),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             tls: tls("a.example", false),
-            ..CheckSpec::tcp(target())
+            ..CheckDraft::tcp(target())
         },
-        CheckSpec {
+        CheckDraft {
             kind: Kind::Tcp(tcp::Spec { half_open: false }),
-            ..CheckSpec::tcp(target())
+            ..CheckDraft::tcp(target())
         },
         // A byte moved from one text to the next one.
         with_http(|http| {
             http.path = "/health1".into();
             http.host = "92.0.2.7:8080".into();
         }),
-        CheckSpec {
+        CheckDraft {
             proxy: Some(ProxyHeader::V1),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             proxy: Some(ProxyHeader::V2),
             ..base.clone()
         },
@@ -97,27 +97,27 @@ fn the_name_follows_the_content_and_only_the_content() {
         by(|egress| egress.interface = Some("192.0.2.7".to_owned())),
         by(|egress| egress.mark = Some(7)),
         by(|egress| egress.dscp = Some(7)),
-        CheckSpec {
+        CheckDraft {
             fast_interval: fast,
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             down_interval: fast,
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             interval: Duration::from_secs(2),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             timeout: Duration::from_millis(400),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             rule: HealthRule::RiseFall { rise: 3, fall: 3 },
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             rule: HealthRule::Window {
                 window: 5,
                 threshold: 3,
@@ -125,24 +125,24 @@ fn the_name_follows_the_content_and_only_the_content() {
             },
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             target: "192.0.2.7:8081".parse().unwrap(),
             ..base.clone()
         },
-        CheckSpec {
+        CheckDraft {
             target: "[2001:db8::1]:8080".parse().unwrap(),
             ..base.clone()
         },
         named("a.example", &base),
         named("b.example", &base),
     ];
-    let ids: HashSet<CheckId> = variants.iter().map(CheckSpec::id).collect();
+    let ids: HashSet<CheckId> = variants.iter().map(CheckDraft::id).collect();
     assert_eq!(ids.len(), variants.len());
-    assert_eq!(base.id(), CheckSpec::http(target(), "/health").id());
+    assert_eq!(base.id(), CheckDraft::http(target(), "/health").id());
 }
 
-fn named(name: &str, like: &CheckSpec) -> CheckSpec {
-    CheckSpec {
+fn named(name: &str, like: &CheckDraft) -> CheckDraft {
+    CheckDraft {
         name: Some(HostName::parse(name).unwrap()),
         ..like.clone()
     }
@@ -150,7 +150,7 @@ fn named(name: &str, like: &CheckSpec) -> CheckSpec {
 
 #[test]
 fn a_check_of_a_name_is_the_same_whatever_its_address() {
-    let spec = named("a.example", &CheckSpec::tcp(target()));
+    let spec = named("a.example", &CheckDraft::tcp(target()));
     let at = |text: &str| SocketAddr::new(text.parse().unwrap(), 0);
     let nowhere = spec.at(at("0.0.0.0"));
     assert!(spec.has_address() && !nowhere.has_address());
@@ -160,12 +160,12 @@ fn a_check_of_a_name_is_the_same_whatever_its_address() {
     }
     let text = spec.to_string();
     assert!(text.starts_with("tcp a.example:8080 every 1s"), "{text}");
-    let other = CheckSpec {
+    let other = CheckDraft {
         target: "192.0.2.7:8081".parse().unwrap(),
         ..spec.clone()
     };
     assert_ne!(other.id(), spec.id());
-    assert_ne!(CheckSpec::tcp(target()).id(), spec.id());
+    assert_ne!(CheckDraft::tcp(target()).id(), spec.id());
     // A name's bytes begin with a number of their own, so that none of them can be
     // an address's.
     assert_eq!(spec.canonical()[1], 1);
@@ -174,9 +174,9 @@ fn a_check_of_a_name_is_the_same_whatever_its_address() {
 
 #[test]
 fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
-    let of = |addresses| CheckSpec {
+    let of = |addresses| CheckDraft {
         addresses,
-        ..named("a.example", &CheckSpec::tcp(target()))
+        ..named("a.example", &CheckDraft::tcp(target()))
     };
     let none = || Arc::from([]);
     let (all, any) = (of(Addresses::All(none())), of(Addresses::Any(none())));
@@ -198,9 +198,9 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
     assert_ne!(of(Addresses::First).at(addresses[0]).id(), parts[0].1);
     assert!(!all.at_all(&[]).has_address());
     // A service's port comes with its address.
-    let service = CheckSpec {
+    let service = CheckDraft {
         name: Some(HostName::parse_service("_http._tcp.a.example").unwrap()),
-        ..CheckSpec::tcp(([0, 0, 0, 0], 0).into())
+        ..CheckDraft::tcp(([0, 0, 0, 0], 0).into())
     };
     assert_eq!(service.validate(), Ok(()));
     let there = service.at(target());
@@ -215,9 +215,9 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
 #[test]
 fn the_names_of_checks_are_pinned() {
     // A change here renames checks of every POP: it must be meant.
-    let id = CheckSpec::tcp(target()).id().to_string();
+    let id = CheckDraft::tcp(target()).id().to_string();
     assert_eq!(id, "aa83a727cac2788ec82b6ac31c08ee8b");
-    let once = |mut spec: CheckSpec| {
+    let once = |mut spec: CheckDraft| {
         (spec.interval, spec.timeout) = (Duration::from_millis(700), Duration::from_millis(700));
         spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
         spec.id().to_string()
@@ -227,9 +227,9 @@ fn the_names_of_checks_are_pinned() {
         let mut spec = http::Spec::get(&local, path);
         spec.expect = "200-399".parse().unwrap();
         change(&mut spec);
-        CheckSpec {
+        CheckDraft {
             kind: Kind::Http(spec),
-            ..CheckSpec::tcp(local)
+            ..CheckDraft::tcp(local)
         }
     };
     let tls = |server_name: &str, verify| {
@@ -240,11 +240,11 @@ fn the_names_of_checks_are_pinned() {
         })
     };
     assert_eq!(
-        once(CheckSpec::tcp(local)),
+        once(CheckDraft::tcp(local)),
         "0c9f66e940dad419a2aad4c4094ba4aa"
     );
     assert_eq!(
-        once(CheckSpec::tcp("[::1]:9".parse().unwrap())),
+        once(CheckDraft::tcp("[::1]:9".parse().unwrap())),
         "439373847d0c360d08c573cafe2284a2"
     );
     assert_eq!(
@@ -259,14 +259,14 @@ fn the_names_of_checks_are_pinned() {
     assert_eq!(once(head), "2ded505234fb1056cbdc34179f1550db");
     let named = http("/health", |http| http.host = "a.example".to_owned());
     assert_eq!(
-        once(CheckSpec {
+        once(CheckDraft {
             tls: tls("a.example", true),
             ..named
         }),
         "4141c211ea6735a84cdf7b01ed6fefe8"
     );
     assert_eq!(
-        once(CheckSpec {
+        once(CheckDraft {
             tls: tls("127.0.0.1", false),
             ..http("/", |_| ())
         }),
@@ -279,7 +279,7 @@ fn the_names_of_checks_are_pinned() {
         dscp: Some(8),
     };
     assert_eq!(
-        once(CheckSpec {
+        once(CheckDraft {
             proxy: Some(ProxyHeader::V2),
             egress: Some(Box::new(egress)),
             ..http("/", |_| ())
@@ -290,9 +290,9 @@ fn the_names_of_checks_are_pinned() {
 
 #[test]
 fn the_names_of_checks_over_http_2_are_pinned() {
-    let of = |kind| CheckSpec {
+    let of = |kind| CheckDraft {
         kind,
-        ..CheckSpec::tcp(target())
+        ..CheckDraft::tcp(target())
     };
     let get = http::Spec::get(&target(), "/health");
     let named = of(Kind::H2(h2::Spec::new(get))).id().to_string();
@@ -329,45 +329,45 @@ fn the_names_of_checks_over_http_2_are_pinned() {
 
 #[test]
 fn times_out_of_bounds_are_refused() {
-    let base = CheckSpec::tcp(target());
-    let refused = |spec: CheckSpec| spec.validate().unwrap_err().to_string();
+    let base = CheckDraft::tcp(target());
+    let refused = |spec: CheckDraft| spec.validate().unwrap_err().to_string();
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             interval: Duration::ZERO,
             ..base.clone()
         })
         .contains("interval")
     );
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             timeout: Duration::from_secs(2),
             ..base.clone()
         })
         .contains("longer than the interval")
     );
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             fast_interval: Some(Duration::from_millis(100)),
             ..base.clone()
         })
         .contains("longer than the fast interval")
     );
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             timeout: Duration::ZERO,
             ..base.clone()
         })
         .contains("too short")
     );
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             timeout: Duration::from_nanos(1_000_001),
             ..base.clone()
         })
         .contains("whole number")
     );
     assert!(
-        refused(CheckSpec {
+        refused(CheckDraft {
             down_interval: Some(INTERVAL_MAX * 2),
             ..base
         })
@@ -377,7 +377,7 @@ fn times_out_of_bounds_are_refused() {
 
 #[test]
 fn targets_and_rules_that_mean_nothing_are_refused() {
-    let base = CheckSpec::tcp(target());
+    let base = CheckDraft::tcp(target());
     for text in [
         "192.0.2.7:0",
         "0.0.0.0:80",
@@ -389,7 +389,7 @@ fn targets_and_rules_that_mean_nothing_are_refused() {
         "[::ffff:224.0.0.1]:80",
         "[fe80::1]:80",
     ] {
-        let spec = CheckSpec {
+        let spec = CheckDraft {
             target: text.parse().unwrap(),
             ..base.clone()
         };
@@ -418,7 +418,7 @@ fn targets_and_rules_that_mean_nothing_are_refused() {
         },
     ] {
         assert!(
-            CheckSpec {
+            CheckDraft {
                 rule,
                 ..base.clone()
             }
@@ -432,7 +432,7 @@ fn targets_and_rules_that_mean_nothing_are_refused() {
 #[test]
 fn people_can_read_it() {
     assert_eq!(
-        CheckSpec::http(target(), "/health").to_string(),
+        CheckDraft::http(target(), "/health").to_string(),
         "GET http://192.0.2.7:8080/health (host 192.0.2.7:8080, expects 200-299) \
          every 1s, timeout 500ms, rise 2 fall 3"
     );

@@ -3,8 +3,8 @@
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 
+use super::draft::CheckDraft;
 use super::rule::HealthRule;
-use super::spec::CheckSpec;
 use crate::keys::KeyError;
 use crate::limits::{
     INTERVAL_MAX, INTERVAL_MIN, RISE_FALL_MAX, TIMEOUT_MAX, TIMEOUT_MIN, WINDOW_MAX,
@@ -80,13 +80,9 @@ pub enum SpecError {
     },
 }
 
-impl CheckSpec {
+impl CheckDraft {
     /// Whether the check can be run and means what it says.
-    ///
-    /// # Errors
-    ///
-    /// The first rule that it breaks, with what to do about it.
-    pub fn validate(&self) -> Result<(), SpecError> {
+    pub(super) fn validate(&self) -> Result<(), SpecError> {
         self.validate_target()?;
         self.validate_times()?;
         self.kind.validate()?;

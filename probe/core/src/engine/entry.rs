@@ -8,7 +8,7 @@ use watchfire_wire::{CheckId, Reason, Time, Unmeasured};
 
 use super::boundary::{NONE, TooManyChecks};
 use super::report::{Report, ReportKind};
-use crate::check::CheckSpec;
+use crate::check::{CheckDraft, CheckSpec};
 use crate::health::{Health, Transition};
 use crate::limits::{CHECKS, CLEAN_IN_A_ROW};
 use crate::outcome::{Outcome, Phases};
@@ -209,7 +209,7 @@ impl Entry {
     fn vacant() -> Self {
         thread_local! {
             static NOBODY: Arc<CheckSpec> =
-                Arc::new(CheckSpec::tcp(core::net::SocketAddr::from(([127, 0, 0, 1], 1))));
+                Arc::new(CheckDraft::tcp(core::net::SocketAddr::from(([127, 0, 0, 1], 1))).build().unwrap());
         }
         let nobody = NOBODY.with(Arc::clone);
         let health = Health::new(nobody.rule);

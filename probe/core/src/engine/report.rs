@@ -1,7 +1,6 @@
 //! What an engine reports to the POP core.
 
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict};
+use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict, Vote};
 
 use crate::outcome::{Outcome, Phases};
 
@@ -54,7 +53,7 @@ pub enum ReportKind {
         /// The question's.
         ask: u64,
         /// What the probe found, in one word.
-        answer: Answer,
+        answer: Vote,
         /// What it found.
         outcome: Outcome,
         /// What it took.
@@ -71,10 +70,10 @@ impl Report {
     ) -> Self {
         let answer = match outcome {
             // That nothing came refutes nobody who heard that the origin is gone.
-            Outcome::Pass if phases.silent => Answer::Silent,
-            Outcome::Pass => Answer::Pass,
-            Outcome::Fail(_) => Answer::Fail,
-            Outcome::NotMeasured(_) => Answer::Silent,
+            Outcome::Pass if phases.silent => Vote::Silent,
+            Outcome::Pass => Vote::Pass,
+            Outcome::Fail(_) => Vote::Fail,
+            Outcome::NotMeasured(_) => Vote::Silent,
         };
         Self {
             check,

@@ -3,6 +3,8 @@
 //! Times are floating-point numbers without a sign, cut down: a phase keeps 7 bits
 //! and is true to within a part in 128, the time since the probe before it keeps 9.
 
+use watchfire_wire::Cause;
+
 use crate::outcome::Phases;
 
 /// A probe, packed.
@@ -15,7 +17,7 @@ pub(super) struct Facts {
     /// Since the probe before, milliseconds.
     pub(super) ago_ms: u64,
     /// The reason's number.
-    pub(super) code: u8,
+    pub(super) cause: Cause,
     pub(super) phases: Phases,
 }
 
@@ -38,14 +40,14 @@ impl Cell {
         bits.put(u64::from(cut(facts.ago_ms, AGO)), AGO + EXPONENT);
         let status = phases.status.filter(|status| *status < 1_000);
         bits.put(status.unwrap_or(0).into(), 10);
-        bits.put(facts.code.into(), 8);
+        bits.put(facts.cause.code().into(), 8);
         Self([0, 1, 2, 3, 4].map(|part| (bits.0 >> (16 * part)) as u16))
     }
 
     pub(super) fn unpack(self) -> Facts {
         let parts = self.0.iter().rev();
         let mut bits = Bits(parts.fold(0, |bits, part| bits << 16 | u128::from(*part)));
-        let code = bits.take(8) as u8;
+        let cause = Cause::from_code(bits.take(8) as u8);
         let status = bits.take(10) as u16;
         let ago_ms = whole(bits.take(AGO + EXPONENT), AGO);
         let mut phase = || {
@@ -56,7 +58,7 @@ impl Cell {
         let [first_byte_us, tls_us, connect_us] = [phase(), phase(), phase()];
         Facts {
             ago_ms,
-            code,
+            cause,
             phases: Phases {
                 connect_us,
                 tls_us,
@@ -125,7 +127,7 @@ mod tests {
             first_byte in proptest::option::of(0..1_000_u32),
             total_us in 0..60_000_000_u32,
             status in proptest::option::of(100..1_000_u16),
-            code: u8,
+            cause in any::<u8>().prop_map(Cause::from_code),
             ago_ms in 0..10_000_000_u64,
         ) {
             let phases = Phases {
@@ -133,9 +135,9 @@ mod tests {
                 degraded: false,
                 silent: false,
             };
-            let facts = Facts { ago_ms, code, phases };
+            let facts = Facts { ago_ms, cause, phases };
             let kept = Cell::pack(&facts).unpack();
-            prop_assert_eq!((kept.code, kept.phases.status), (code, status));
+            prop_assert_eq!((kept.cause, kept.phases.status), (cause, status));
             prop_assert!(kept.ago_ms <= ago_ms && ago_ms - kept.ago_ms <= ago_ms / 500);
             for (kept, us) in [
                 (kept.phases.connect_us, connect),

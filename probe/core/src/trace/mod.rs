@@ -11,7 +11,7 @@ mod shown;
 
 use std::collections::{HashMap, VecDeque};
 
-use watchfire_wire::{CheckId, Time, Verdict};
+use watchfire_wire::{Cause, CheckId, Time, Verdict};
 
 use self::cell::{Cell, Facts};
 use crate::limits::{TRACED_ANSWERS, TRACED_PROBES};
@@ -82,7 +82,7 @@ pub struct Past {
     /// When it ended.
     pub at: Time,
     /// The number of its reason, as reports and records carry it.
-    pub code: u8,
+    pub cause: Cause,
     /// What it took.
     pub phases: Phases,
 }
@@ -96,7 +96,7 @@ pub struct Answer {
     /// What the verdict became, before any second opinion.
     pub to: Verdict,
     /// The number of the probe's reason.
-    pub code: u8,
+    pub cause: Cause,
     /// See [`Turned::answer`].
     pub answer: Box<str>,
     /// See [`Turned::tls`].
@@ -135,7 +135,7 @@ impl Trace {
             turned,
         } = probed;
         if let Some(turned) = turned {
-            self.answered(check, at, outcome.code(), *turned);
+            self.answered(check, at, outcome.cause(), *turned);
         }
         if place >= self.most {
             return;
@@ -158,7 +158,7 @@ impl Trace {
         }
         let facts = Facts {
             ago_ms: at.0.saturating_sub(ring.last.0) / 1_000,
-            code: outcome.code(),
+            cause: outcome.cause(),
             phases,
         };
         let cells = &mut self.pages[place_of / RINGS];
@@ -168,7 +168,7 @@ impl Trace {
         ring.count = (ring.count + 1).min(TRACED_PROBES as u8);
     }
 
-    fn answered(&mut self, check: CheckId, at: Time, code: u8, turned: Turned) {
+    fn answered(&mut self, check: CheckId, at: Time, cause: Cause, turned: Turned) {
         let same = |it: &Answer| it.check == check && it.to == turned.to;
         if let Some(before) = self.answers.iter().position(same) {
             self.answers.remove(before);
@@ -179,7 +179,7 @@ impl Trace {
             check,
             at,
             to: turned.to,
-            code,
+            cause,
             answer: turned.answer.into(),
             tls: turned.tls.map(Into::into),
         });
@@ -197,10 +197,10 @@ impl Trace {
                 let which = (usize::from(ring.next) + TRACED_PROBES - back) % TRACED_PROBES;
                 let Facts {
                     ago_ms,
-                    code,
+                    cause,
                     phases,
                 } = cells[which].unpack();
-                let past = Past { at, code, phases };
+                let past = Past { at, cause, phases };
                 at = Time(at.0.saturating_sub(ago_ms.saturating_mul(1_000)));
                 past
             })
@@ -285,7 +285,7 @@ mod tests {
                 probe.at.as_millis().abs_diff(exact) <= 130,
                 "{n}: {probe:?}"
             );
-            assert_eq!(probe.code, if n % 2 == 1 { 10 } else { 0 });
+            assert_eq!(probe.cause.code(), if n % 2 == 1 { 10 } else { 0 });
         }
         assert!(trace.of(id(9)).is_none());
     }

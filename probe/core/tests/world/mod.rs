@@ -11,7 +11,7 @@ use watchfire_probe_core::engine::{
     Action, Config, During, Engine, Event, Inherited, Pacing, Report, ReportKind, Slot, Start,
 };
 use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
-use watchfire_probe_core::{CheckSpec, Kind, Schedule, Tenant};
+use watchfire_probe_core::{CheckDraft, Kind, Schedule, Tenant};
 use watchfire_wire::{CheckId, Time, Verdict};
 
 pub const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
@@ -92,8 +92,8 @@ impl World {
         }
     }
 
-    pub fn start(&mut self, spec: &CheckSpec, inherit: Option<Inherited>) -> CheckId {
-        let (spec, id) = (Arc::new(spec.clone()), spec.id());
+    pub fn start(&mut self, spec: &CheckDraft, inherit: Option<Inherited>) -> CheckId {
+        let (spec, id) = (Arc::new(spec.clone().build().unwrap()), spec.id());
         let caps = Caps::default();
         self.engine
             .start(id, &spec, inheriting(inherit), caps, self.now)
@@ -101,12 +101,12 @@ impl World {
         id
     }
 
-    pub fn start_for(&mut self, tenant: &str, spec: &CheckSpec) {
+    pub fn start_for(&mut self, tenant: &str, spec: &CheckDraft) {
         let caps = Caps {
             tenant: Tenant::of(tenant),
             ..Caps::default()
         };
-        let spec = Arc::new(spec.clone());
+        let spec = Arc::new(spec.clone().build().unwrap());
         self.engine
             .start(spec.id(), &spec, Start::default(), caps, self.now)
             .unwrap();
@@ -122,7 +122,7 @@ impl World {
         };
         let start = inheriting(inherit);
         for n in 0..100 {
-            let spec = Arc::new(tcp(n));
+            let spec = Arc::new(tcp(n).build().unwrap());
             self.engine
                 .start(spec.id(), &spec, start, caps.clone(), self.now)
                 .unwrap();
@@ -255,16 +255,16 @@ fn inheriting(inherited: Option<Inherited>) -> Start {
     }
 }
 
-pub fn tcp(n: u16) -> CheckSpec {
-    CheckSpec::tcp(([192, 0, 2, 7], 1_000 + n).into())
+pub fn tcp(n: u16) -> CheckDraft {
+    CheckDraft::tcp(([192, 0, 2, 7], 1_000 + n).into())
 }
 
-pub fn http(n: u16) -> CheckSpec {
-    CheckSpec::http(([192, 0, 2, 7], 1_000 + n).into(), "/")
+pub fn http(n: u16) -> CheckDraft {
+    CheckDraft::http(([192, 0, 2, 7], 1_000 + n).into(), "/")
 }
 
 /// The same on a connection that is kept from probe to probe.
-pub fn keeping(n: u16) -> CheckSpec {
+pub fn keeping(n: u16) -> CheckDraft {
     let mut spec = http(n);
     if let Kind::Http(http) = &mut spec.kind {
         http.reuse = true;

@@ -15,7 +15,7 @@ use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::replica::{Claim, Value};
 use watchfire_wire::message::swim::Swim;
 use watchfire_wire::message::{Body, Packet};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 /// Each figure is the median of so many runs.
 const RUNS: usize = 9;
@@ -156,7 +156,7 @@ fn check(at: u32) -> CheckId {
 const fn value() -> Value {
     Value {
         verdict: Verdict::Up,
-        reason: 0,
+        reason: Cause::PASSED,
         contrary: 0,
         agreed: 0,
         dissented: 0,

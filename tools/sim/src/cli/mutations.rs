@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 use serde_json::json;
-use watchfire_sim::agent::Mutation;
+use watchfire_sim::agent::{Mutation, can_plant};
 use watchfire_sim::{mutate, run};
 
 use super::progress;
@@ -28,6 +28,7 @@ pub(crate) struct Mutations {
 
 impl Mutations {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
+        can_plant().map_err(anyhow::Error::msg)?;
         let wanted: Vec<Mutation> = Mutation::ALL
             .iter()
             .copied()

@@ -3,7 +3,7 @@
 use watchfire_core::node::Node;
 use watchfire_core::swim::State;
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{CheckId, NodeId, Unmeasured};
+use watchfire_wire::{CheckId, NodeId};
 
 use crate::clock::SECOND_US;
 use crate::limits;
@@ -109,7 +109,7 @@ fn goes_by(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
     checks.iter().position(|&check| {
         let by = node.winner(check).is_some_and(|it| it.owner == dead);
         let living = node.store().words(check).any(|word| {
-            let measured = Unmeasured::from_code(word.slot.value.reason).is_none();
+            let measured = word.slot.value.reason.unmeasured().is_none();
             word.slot.hold == Hold::Live
                 && measured
                 && node

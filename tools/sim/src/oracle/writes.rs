@@ -1,7 +1,7 @@
 //! A node writes only what it has found, and probing alone writes nothing.
 
+use watchfire_wire::CheckId;
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{CheckId, Unmeasured};
 
 use crate::agent::Agent;
 use crate::faults::Fault;
@@ -78,6 +78,6 @@ pub(crate) fn judge_quiet_writes(world: &mut World) {
 /// that nothing could be measured.
 fn own_word(agent: &Agent, check: CheckId) -> Option<u64> {
     let slot = agent.node().store().word_of(agent.actor(), check)?;
-    let measured = Unmeasured::from_code(slot.value.reason).is_none();
+    let measured = slot.value.reason.unmeasured().is_none();
     (slot.hold == Hold::Live && measured).then_some(slot.seq)
 }

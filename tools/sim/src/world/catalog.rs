@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::replica::CheckHasher;
-use watchfire_probe_core::CheckSpec;
+use watchfire_probe_core::{CheckDraft, CheckSpec};
 use watchfire_wire::CheckId;
 
 use crate::options::Options;
@@ -57,7 +57,7 @@ impl Catalog {
 /// What each check is.
 fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
     let spec = |check: usize| {
-        let mut spec = CheckSpec::tcp(origin_addr(check as u32, options));
+        let mut spec = CheckDraft::tcp(origin_addr(check as u32, options));
         spec.interval = Duration::from_micros(options.interval_us);
         spec.timeout = Duration::from_micros(options.timeout_us());
         spec.fast_interval = options.fast_us.map(Duration::from_micros);
@@ -65,7 +65,10 @@ fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
             spec.name = Some(dns::name(check as u32));
             spec = spec.at(([0; 4], 0).into());
         }
-        Arc::new(spec)
+        Arc::new(
+            spec.build()
+                .expect("the options' times are those of a check"),
+        )
     };
     (0..options.checks).map(spec).collect()
 }

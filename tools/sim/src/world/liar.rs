@@ -15,7 +15,7 @@ use watchfire_wire::message::replica::{
 };
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{ArchivedBody, Body, Packet};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use crate::rng::Rng;
 use crate::world::host::Host;
@@ -109,7 +109,7 @@ impl Liar {
                 hold: Hold::Live,
                 value: Value {
                     verdict: Verdict::Down,
-                    reason: 1,
+                    reason: Cause::from_code(1),
                     contrary: u8::MAX,
                     agreed: u8::MAX,
                     dissented: u8::MAX,
@@ -274,7 +274,7 @@ fn replica_lies(
     let opinion = Opinion {
         ask: u64::MAX,
         check,
-        answer: watchfire_wire::message::replica::Answer::Fail,
+        answer: watchfire_wire::Vote::Fail,
     };
     let question = Question {
         ask: u64::MAX,

@@ -11,8 +11,7 @@ use watchfire_core::io::ReportKind;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::engine::Inherited;
 use watchfire_probe_core::health::Health;
-use watchfire_wire::message::replica::Answer;
-use watchfire_wire::{Reason, Time, Unmeasured, Verdict};
+use watchfire_wire::{Reason, Time, Unmeasured, Verdict, Vote};
 
 /// What one probe found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +39,11 @@ impl Outcome {
 
     /// As the answer to a second opinion.
     #[must_use]
-    pub(crate) const fn answer(self) -> Answer {
+    pub(crate) const fn answer(self) -> Vote {
         match self {
-            Self::Pass => Answer::Pass,
-            Self::Fail(_) => Answer::Fail,
-            Self::NotMeasured(_) => Answer::Silent,
+            Self::Pass => Vote::Pass,
+            Self::Fail(_) => Vote::Fail,
+            Self::NotMeasured(_) => Vote::Silent,
         }
     }
 }
@@ -156,13 +155,13 @@ impl Prober {
             return None;
         }
         let (pass, reason) = match outcome {
-            Outcome::Pass => (true, Reason::Passed.code()),
-            Outcome::Fail(reason) => (false, reason.code()),
+            Outcome::Pass => (true, Reason::Passed.cause()),
+            Outcome::Fail(reason) => (false, reason.cause()),
             Outcome::NotMeasured(reason) => {
                 target.unmeasured += 1;
                 let in_a_row = target.unmeasured;
                 return Some(ReportKind::Unmeasured {
-                    reason: reason.code(),
+                    reason: reason.cause(),
                     in_a_row,
                 });
             }

@@ -317,7 +317,7 @@ pub(crate) fn would_be_down(check: &Check) -> bool {
 /// these may a failure be news. Where silence is well it says nothing of the path.
 fn counts(check: &Check) -> Option<Seen<'_>> {
     let probing = check.probing().filter(|it| !it.sight.believed)?;
-    let speaks = |measured: Measured| measured.reason != Reason::Silent.code();
+    let speaks = |measured: Measured| measured.reason != Reason::Silent.cause();
     (!check.is_down() && probing.measured.is_some_and(speaks)).then_some(Seen {
         check,
         sight: &probing.sight,
@@ -347,7 +347,7 @@ mod tests {
         let now = Time::from_millis(10_000);
         let took = Duration::from_millis(500);
         let see =
-            |sight: &mut Sight, good, reason: Reason| sight.see(now, good, reason.code(), took);
+            |sight: &mut Sight, good, reason: Reason| sight.see(now, good, reason.cause(), took);
         let mut sight = Sight::default();
         assert!(!see(&mut sight, true, Reason::BadStatus) && !sight.failing);
         assert!(see(&mut sight, true, Reason::ConnectTimeout));

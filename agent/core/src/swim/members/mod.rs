@@ -85,6 +85,11 @@ impl Members {
         self.living.len()
     }
 
+    /// Their ids, in order.
+    pub(crate) fn living_ids(&self) -> &[NodeId] {
+        self.living.ids()
+    }
+
     /// Who lives, this node among them, as digests.
     pub(crate) const fn view(&self) -> &View {
         &self.view

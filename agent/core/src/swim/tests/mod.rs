@@ -4,7 +4,6 @@ mod hostile;
 mod life;
 mod mass;
 mod network;
-#[cfg(feature = "mutations")]
 mod planted;
 mod properties;
 mod slow;

@@ -8,6 +8,8 @@
 //! told otherwise. The engine gets below this floor for half-open checks,
 //! because it uses their sockets again.
 
+#![allow(unsafe_code)]
+
 use std::io;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};

@@ -1,0 +1,274 @@
+//! Responses of all shapes, whole and in pieces.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::limits::HEADERS;
+
+/// Wants some statuses.
+struct Only(fn(u16) -> bool);
+
+impl Wanted for Only {
+    fn header(&mut self, _name: &[u8], _value: &[u8]) {}
+
+    fn again(&mut self) {}
+
+    fn judge(&mut self, status: u16) -> Result<(), Reason> {
+        if (self.0)(status) {
+            Ok(())
+        } else {
+            Err(Reason::BadStatus)
+        }
+    }
+}
+
+/// The result of feeding `bytes` in pieces that end at `cuts`, then EOF.
+fn read(bytes: &[u8], cuts: &[usize], head_only: bool) -> Progress {
+    let mut response = Response::new(head_only, 0, u64::MAX);
+    let mut from = 0;
+    for &cut in cuts.iter().chain([&bytes.len()]) {
+        let cut = cut.clamp(from, bytes.len());
+        let progress = response.feed(&bytes[from..cut], &mut Only(|status| status == 200));
+        if progress != Progress::More {
+            return progress;
+        }
+        from = cut;
+    }
+    response.eof()
+}
+
+fn whole(text: &str) -> Progress {
+    read(text.as_bytes(), &[], false)
+}
+
+const fn done(keep_alive: bool) -> Progress {
+    Progress::Done {
+        status: 200,
+        keep_alive,
+    }
+}
+
+#[test]
+fn every_framing_ends_where_it_says() {
+    let cases = [
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", true),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", true),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\n\r\nok", true),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok?", false),
+        (
+            "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",
+            false,
+        ),
+        ("HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok", false),
+        (
+            "HTTP/1.0 200 OK\r\nConnection: Keep-Alive\r\nContent-Length: 2\r\n\r\nok",
+            true,
+        ),
+        ("HTTP/1.1 200 OK\r\n\r\nuntil the end", false),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding:\r\nContent-Length: 2\r\n\r\n",
+            false,
+        ),
+        ("HTTP/1.1 200 OK\nContent-Length: 2\n\nok", true),
+        (
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
+            true,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3;x=y\r\nabc\r\nA\r\n0123456789\r\n0\r\nT: v\r\n\r\n",
+            true,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 9\r\n\r\n0\r\n\r\n",
+            false,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0000000000000002\r\nok\r\n0\r\n\r\n",
+            true,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2 ;a\r\nok\r\n0\r\nX: y\r\n z\r\n\r\n",
+            true,
+        ),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n \r\n\r\nok", true),
+    ];
+    for (text, keep_alive) in cases {
+        assert_eq!(whole(text), done(keep_alive), "{text:?}");
+    }
+}
+
+#[test]
+fn a_body_is_read_no_further_than_it_tells_anything() {
+    let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let text = format!("{head}{}", "1\r\nx\r\n".repeat(100_000));
+    for cut in [1, 7, 1_024, text.len()] {
+        let mut response = Response::new(false, 0, 16_384);
+        let mut read = 0;
+        let ended = text.as_bytes().chunks(cut).find_map(|piece| {
+            read += piece.len();
+            let progress = response.feed(piece, &mut Only(|_| true));
+            (progress != Progress::More).then_some(progress)
+        });
+        assert_eq!(ended, Some(done(false)), "{cut}");
+        assert!(read <= head.len() + 16_384 + cut, "{cut}");
+    }
+    // What breaks off before that is broken.
+    let mut response = Response::new(false, 0, 16_384);
+    let text = format!("{head}{}zz", "1\r\nx\r\n".repeat(1_000));
+    let progress = response.feed(text.as_bytes(), &mut Only(|_| true));
+    assert_eq!(progress, Progress::Failed(Reason::BadBody));
+    let mut response = Response::new(false, 8, u64::MAX);
+    let text = b"HTTP/1.1 200 OK\r\n\r\n0123456789";
+    assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
+    assert!(response.kept().starts_with(b"01234567"));
+    // How long it says it is changes nothing.
+    let mut response = Response::new(false, 0, 8);
+    let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n0123456789";
+    assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
+}
+
+#[test]
+fn a_head_request_and_some_statuses_have_no_body() {
+    let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n";
+    assert_eq!(read(text, &[], true), done(true));
+    let mut response = Response::new(false, 0, u64::MAX);
+    let text = b"HTTP/1.1 204 No Content\r\nContent-Length: 9\r\n\r\n";
+    assert!(matches!(
+        response.feed(text, &mut Only(|_| true)),
+        Progress::Done { status: 204, .. }
+    ));
+}
+
+#[test]
+fn every_fault_has_its_reason() {
+    let huge = format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "a".repeat(HEAD_BYTES));
+    let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(HEADERS + 1));
+    let long = format!(
+        "HTTP/1.1 200 OK\r\n\r\n{}",
+        "a".repeat(BODY_BYTES as usize + 1)
+    );
+    let named = format!("HTTP/1.1 200 OK\r\n{}: b\r\n\r\n", "X".repeat(256));
+    let interim = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(usize::from(INTERIM_HEADS) + 1);
+    let cases = [
+        ("SSH-2.0-OpenSSH\r\n", Reason::NotHttp),
+        ("\r\nHTTP/1.1 200 OK\r\n\r\n", Reason::NotHttp),
+        ("HTTP/2 200 OK\r\n\r\n", Reason::NotHttp),
+        ("HTTP/1.1 abc OK\r\n\r\n", Reason::NotHttp),
+        ("HTTP/1.1 200 OK\r\nbad header\r\n\r\n", Reason::NotHttp),
+        (interim.as_str(), Reason::NotHttp),
+        ("", Reason::ClosedEarly),
+        ("HTTP/1.1 200 OK\r\nContent-", Reason::ClosedEarly),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok",
+            Reason::ClosedEarly,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nab",
+            Reason::ClosedEarly,
+        ),
+        (
+            "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\n",
+            Reason::BadStatus,
+        ),
+        (
+            "HTTP/1.1 101 Switching Protocols\r\n\r\n",
+            Reason::BadStatus,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\nxyz",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nxyz\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nabc",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffffff\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\r\nok\r\n0\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2 x\r\nok\r\n0\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: ,chunked\r\n\r\n0\r\n\r\n",
+            Reason::BadBody,
+        ),
+        (named.as_str(), Reason::HeadersTooLarge),
+        (long.as_str(), Reason::BodyTooLarge),
+        (huge.as_str(), Reason::HeadersTooLarge),
+        (many.as_str(), Reason::HeadersTooLarge),
+    ];
+    for (text, reason) in cases {
+        let shown = &text[..text.len().min(80)];
+        assert_eq!(whole(text), Progress::Failed(reason), "{shown:?}");
+    }
+}
+
+/// Responses, near-responses and junk.
+fn any_response() -> impl Strategy<Value = Vec<u8>> {
+    let line = prop_oneof![
+        Just("HTTP/1.1 200 OK\r\n".to_owned()),
+        Just("HTTP/1.1 100 Continue\r\n\r\n".to_owned()),
+        Just("HTTP/1.0 200 OK\n".to_owned()),
+        Just("HTTP/1.1 404 No\r\n".to_owned()),
+        Just("Content-Length: 5\r\n".to_owned()),
+        Just("Transfer-Encoding: chunked\r\n".to_owned()),
+        Just("Connection: keep-alive\r\n".to_owned()),
+        Just("\r\n".to_owned()),
+        Just("\n".to_owned()),
+        Just("\r".to_owned()),
+        Just("5\r\nhello\r\n".to_owned()),
+        Just("0\r\n\r\n".to_owned()),
+        "[ -~\r\n\t]{0,12}",
+    ];
+    (any::<bool>(), proptest::collection::vec(line, 0..9)).prop_map(|(honest, lines)| {
+        let start = if honest { "HTTP/1.1 200 OK\r\n" } else { "" };
+        format!("{start}{}", lines.concat()).into_bytes()
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4_096))]
+    #[test]
+    fn the_result_does_not_depend_on_where_the_bytes_are_cut(
+        bytes in any_response(),
+        mut cuts in proptest::collection::vec(0_usize..120, 0..12),
+        head_only: bool,
+    ) {
+        cuts.sort_unstable();
+        let all: Vec<usize> = (0..bytes.len()).collect();
+        // Bytes behind the end are seen only if they come with it.
+        let verdict = |progress| match progress {
+            Progress::Done { status, .. } => Progress::Done { status, keep_alive: false },
+            other => other,
+        };
+        let at_once = verdict(read(&bytes, &[], head_only));
+        prop_assert_eq!(at_once, verdict(read(&bytes, &cuts, head_only)));
+        prop_assert_eq!(at_once, verdict(read(&bytes, &all, head_only)));
+    }
+}
