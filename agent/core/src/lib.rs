@@ -63,8 +63,8 @@
 //! | [`limits`] | every bound, named |
 //! | [`mutations`] | planted bugs, by which the simulator shows that it would find them |
 //!
-//! `docs/algorithm.md` and `docs/membership.md` have the rules and why simpler
-//! ones do not hold.
+//! `docs/membership.md`, `docs/replication.md`, `docs/ownership.md` and `docs/brake.md` have the
+//! rules and why simpler ones do not hold.
 
 #![forbid(unsafe_code)]
 

@@ -7,6 +7,43 @@
 //! origins; what comes out are [`Effect`]s to be carried out in order. Time is
 //! an argument. The table is written in place, wherever its
 //! [`Home`](watchfire_table::Home) is.
+//!
+//! A host that is alone is given an origin, and soon wants it probed:
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use watchfire_core::io::Input;
+//! use watchfire_core::node::{Node, NodeConfig};
+//! use watchfire_host::{Effect, Host, OriginChange, Origins, Probing};
+//! use watchfire_probe_core::CheckDraft;
+//! use watchfire_table::{HeapHome, Writer, WriterOptions};
+//! use watchfire_wire::Time;
+//!
+//! let mut now = Time::ZERO;
+//! let node = Node::new(NodeConfig::new("edge-1".into(), "192.0.2.1:7946".parse()?), now);
+//! let table = Writer::open_in(HeapHome::new(), &WriterOptions::new(node.actor(), "edge-1"), 1)?;
+//! let mut host = Host::new(node, "edge-1", table);
+//!
+//! let shop = Arc::new(CheckDraft::tcp("192.0.2.10:80".parse()?).build()?);
+//! let mut origins = Origins::default();
+//! origins.names.insert("shop".into(), shop.id().into());
+//! origins.checks.insert(shop.id(), Arc::clone(&shop));
+//! host.configure(now, &OriginChange::between(None, &origins));
+//!
+//! let probed = loop {
+//!     match host.poll_effect() {
+//!         Some(Effect::Probe(Probing::Start { spec, .. })) => break spec,
+//!         Some(_) => {}
+//!         None => {
+//!             now = host.next_timeout().max(now);
+//!             host.handle(now, Input::Tick);
+//!         }
+//!     }
+//! };
+//! assert_eq!(probed, shop);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![forbid(unsafe_code)]
 

@@ -210,7 +210,7 @@ impl Source {
             } else if what.starts_with("duplicate key") {
                 "keep one of the two"
             } else {
-                "correct this line; `watchfire config example` and the README show what goes where"
+                "correct this line; `watchfire config example` and docs/origins.md show what goes where"
             };
             let what = plain(&what);
             match e.span() {

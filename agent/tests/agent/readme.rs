@@ -4,7 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-const README: &str = include_str!("../../../README.md");
+/// README, and the pages that go on from it.
+const README: &str = concat!(
+    include_str!("../../../README.md"),
+    include_str!("../../../docs/origins.md"),
+    include_str!("../../../docs/operating.md"),
+);
 
 /// The first block of a language after a heading.
 fn block(heading: &str, language: &str) -> &'static str {

@@ -7,6 +7,29 @@
 //! Every chain makes a socket and destroys it, as any prober does that is not
 //! told otherwise. The engine gets below this floor for half-open checks,
 //! because it uses their sockets again.
+//!
+//! [`run`] takes [`FloorOptions`] and gives a [`FloorReport`]:
+//!
+//! ```
+//! use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
+//! use std::time::Duration;
+//!
+//! use watchfire_floor::{FloorKind, FloorOptions, run};
+//!
+//! let origin = TcpListener::bind("127.0.0.1:0")?;
+//! let floor = run(&FloorOptions {
+//!     kind: FloorKind::TcpHalfOpen,
+//!     targets: &[SocketAddrV4::new(Ipv4Addr::LOCALHOST, origin.local_addr()?.port())],
+//!     in_flight: 1,
+//!     duration: Duration::from_millis(5),
+//!     request: b"",
+//! });
+//! match floor {
+//!     Ok(floor) => assert_eq!(floor.failed, 0),
+//!     Err(error) => assert!(std::env::var("CI").is_err(), "no io_uring here: {error}"),
+//! }
+//! # Ok::<(), std::io::Error>(())
+//! ```
 
 #![allow(unsafe_code)]
 

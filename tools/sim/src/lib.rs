@@ -8,6 +8,19 @@
 //! From the top down: `run` plays seeds, and `course` one of them, from a plan (`workload`) and a
 //! queue of events; between them the `oracle`s look. All of that happens to the `world`, which is
 //! state alone and does nothing.
+//!
+//! [`options::Options`] say what a run is, and [`run::Verdict`] what became of it:
+//!
+//! ```
+//! use watchfire_sim::options::Options;
+//! use watchfire_sim::run;
+//! use watchfire_sim::trace::Trace;
+//!
+//! let options = Options { nodes: 4, checks: 12, quiet_s: 5, ..Options::default() };
+//! let [first, again] = [7, 7].map(|seed| run::one(options, seed, Trace::default()).0);
+//! assert!(first.violations.is_empty());
+//! assert_eq!(first.fingerprint, again.fingerprint, "one seed is one history");
+//! ```
 
 #![forbid(unsafe_code)]
 
