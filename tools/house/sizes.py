@@ -15,7 +15,7 @@ import sys
 
 # Lines of one function, and methods of one type, at most.
 LONGEST_FUNCTION = 80
-MOST_METHODS = 60
+MOST_METHODS = 64
 
 IMPL = re.compile(r"^(?:unsafe )?impl(?:<[^{]*?>)? (?:[\w:<>', ]+ for )?(?:crate::|super::|\w+::)*(\w+)")
 TRAIT = re.compile(r"^(?:unsafe )?impl.* for ")

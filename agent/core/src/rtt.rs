@@ -7,7 +7,9 @@
 
 use core::time::Duration;
 
-use crate::swim::limits::PING_TIMEOUT_MIN;
+/// Shortest wait for an ack before the ping is repeated: a host's own
+/// scheduling takes longer than the network's round trip.
+const PING_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
 /// Smoothed round trip and its deviation, microseconds.
 #[derive(Clone, Copy, Debug, Default)]

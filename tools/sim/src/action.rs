@@ -66,6 +66,12 @@ pub(crate) enum Action {
     JudgeReturn,
     /// A node runs out of local ports for every second check, or has them back.
     Unmeasurable { host: usize, on: bool },
+    /// All nodes do.
+    NobodyMeasures(bool),
+    /// No pull arrives, by datagram or stream; or they do again.
+    LosePulls(bool),
+    /// One way through the network takes so long.
+    Delay { us: u64 },
     /// A node's probe threads as a whole fall ill, or recover.
     Sick { host: usize, on: bool },
     /// The processors of these hosts do everything so many times slower.

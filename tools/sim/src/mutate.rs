@@ -106,11 +106,15 @@ pub fn hunt(mutation: Mutation) -> Hunt {
 /// ever being calm.
 #[must_use]
 pub fn storm(mutation: Mutation) -> Option<Storm> {
-    let (nodes, checks, scenario) = match mutation {
-        Mutation::UnboundedDatagrams | Mutation::LateAnswersDropped | Mutation::SocketsFirst => {
-            (64, 2_000, Scenario::ColdStart)
-        }
-        Mutation::EveryRankProbesWithoutEvidence => (128, 4_000, Scenario::Start),
+    // Each in the trial in which the rule that it breaks is the only one that holds the POP.
+    let (scenario, nodes, checks, until_s) = match mutation {
+        Mutation::UnboundedDatagrams => (Scenario::ColdStart, 48, 960, 25),
+        Mutation::LateAnswersDropped => (Scenario::SlowNetwork, 16, 320, 25),
+        Mutation::SocketsFirst => (Scenario::Reload, 8, 6_000, 35),
+        Mutation::EveryRankProbesWithoutEvidence
+        | Mutation::SilenceIsANo
+        | Mutation::BackupWithoutBudget => (Scenario::PullsLost, 16, 320, 60),
+        Mutation::WeakWordOpensTheDoor => (Scenario::NoPorts, 16, 320, 120),
         _ => return None,
     };
     Some(Storm {
@@ -118,14 +122,14 @@ pub fn storm(mutation: Mutation) -> Option<Storm> {
         options: Options {
             nodes,
             checks,
-            interval_us: 5_000_000,
+            interval_us: 2_000_000,
             fast_us: Some(1_000_000),
             timeout_us: Some(500_000),
             mutation: Some(mutation),
             ..Options::default()
         },
         cpu: CpuOptions {
-            cores: Cores::Shared(2),
+            cores: Cores::Own,
             costs: Costs::default(),
             order: if mutation == Mutation::SocketsFirst {
                 Order::SocketsFirst
@@ -133,26 +137,20 @@ pub fn storm(mutation: Mutation) -> Option<Storm> {
                 Order::default()
             },
         },
-        start_within_us: 50_000 * nodes as u64,
-        at_s: 30,
-        until_s: 40,
+        start_within_us: 400_000,
+        at_s: 20,
+        until_s,
     })
 }
 
-/// How many storms a bug has to show itself in. The others break every storm or
-/// none; with this one a few checks of some have too many probers.
-const fn storms(mutation: Mutation) -> u64 {
-    match mutation {
-        Mutation::EveryRankProbesWithoutEvidence => 6,
-        _ => 1,
-    }
-}
+/// How many storms a bug has to show itself in.
+const STORMS: u64 = 3;
 
 /// In how many runs a bug is looked for.
 #[must_use]
 pub fn runs(mutation: Mutation) -> u64 {
     if storm(mutation).is_some() {
-        storms(mutation)
+        STORMS
     } else {
         hunt(mutation).seeds
     }
@@ -162,7 +160,7 @@ pub fn runs(mutation: Mutation) -> u64 {
 #[must_use]
 pub fn find(mutation: Mutation) -> Catch {
     let found = match storm(mutation) {
-        Some(sick) => find_in_storms(&sick, storms(mutation)),
+        Some(sick) => find_in_storms(&sick, STORMS),
         None => find_in_runs(&hunt(mutation)),
     };
     let (seeds, words) = found.unzip();

@@ -46,11 +46,18 @@ pub enum Scenario {
     KillThird,
     /// Half of all origins refuse for twenty seconds.
     HalfDown,
+    /// All definitions change, and for twenty seconds no pull arrives: members live, and
+    /// nobody learns who probes what.
+    PullsLost,
+    /// For twenty seconds nobody can measure half of the checks.
+    NoPorts,
+    /// Agents start on a network whose round trip takes 60 ms.
+    SlowNetwork,
 }
 
 impl Scenario {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::Start,
         Self::ColdStart,
         Self::SlowAll,
@@ -61,7 +68,14 @@ impl Scenario {
         Self::Reload,
         Self::KillThird,
         Self::HalfDown,
+        Self::PullsLost,
+        Self::NoPorts,
+        Self::SlowNetwork,
     ];
+
+    const fn reloads(self) -> bool {
+        matches!(self, Self::Reload | Self::PullsLost)
+    }
 
     /// Its name.
     #[must_use]
@@ -77,6 +91,9 @@ impl Scenario {
             Self::Reload => "reload",
             Self::KillThird => "kill-third",
             Self::HalfDown => "half-down",
+            Self::PullsLost => "pulls-lost",
+            Self::NoPorts => "no-ports",
+            Self::SlowNetwork => "slow-network",
         }
     }
 }
@@ -124,7 +141,10 @@ const SLOW_US: u64 = 5 * SECOND_US;
 const HOG_US: u64 = 20 * SECOND_US;
 /// How many there are.
 pub const HOGS: usize = 100;
-const ORIGINS_DOWN_US: u64 = 20 * SECOND_US;
+/// One way through a slow network.
+const SLOW_DELAY_US: u64 = 30_000;
+/// How long origins are down, pulls lost, or ports used up.
+const TROUBLE_US: u64 = 20 * SECOND_US;
 
 /// What became of it.
 #[derive(Clone, Debug, Serialize)]
@@ -173,11 +193,8 @@ pub fn run(storm: &Storm, seed: u64, trace: Trace) -> (Weathered, Trace) {
         } else {
             0
         },
-        checks: match storm.scenario {
-            // The old definitions and the new ones.
-            Scenario::Reload => 2 * storm.options.checks,
-            _ => storm.options.checks,
-        },
+        // The old definitions and the new ones.
+        checks: storm.options.checks * (1 + usize::from(storm.scenario.reloads())),
         names: Some(storm.options.checks),
         ..storm.options
     };
@@ -231,7 +248,7 @@ fn plan(storm: &Storm, rng: &mut Rng) -> Plan {
     };
     let checks = storm.options.checks as u32;
     for host in 0..nodes {
-        if storm.scenario == Scenario::Reload {
+        if storm.scenario.reloads() {
             let take = (checks..2 * checks).collect();
             let give = Vec::new();
             plan.push((0, Action::Reload { host, take, give }));
@@ -248,7 +265,6 @@ fn plan(storm: &Storm, rng: &mut Rng) -> Plan {
 /// Lays out what the POP is tried by.
 fn try_pop(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
     let nodes = storm.options.nodes;
-    let checks = storm.options.checks as u32;
     let at_us = storm.at_s * SECOND_US;
     let mut trial = |from_us: u64, to_us: u64| {
         plan.push((from_us, Action::Load { on: true }));
@@ -285,12 +301,22 @@ fn try_pop(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
         }
         Scenario::Reload => {
             trial(at_us, at_us + 100_000);
-            for host in 0..nodes {
-                let take = (0..checks).collect();
-                let give = (checks..2 * checks).collect();
-                let when_us = at_us + rng.below(100_000);
-                plan.push((when_us, Action::Reload { host, take, give }));
-            }
+            reload(storm, rng, plan);
+        }
+        Scenario::PullsLost => {
+            trial(at_us, at_us + TROUBLE_US);
+            plan.push((at_us, Action::LosePulls(true)));
+            plan.push((at_us + TROUBLE_US, Action::LosePulls(false)));
+            reload(storm, rng, plan);
+        }
+        // No bound on calm: who gave a check up takes it back half a minute later.
+        Scenario::NoPorts => {
+            plan.push((at_us, Action::NobodyMeasures(true)));
+            plan.push((at_us + TROUBLE_US, Action::NobodyMeasures(false)));
+        }
+        Scenario::SlowNetwork => {
+            trial(0, storm.start_within_us + storm.options.interval_us);
+            plan.push((0, Action::Delay { us: SLOW_DELAY_US }));
         }
         Scenario::KillThird => {
             trial(at_us, at_us + 5 * SECOND_US);
@@ -300,23 +326,40 @@ fn try_pop(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
             }
         }
         Scenario::HalfDown => {
-            trial(at_us, at_us + ORIGINS_DOWN_US);
-            let half: Vec<u32> = (0..checks).filter(|_| rng.chance(0.5)).collect();
-            let states = [
-                (at_us, Health::Refusing),
-                (at_us + ORIGINS_DOWN_US, Health::Good),
-            ];
-            for (at_us, health) in states {
-                let (checks, why) = (half.clone(), None);
-                plan.push((
-                    at_us,
-                    Action::Origins {
-                        checks,
-                        health,
-                        why,
-                    },
-                ));
-            }
+            trial(at_us, at_us + TROUBLE_US);
+            turn_half(storm, rng, plan);
         }
+    }
+}
+
+/// All definitions change on all, within a tenth of a second.
+fn reload(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
+    let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
+    for host in 0..storm.options.nodes {
+        let take = (0..checks).collect();
+        let give = (checks..2 * checks).collect();
+        let when_us = at_us + rng.below(100_000);
+        plan.push((when_us, Action::Reload { host, take, give }));
+    }
+}
+
+/// Half of all origins refuse for a while.
+fn turn_half(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
+    let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
+    let half: Vec<u32> = (0..checks).filter(|_| rng.chance(0.5)).collect();
+    let states = [
+        (at_us, Health::Refusing),
+        (at_us + TROUBLE_US, Health::Good),
+    ];
+    for (at_us, health) in states {
+        let (checks, why) = (half.clone(), None);
+        plan.push((
+            at_us,
+            Action::Origins {
+                checks,
+                health,
+                why,
+            },
+        ));
     }
 }

@@ -19,7 +19,12 @@ fn storm(scenario: Scenario, cores: Cores) -> Storm {
         cpu: CpuOptions::of(cores),
         start_within_us: 400_000,
         at_s: 15,
-        until_s: 50,
+        // What was given up is taken back after half a minute or a whole one.
+        until_s: if scenario == Scenario::NoPorts {
+            120
+        } else {
+            50
+        },
     }
 }
 

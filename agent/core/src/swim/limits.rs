@@ -40,10 +40,6 @@ pub const WINDOW_MAX: Duration = Duration::from_secs(2);
 /// period.
 pub const TRY_SPACING: u32 = 8;
 
-/// Shortest wait for an ack before the ping is repeated: a host's own
-/// scheduling takes longer than the network's round trip.
-pub const PING_TIMEOUT_MIN: Duration = Duration::from_millis(10);
-
 /// Worst value of the local health score. There every wait of the failure
 /// detector is nine times as long.
 pub const HEALTH_MAX: u32 = 8;

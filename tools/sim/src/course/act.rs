@@ -66,6 +66,9 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::JudgeDowns => uplink::judge_downs(world),
         Action::JudgeReturn => uplink::judge_return(world),
         Action::Unmeasurable { host, on } => run_out_of_ports(world, host, on),
+        Action::NobodyMeasures(on) => let_nobody_measure(world, on),
+        Action::LosePulls(on) => lose_pulls(world, on),
+        Action::Delay { us } => world.net.weather.delay_us = us,
         Action::Sick { host, on: true } => fall_ill(world, host),
         Action::Sick { on: false, .. } => recover(world),
         Action::Slow { hosts, times } => {
@@ -192,6 +195,19 @@ fn run_out_of_ports(world: &mut World, host: usize, on: bool) {
         it.unmeasurable = false;
     }
     world.hosts[host].unmeasurable = on;
+}
+
+fn let_nobody_measure(world: &mut World, on: bool) {
+    world.oracles.contested = true;
+    world.oracles.coverage.excuse_all(world.now_us);
+    for it in &mut world.hosts {
+        it.unmeasurable = on;
+    }
+}
+
+const fn lose_pulls(world: &mut World, on: bool) {
+    world.oracles.contested = true;
+    world.net.weather.loses_pulls = on;
 }
 
 fn fall_ill(world: &mut World, host: usize) {

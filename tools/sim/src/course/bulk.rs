@@ -26,8 +26,9 @@ pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Peer, he
         ready_us: world.now_us,
     };
     let near = end(host, conn);
+    let opens = !world.net.weather.loses_pulls;
     let target = match to {
-        Peer::Host(target) if world.hosts[target].agent.is_some() => target,
+        Peer::Host(target) if opens && world.hosts[target].agent.is_some() => target,
         _ => {
             let refused_us = world.now_us + REFUSED_US;
             return world.queue.push(refused_us, near.hears(None));

@@ -154,6 +154,9 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
             .load
             .sent(world.now_us, host, &bytes, UDP_HEADER_BYTES);
     }
+    if world.net.weather.loses_pulls && world.load.kind_of(&bytes) == "pull" {
+        return;
+    }
     match Peer::of(to, world.hosts.len()) {
         Some(Peer::Host(target)) => {
             let sent_us = world.sent_us(host);

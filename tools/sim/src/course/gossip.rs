@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::cpu::turn::{Ready, Work};
+use crate::oracle::bounds;
 use watchfire_core::io::Input;
 use watchfire_core::limits::LATE;
 
@@ -80,6 +81,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             if let Some(datagram) = threads.socket.pop() {
                 let age_us = now_us - datagram.at_us;
                 threads.oldest_us = threads.oldest_us.max(age_us);
+                bounds::judge_wait(world, host, age_us);
                 world.cpu.spend(costs.receive_us + costs.open_us);
                 let age = Duration::from_micros(age_us);
                 feed::receive(world, host, datagram.from, &datagram.bytes, age);

@@ -248,6 +248,11 @@ impl Load {
         }
     }
 
+    /// What a datagram is, by one of the names of [`KINDS`].
+    pub(crate) fn kind_of(&mut self, bytes: &[u8]) -> &'static str {
+        KINDS[self.kinds.of(bytes)]
+    }
+
     /// A bound was exceeded by so much, if it was.
     pub(crate) fn break_bound(&mut self, now_us: u64, bound: &'static str, over: Option<f64>) {
         let Some(worst) = over else { return };

@@ -1,7 +1,10 @@
 //! The bounds that hold in every state: what agents send, how many probes
 //! origins see, how many nodes probe one check, and how soon all is calm.
 
+use watchfire_core::limits::LATE;
+
 use crate::clock::SECOND_US;
+use crate::cpu::Cores;
 use crate::limits;
 use crate::load::{Row, Totals, WINDOW_S};
 use crate::world::World;
@@ -28,6 +31,20 @@ pub(crate) fn judge_bounds(world: &mut World) {
             )
         });
     }
+}
+
+/// Liveness comes first: where a process has a core for itself and nothing holds it up, no
+/// datagram waits for its other work so long that it takes itself for late.
+pub(crate) fn judge_wait(world: &mut World, host: usize, waited_us: u64) {
+    let it = &world.hosts[host];
+    let has_core = world.options.cpu.is_some_and(|cpu| cpu.cores == Cores::Own);
+    let free_since_us = it.started_us.max(it.stalled_until_us) + SECOND_US;
+    let is_free = has_core && it.slowness <= 1.0 && free_since_us + waited_us < world.now_us;
+    let is_late = is_free && u128::from(waited_us) >= LATE.as_micros();
+    let over_ms = is_late.then_some(waited_us as f64 / 1e3);
+    world
+        .load
+        .break_bound(world.now_us, "a datagram's wait", over_ms);
 }
 
 /// Probes that all checks together want within a window.

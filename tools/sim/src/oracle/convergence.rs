@@ -92,7 +92,7 @@ pub(crate) fn judge_releases(world: &mut World) {
         Some(Uplink::HalfOfPop | Uplink::Series)
     );
     let forms = world.now_us - world.oracles.began_us < limits::FORMING_US;
-    if declines || !world.options.faults.iter().all(gentle) {
+    if declines || world.oracles.contested || !world.options.faults.iter().all(gentle) {
         return;
     }
     let living: Vec<usize> = world.living().collect();

@@ -59,6 +59,8 @@ pub(crate) struct Oracles {
     pub(crate) broken: BTreeMap<&'static str, u64>,
     /// A run goes on whatever is broken.
     pub(crate) goes_on: bool,
+    /// Several were made to probe the same checks, so that not every release is a handover.
+    pub(crate) contested: bool,
 }
 
 impl Oracles {
@@ -82,6 +84,7 @@ impl Oracles {
             overlaps: BTreeMap::new(),
             broken: BTreeMap::new(),
             goes_on: false,
+            contested: false,
         }
     }
 

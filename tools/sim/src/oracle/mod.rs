@@ -2,7 +2,7 @@
 //! One file for each kind of invariant. They read the world and change nothing
 //! in it but what they remember (`memory`).
 
-mod bounds;
+pub(crate) mod bounds;
 mod convergence;
 mod coverage;
 mod gate;

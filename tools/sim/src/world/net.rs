@@ -44,6 +44,8 @@ pub(crate) struct Weather {
     pub(crate) truncation: f64,
     /// Share that arrives with wrong bits.
     pub(crate) bit_flips: f64,
+    /// All pulls are lost, and no stream opens.
+    pub(crate) loses_pulls: bool,
 }
 
 impl Default for Weather {
@@ -58,6 +60,7 @@ impl Default for Weather {
             late: 0.0,
             truncation: 0.0,
             bit_flips: 0.0,
+            loses_pulls: false,
         }
     }
 }
