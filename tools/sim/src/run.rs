@@ -5,11 +5,12 @@ use std::sync::{Mutex, PoisonError};
 
 use serde_json::{Value, json};
 
+use watchfire_testkit::SeededRng;
+
 use crate::faults::Fired;
 use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::stats::Sample;
 use crate::trace::Trace;
 use crate::world::World;
@@ -33,7 +34,7 @@ pub struct Verdict {
 /// Runs one seed to its end.
 #[must_use]
 pub fn one(options: Options, seed: u64, trace: Trace) -> (Verdict, Trace) {
-    let plan = workload::plan(&options, &mut Rng::new(seed).fork(2));
+    let plan = workload::plan(&options, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     course::run(&mut world, plan);
     let verdict = Verdict {

@@ -10,6 +10,8 @@ use std::str::FromStr;
 
 use serde::Serialize;
 
+use watchfire_testkit::SeededRng;
+
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::course;
@@ -17,7 +19,6 @@ use crate::faults::Fault;
 use crate::load::{Broken, KINDS, Row};
 use crate::options::{CpuOptions, Options};
 use crate::oracle::Violation;
-use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::world::origin::Health;
 
@@ -181,7 +182,7 @@ pub fn run(storm: &Storm, seed: u64, trace: Trace) -> (Weathered, Trace) {
         names: Some(storm.options.checks),
         ..storm.options
     };
-    let plan = plan(storm, &mut Rng::new(seed).fork(2));
+    let plan = plan(storm, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     world.oracles.goes_on = true;
     course::run(&mut world, plan);
@@ -222,7 +223,7 @@ fn weathered(world: World, storm: &Storm) -> (Weathered, Trace) {
     (weathered, world.trace)
 }
 
-fn plan(storm: &Storm, rng: &mut Rng) -> Plan {
+fn plan(storm: &Storm, rng: &mut SeededRng) -> Plan {
     let nodes = storm.options.nodes;
     let mut plan = vec![(0, Action::Phase(Phase::Settle))];
     let within_us = match storm.scenario {
@@ -246,7 +247,7 @@ fn plan(storm: &Storm, rng: &mut Rng) -> Plan {
 }
 
 /// Lays out what the POP is tried by.
-fn try_pop(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
+fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let nodes = storm.options.nodes;
     let checks = storm.options.checks as u32;
     let at_us = storm.at_s * SECOND_US;

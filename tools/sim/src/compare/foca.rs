@@ -6,8 +6,9 @@ use ::foca::{AccumulatingRuntime, Config, Foca, Identity, NoCustomBroadcast, Own
 use ::foca::{Member as FocaMember, PostcardCodec, Timer};
 use serde::{Deserialize, Serialize};
 
+use watchfire_testkit::SeededRng;
+
 use super::net::{Effect, Member};
-use crate::rng::Rng;
 
 /// A member of foca's cluster: its number, and how often it was renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +52,7 @@ impl Identity for Name {
 
 /// One member.
 pub struct FocaPeer {
-    foca: Foca<Name, PostcardCodec, Rng, NoCustomBroadcast>,
+    foca: Foca<Name, PostcardCodec, SeededRng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<Name>,
     timers: BTreeMap<(u64, u64), Timer<Name>>,
     armed: u64,
@@ -60,7 +61,7 @@ pub struct FocaPeer {
 impl FocaPeer {
     /// Member `me` of `n` that know each other.
     #[must_use]
-    pub fn new(me: usize, n: usize, config: Config, mut rng: Rng) -> Self {
+    pub fn new(me: usize, n: usize, config: Config, mut rng: SeededRng) -> Self {
         let stagger_us = rng.below(1_000_000);
         let foca = Foca::new(Name::of(me), config, rng, PostcardCodec);
         let runtime = AccumulatingRuntime::default();

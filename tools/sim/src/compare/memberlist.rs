@@ -7,9 +7,10 @@
 //! other), encryption and compression. Its clocks and thresholds come from
 //! memberlist's source; it never reads Watchfire's.
 
+use watchfire_testkit::SeededRng;
+
 use super::memberlist_queue::{Broadcasts, News, Word};
 use super::net::{Effect, Member};
-use crate::rng::Rng;
 
 const PROBE_INTERVAL_US: u64 = 1_000_000;
 const PROBE_TIMEOUT_US: u64 = 500_000;
@@ -114,7 +115,7 @@ pub struct Memberlist {
     next_probe_us: u64,
     next_gossip_us: u64,
     next_push_pull_us: u64,
-    rng: Rng,
+    rng: SeededRng,
 }
 
 type Out = Vec<Effect<Packet>>;
@@ -122,7 +123,7 @@ type Out = Vec<Effect<Packet>>;
 impl Memberlist {
     /// Member `me` of `n` that know each other.
     #[must_use]
-    pub fn new(me: usize, n: usize, mut rng: Rng) -> Self {
+    pub fn new(me: usize, n: usize, mut rng: SeededRng) -> Self {
         let peer = Peer {
             state: State::Alive,
             incarnation: 1,

@@ -18,6 +18,8 @@ use self::memberlist::Memberlist;
 use self::net::Weather;
 use self::scenario::{Detection, Idle, Mistakes, Slowness};
 
+use watchfire_testkit::SeededRng;
+
 /// Who is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -86,7 +88,7 @@ impl Contestant {
     }
 }
 
-fn foca_maker(n: usize) -> impl Fn(usize, usize, crate::rng::Rng) -> FocaPeer {
+fn foca_maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> FocaPeer {
     let size = NonZeroU32::new(n.max(1) as u32).expect("at least one");
     let config = ::foca::Config::new_lan(size);
     move |me, n, rng| FocaPeer::new(me, n, config.clone(), rng)

@@ -1,8 +1,7 @@
 //! One network for all contestants: N members, the same delays, the same
 //! losses, the same slow members. It knows nothing of any protocol.
 
-use crate::queue::Queue;
-use crate::rng::Rng;
+use watchfire_testkit::{EventQueue, SeededRng};
 
 /// Bytes of IP and UDP headers per datagram.
 pub const UDP_HEADER_BYTES: u64 = 28;
@@ -124,9 +123,9 @@ pub struct Arena<T: Member> {
     members: Vec<Option<T>>,
     blocked_until_us: Vec<u64>,
     woken_for_us: Vec<u64>,
-    queue: Queue<Happening<T::Message>>,
+    queue: EventQueue<Happening<T::Message>>,
     weather: Weather,
-    rng: Rng,
+    rng: SeededRng,
     now_us: u64,
     traffic: Vec<Traffic>,
     beliefs: Vec<Belief>,
@@ -141,13 +140,13 @@ enum Happening<M> {
 impl<T: Member> Arena<T> {
     /// Members that exist from the start.
     #[must_use]
-    pub fn new(members: Vec<T>, weather: Weather, rng: Rng) -> Self {
+    pub fn new(members: Vec<T>, weather: Weather, rng: SeededRng) -> Self {
         let n = members.len();
         let mut arena = Self {
             members: members.into_iter().map(Some).collect(),
             blocked_until_us: vec![0; n],
             woken_for_us: vec![u64::MAX; n],
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             weather,
             rng,
             now_us: 0,
@@ -169,8 +168,7 @@ impl<T: Member> Arena<T> {
 
     /// Runs until this time, and to its very end.
     pub fn run_until(&mut self, end_us: u64) {
-        while self.queue.next_us().is_some_and(|at| at <= end_us) {
-            let (at_us, happening) = self.queue.pop().expect("an event is waiting");
+        while let Some((at_us, happening)) = self.queue.pop_due(end_us) {
             self.now_us = at_us;
             self.step(happening);
         }

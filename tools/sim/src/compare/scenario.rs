@@ -1,8 +1,9 @@
 //! What contestants go through: a crash, slow members, losses, an idle minute.
 //! The same for all, and measured by what members come to believe.
 
+use watchfire_testkit::SeededRng;
+
 use super::net::{Arena, Belief, Member, Weather, What};
-use crate::rng::Rng;
 use crate::stats::Sample;
 
 /// Time for a contestant to form and to calm down, microseconds.
@@ -23,8 +24,8 @@ pub struct Slowness {
 }
 
 /// Makes member `me` of `n`.
-pub trait Maker<T>: Fn(usize, usize, Rng) -> T {}
-impl<T, F: Fn(usize, usize, Rng) -> T> Maker<T> for F {}
+pub trait Maker<T>: Fn(usize, usize, SeededRng) -> T {}
+impl<T, F: Fn(usize, usize, SeededRng) -> T> Maker<T> for F {}
 
 /// How long a crash took to be known.
 #[derive(Clone, Debug, Default)]
@@ -146,8 +147,8 @@ fn settled<T: Member>(
     n: usize,
     weather: Weather,
     seed: u64,
-) -> (Arena<T>, Rng) {
-    let rng = Rng::new(seed);
+) -> (Arena<T>, SeededRng) {
+    let rng = SeededRng::new(seed);
     let members = (0..n).map(|i| make(i, n, rng.fork(i as u64))).collect();
     // Everybody forms in fair weather, so that all start from the same place.
     let fair = Weather {

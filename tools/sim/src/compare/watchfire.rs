@@ -3,11 +3,11 @@
 use rkyv::util::AlignedVec;
 use watchfire_core::io::{Event, Input};
 use watchfire_host::Effect as Wanted;
+use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::net::{Effect, Member};
 use crate::agent::{Agent, Boot};
-use crate::rng::Rng;
 use crate::world::places::{Peer, host_addr};
 
 /// Seeds that every member joins through.
@@ -26,7 +26,7 @@ pub struct WatchfirePeer {
 }
 
 /// Makes members that share one list of names.
-pub fn maker(n: usize) -> impl Fn(usize, usize, Rng) -> WatchfirePeer {
+pub fn maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
     let numbers: std::collections::HashMap<NodeId, usize> =
         (0..n).map(|i| (NodeId::of_name(&name(i)), i)).collect();
     let numbers = std::sync::Arc::new(numbers);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use watchfire_testkit::SeededRng;
+
 use crate::action::{Action, Plan};
 use crate::clock::SECOND_US;
 use crate::limits;
-use crate::rng::Rng;
 
 /// When it lies, and its end, within this stretch.
-pub(super) fn plan(nodes: usize, rng: &mut Rng, from_us: u64, end_us: u64) -> Plan {
+pub(super) fn plan(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64) -> Plan {
     let host = rng.index(nodes);
     let evict = rng.chance(0.5);
     let dies_us = end_us - 12 * SECOND_US;

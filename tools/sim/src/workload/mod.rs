@@ -9,11 +9,12 @@ mod series;
 mod turmoil;
 mod uplink;
 
+use watchfire_testkit::SeededRng;
+
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::uplink::Uplink;
 use crate::world::origin::Health;
 
@@ -24,7 +25,7 @@ const TURMOIL_S: u64 = 60;
 
 /// Lays out a run.
 #[must_use]
-pub(crate) fn plan(options: &Options, rng: &mut Rng) -> Plan {
+pub(crate) fn plan(options: &Options, rng: &mut SeededRng) -> Plan {
     let mut plan = Plan::new();
     let mut at_us = settle(options, rng, &mut plan);
     let settled_us = at_us;
@@ -62,7 +63,7 @@ pub(crate) fn plan(options: &Options, rng: &mut Rng) -> Plan {
     plan
 }
 
-fn settle(options: &Options, rng: &mut Rng, plan: &mut Plan) -> u64 {
+fn settle(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
     plan.push((0, Action::Phase(Phase::Settle)));
     for host in 0..options.nodes {
         let at_us = rng.below(500_000);
@@ -87,7 +88,7 @@ fn settle(options: &Options, rng: &mut Rng, plan: &mut Plan) -> u64 {
     15 * SECOND_US
 }
 
-fn standard(options: &Options, rng: &mut Rng, from_us: u64, plan: &mut Plan) {
+fn standard(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
     let interval_us = options.interval_us;
     let mut at_us = from_us;
     plan.push((at_us, Action::Phase(Phase::Single)));
@@ -149,7 +150,7 @@ mod tests {
             faults: FaultSet::ALL,
             ..Options::default()
         };
-        let plan = plan(&options, &mut Rng::new(3));
+        let plan = plan(&options, &mut SeededRng::new(3));
         assert!(plan.is_sorted_by_key(|(at_us, _)| *at_us));
         assert_eq!(
             plan.last().map(|(_, action)| action),
@@ -163,7 +164,7 @@ mod tests {
 
     #[test]
     fn without_faults_there_is_no_turmoil() {
-        let plan = plan(&Options::default(), &mut Rng::new(3));
+        let plan = plan(&Options::default(), &mut SeededRng::new(3));
         assert!(!plan.contains(&(15 * SECOND_US, Action::Phase(Phase::Turmoil))));
     }
 }

@@ -1,11 +1,11 @@
 //! Decisions of operators, and one wall clock that is wrong.
 
 use watchfire_core::overrides::{Op, POP};
+use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::uplink::Uplink;
 
 /// Names that are decided about: two origins, one that nobody has, and the POP, which
@@ -16,7 +16,7 @@ pub(crate) const NAMES: [&str; 4] = ["origin-0", "origin-1", "not-configured", P
 const FOR_US: u64 = 100 * SECOND_US;
 
 /// Lays out decisions, and sets one clock wrong.
-pub(super) fn plan(options: &Options, rng: &mut Rng, from_us: u64, plan: &mut Plan) {
+pub(super) fn plan(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
     set_a_clock_wrong(options, rng, plan);
     for _ in 0..40 {
         let at_us = from_us + rng.below(FOR_US);
@@ -32,7 +32,7 @@ pub(super) fn plan(options: &Options, rng: &mut Rng, from_us: u64, plan: &mut Pl
 }
 
 /// One wall clock is an hour off from the start.
-pub(super) fn set_a_clock_wrong(options: &Options, rng: &mut Rng, plan: &mut Plan) {
+pub(super) fn set_a_clock_wrong(options: &Options, rng: &mut SeededRng, plan: &mut Plan) {
     let wrong = rng.index(options.nodes);
     let by_ms = if rng.chance(0.5) {
         3_600_000
@@ -43,7 +43,13 @@ pub(super) fn set_a_clock_wrong(options: &Options, rng: &mut Rng, plan: &mut Pla
 }
 
 /// Somebody decides about this one of [`NAMES`], and perhaps another at the same moment.
-pub(super) fn decide(options: &Options, rng: &mut Rng, at_us: u64, name: usize, plan: &mut Plan) {
+pub(super) fn decide(
+    options: &Options,
+    rng: &mut SeededRng,
+    at_us: u64,
+    name: usize,
+    plan: &mut Plan,
+) {
     let op = if NAMES[name] == POP {
         [Op::Auto, Op::Freeze][rng.index(2)]
     } else {

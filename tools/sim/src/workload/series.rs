@@ -2,13 +2,13 @@
 //! behind, and a large POP, which takes long to form, does so once for all of them.
 
 use watchfire_core::overrides::{Op, POP};
+use watchfire_testkit::SeededRng;
 
 use super::overrides::{self, NAMES};
 use super::uplink::down_within_us;
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::uplink::Uplink;
 use crate::world::origin::Health;
 use crate::world::places::network;
@@ -43,7 +43,7 @@ const TAKE_BACK_US: u64 = 10 * SECOND_US;
 const FREEZES: f64 = 0.05;
 
 /// Lays out all outages, and the rest after them.
-pub(super) fn plan(options: &Options, rng: &mut Rng, from_us: u64, plan: &mut Plan) {
+pub(super) fn plan(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
     if options.overrides {
         overrides::set_a_clock_wrong(options, rng, plan);
     }
@@ -65,7 +65,13 @@ pub(super) fn plan(options: &Options, rng: &mut Rng, from_us: u64, plan: &mut Pl
 }
 
 /// Lays out one, and gives when all is as it was before.
-fn lay_out(outage: Outage, options: &Options, rng: &mut Rng, at_us: u64, plan: &mut Plan) -> u64 {
+fn lay_out(
+    outage: Outage,
+    options: &Options,
+    rng: &mut SeededRng,
+    at_us: u64,
+    plan: &mut Plan,
+) -> u64 {
     let judged_us = at_us + down_within_us(options);
     let end_us = judged_us + rng.range(1, 2 * options.interval_us);
     plan.push((judged_us, Action::JudgeDowns));
@@ -100,7 +106,7 @@ fn lay_out(outage: Outage, options: &Options, rng: &mut Rng, at_us: u64, plan: &
 }
 
 /// The checks whose origins really die.
-fn victims(outage: Outage, options: &Options, rng: &mut Rng) -> Vec<u32> {
+fn victims(outage: Outage, options: &Options, rng: &mut SeededRng) -> Vec<u32> {
     match outage {
         Outage::Of(_) => Vec::new(),
         Outage::Third => {
@@ -117,7 +123,7 @@ fn victims(outage: Outage, options: &Options, rng: &mut Rng) -> Vec<u32> {
 }
 
 /// Operators decide about each name while it lasts, and now and then freeze the POP.
-fn decide(options: &Options, rng: &mut Rng, (from_us, to_us): (u64, u64), plan: &mut Plan) {
+fn decide(options: &Options, rng: &mut SeededRng, (from_us, to_us): (u64, u64), plan: &mut Plan) {
     for (name, &text) in NAMES.iter().enumerate() {
         let at_us = rng.range(from_us, to_us);
         if text != POP {

@@ -1,17 +1,18 @@
 //! A stretch in which every fault that was asked for happens.
 
+use watchfire_testkit::SeededRng;
+
 use super::liar;
 use crate::action::{Action, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::world::origin::Health;
 
 /// The turmoil, as it is laid out.
 pub(super) struct Turmoil<'a> {
     pub(super) options: &'a Options,
-    pub(super) rng: &'a mut Rng,
+    pub(super) rng: &'a mut SeededRng,
     pub(super) plan: &'a mut Plan,
     pub(super) from_us: u64,
     pub(super) end_us: u64,
@@ -271,7 +272,7 @@ impl Turmoil<'_> {
     }
 }
 
-pub(super) fn some_checks(rng: &mut Rng, checks: usize, share: f64) -> Vec<u32> {
+pub(super) fn some_checks(rng: &mut SeededRng, checks: usize, share: f64) -> Vec<u32> {
     let chosen = (0..checks as u32)
         .filter(|_| rng.chance(share))
         .collect::<Vec<_>>();

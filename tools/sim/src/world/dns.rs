@@ -9,10 +9,10 @@ use watchfire_host::Origins;
 use watchfire_host::book::Book;
 use watchfire_host::resolve::{Names, ResolveConfig};
 use watchfire_probe_core::HostName;
+use watchfire_testkit::SeededRng;
 
 use crate::clock::SECOND_US;
 use crate::options::Options;
-use crate::rng::Rng;
 
 /// A name is at one of its two addresses for so long, and then at the other.
 const TURN_US: u64 = 2 * SECOND_US;
@@ -77,7 +77,7 @@ impl Dns {
 }
 
 impl Resolving {
-    pub(crate) fn new(options: &Options, rng: &mut Rng) -> Self {
+    pub(crate) fn new(options: &Options, rng: &mut SeededRng) -> Self {
         let second = Duration::from_secs(1);
         Self {
             names: Names::new(ResolveConfig {

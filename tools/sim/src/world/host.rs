@@ -9,6 +9,7 @@ use watchfire_core::io::Published;
 use watchfire_core::overrides::Kept;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_table::HeapHome;
+use watchfire_testkit::SeededRng;
 use watchfire_wire::Time;
 
 use crate::agent::Agent;
@@ -16,7 +17,6 @@ use crate::clock::Clock;
 use crate::cpu::Threads;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::rng::Rng;
 use crate::world::dns::Resolving;
 use crate::world::prober::Prober;
 
@@ -90,7 +90,12 @@ pub(crate) struct Table {
 }
 
 impl Host {
-    pub(crate) fn new(options: &Options, name: String, addr: SocketAddr, rng: &mut Rng) -> Self {
+    pub(crate) fn new(
+        options: &Options,
+        name: String,
+        addr: SocketAddr,
+        rng: &mut SeededRng,
+    ) -> Self {
         let boot_us = rng.below(1 << 40);
         let rate_ppm = if options.faults.has(Fault::ClockRate) {
             rng.below(4_001) as i32 - 2_000

@@ -7,6 +7,7 @@
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Keys};
+use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::overrides::{Decision, Op as SaidOp, Overrides};
 use watchfire_wire::message::replica::{
@@ -17,7 +18,6 @@ use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{ArchivedBody, Body, Packet};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
-use crate::rng::Rng;
 use crate::world::host::Host;
 
 /// Slots of one answer: fewer than six datagrams hold.
@@ -46,7 +46,7 @@ pub(crate) struct Liar {
     pub(crate) tale: Tale,
     /// Its log, as far as it has made it up.
     log: Vec<Slot>,
-    rng: Rng,
+    rng: SeededRng,
     /// It was put out, and goes on.
     pub(crate) is_out: bool,
     /// Slots that the others held before.
@@ -59,7 +59,7 @@ impl Liar {
         host: usize,
         actor: Actor,
         keys: Keys,
-        mut rng: Rng,
+        mut rng: SeededRng,
         slots_before: usize,
     ) -> Self {
         let seed = rng.seed_bytes();

@@ -20,6 +20,7 @@ use std::hash::BuildHasherDefault;
 
 use rkyv::util::AlignedVec;
 use watchfire_host::Effect;
+use watchfire_testkit::{EventQueue, SeededRng};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::action::Phase;
@@ -30,8 +31,6 @@ use crate::load::Load;
 use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::memory::Oracles;
-use crate::queue::Queue;
-use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::uplink::Uplink;
 use crate::world::catalog::Catalog;
@@ -50,7 +49,7 @@ use crate::world::streams::Streams;
 pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now_us: u64,
-    pub(crate) queue: Queue<Event>,
+    pub(crate) queue: EventQueue<Event>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) by_node: HashMap<NodeId, usize, BuildHasherDefault<SmallHasher>>,
     pub(crate) net: Net,
@@ -61,7 +60,7 @@ pub(crate) struct World {
     pub(crate) phase: Phase,
     /// When the network was last made whole.
     pub(crate) healed_us: u64,
-    pub(crate) rng: Rng,
+    pub(crate) rng: SeededRng,
     pub(crate) fired: Fired,
     pub(crate) oracles: Oracles,
     pub(crate) measures: Measures,
@@ -84,7 +83,7 @@ pub(crate) struct World {
 impl World {
     /// The world of this seed, before anything happened.
     pub(crate) fn new(options: Options, seed: u64, trace: Trace) -> Self {
-        let root = Rng::new(seed);
+        let root = SeededRng::new(seed);
         let mut rng = root.fork(1);
         let name = |i: usize| format!("edge-{i}");
         let hosts: Vec<Host> = (0..options.nodes)
@@ -94,7 +93,7 @@ impl World {
         net.set_recording(options.faults.has(Fault::Replay));
         Self {
             now_us: 0,
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             by_node: hosts
                 .iter()
                 .map(|h| NodeId::of_name(&h.name))

@@ -1,8 +1,9 @@
 //! The network between the hosts: what happens to each datagram and to each
 //! segment of a stream. It moves opaque bytes and knows no protocol.
 
+use watchfire_testkit::SeededRng;
+
 use crate::faults::{Fault, Fired};
-use crate::rng::Rng;
 
 /// A segment whose loss nothing shows comes this much later, microseconds:
 /// Linux's smallest retransmission time-out, doubled with each further loss of
@@ -74,7 +75,7 @@ pub(crate) struct Net {
     tape: Vec<Recorded>,
     tape_at: usize,
     recording: bool,
-    rng: Rng,
+    rng: SeededRng,
 }
 
 /// A datagram as it was once sent.
@@ -100,7 +101,7 @@ pub(crate) struct Arrival {
 impl Net {
     /// A network between so many hosts.
     #[must_use]
-    pub(crate) fn new(hosts: usize, rng: Rng) -> Self {
+    pub(crate) fn new(hosts: usize, rng: SeededRng) -> Self {
         Self {
             weather: Weather::default(),
             side: vec![0; hosts],
@@ -303,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_cut_holds_in_the_directions_it_was_made_for() {
-        let mut net = Net::new(3, Rng::new(1));
+        let mut net = Net::new(3, SeededRng::new(1));
         let mut fired = Fired::default();
         net.cut(&[2], false);
         assert_eq!(arrivals(&mut net, &mut fired, 0, 1), 1);
@@ -323,7 +324,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_weather_falls() {
-        let mut net = Net::new(2, Rng::new(1));
+        let mut net = Net::new(2, SeededRng::new(1));
         let mut fired = Fired::default();
         net.weather = Weather {
             loss: 0.1,

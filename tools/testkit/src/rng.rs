@@ -1,16 +1,14 @@
-//! The simulator's only source of chance: xoshiro256++, written out here so
+//! Chance for tests and the simulator: xoshiro256++, written out here so
 //! that a seed printed today replays the same history for ever, whatever a
 //! library does to its generators.
 //!
 //! Never used for anything that must be unpredictable.
 
-use std::convert::Infallible;
-
 /// A small, fast, reproducible generator.
 #[derive(Clone, Debug)]
-pub struct Rng([u64; 4]);
+pub struct SeededRng([u64; 4]);
 
-impl Rng {
+impl SeededRng {
     /// The generator of this seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -27,6 +25,7 @@ impl Rng {
     }
 
     /// 64 random bits.
+    #[inline]
     pub fn bits(&mut self) -> u64 {
         let s = &mut self.0;
         let out = s[0].wrapping_add(s[3]).rotate_left(23).wrapping_add(s[0]);
@@ -41,6 +40,7 @@ impl Rng {
     }
 
     /// Uniform in `0..n`; 0 if `n` is 0.
+    #[inline]
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
@@ -56,11 +56,13 @@ impl Rng {
     }
 
     /// Uniform in `[0, 1)`.
+    #[inline]
     pub fn unit(&mut self) -> f64 {
         (self.bits() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// True with this probability. Draws nothing when it is 0.
+    #[inline]
     pub fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.unit() < probability
     }
@@ -100,18 +102,19 @@ impl Rng {
     }
 }
 
-impl rand::TryRng for Rng {
-    type Error = Infallible;
+#[cfg(feature = "rand")]
+impl rand::TryRng for SeededRng {
+    type Error = std::convert::Infallible;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
         Ok((self.bits() >> 32) as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, Self::Error> {
         Ok(self.bits())
     }
 
-    fn try_fill_bytes(&mut self, dst: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, dst: &mut [u8]) -> Result<(), Self::Error> {
         for chunk in dst.chunks_mut(8) {
             let bytes = self.bits().to_le_bytes();
             chunk.copy_from_slice(&bytes[..chunk.len()]);
@@ -135,7 +138,7 @@ mod tests {
     #[test]
     fn a_seed_is_a_history() {
         let draw = |seed| {
-            let mut rng = Rng::new(seed);
+            let mut rng = SeededRng::new(seed);
             (0..8).map(|_| rng.bits()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
@@ -144,7 +147,7 @@ mod tests {
 
     #[test]
     fn draws_stay_in_range_and_spread() {
-        let mut rng = Rng::new(1);
+        let mut rng = SeededRng::new(1);
         let mut seen = [0_u32; 10];
         for _ in 0..10_000 {
             seen[rng.index(10)] += 1;

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 
 /// A queue of events, each due at a virtual time in microseconds.
 #[derive(Debug)]
-pub struct Queue<E> {
+pub struct EventQueue<E> {
     /// Time, order of arrival, and where the event lies: events are large,
     /// and a heap moves what it holds.
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
@@ -15,7 +15,7 @@ pub struct Queue<E> {
     pushed: u64,
 }
 
-impl<E> Default for Queue<E> {
+impl<E> Default for EventQueue<E> {
     fn default() -> Self {
         Self {
             heap: BinaryHeap::new(),
@@ -26,7 +26,7 @@ impl<E> Default for Queue<E> {
     }
 }
 
-impl<E> Queue<E> {
+impl<E> EventQueue<E> {
     /// Adds an event due at `at_us`.
     pub fn push(&mut self, at_us: u64, event: E) {
         let place = self.free.pop().unwrap_or_else(|| {
@@ -43,6 +43,14 @@ impl<E> Queue<E> {
         let Reverse((at_us, _, place)) = self.heap.pop()?;
         self.free.push(place);
         Some((at_us, self.events[place].take()?))
+    }
+
+    /// The same, unless it is due only after `end_us`.
+    pub fn pop_due(&mut self, end_us: u64) -> Option<(u64, E)> {
+        if self.next_us()? > end_us {
+            return None;
+        }
+        self.pop()
     }
 
     /// When the next event is due, microseconds.
@@ -70,7 +78,7 @@ mod tests {
 
     #[test]
     fn earlier_first_and_equals_in_order_of_arrival() {
-        let mut queue = Queue::default();
+        let mut queue = EventQueue::default();
         for (at, name) in [(5, 'c'), (1, 'a'), (5, 'd'), (1, 'b')] {
             queue.push(at, name);
         }
