@@ -100,10 +100,7 @@ fn configuration_that_arrives_late_leaves_nothing_unprobed_and_nothing_doubled()
     // Who has just learnt of a check takes it over once it has stood as first.
     pop.run(Duration::from_secs(14));
     pop.assert_settled();
-    for &check in &all {
-        let gap = pop.longest_gap(check, from, pop.now);
-        assert!(gap <= Duration::from_millis(2_000), "{check}: {gap:?}");
-    }
+    pop.assert_gaps_within(&all, from, Duration::from_millis(2_000));
     let from = pop.now;
     pop.run(Duration::from_secs(5));
     assert_eq!(pop.probes_between(from, pop.now), 500);
@@ -117,13 +114,7 @@ fn a_dropped_check_goes_on_at_the_next_that_has_it() {
     pop.remove(2, &owned);
     pop.run(Duration::from_secs(5));
     pop.assert_settled();
-    for &check in &owned {
-        let gap = pop.longest_gap(check, from, pop.now);
-        assert!(
-            gap <= INTERVAL + Duration::from_millis(10),
-            "{check}: {gap:?}"
-        );
-    }
+    pop.assert_gaps_within(&owned, from, INTERVAL + Duration::from_millis(10));
     // A check that nobody has any more is probed by nobody.
     for host in 0..5 {
         pop.remove(host, &owned);
@@ -147,10 +138,7 @@ fn a_restart_without_some_checks_leaves_none_unprobed() {
     pop.start(1, &all[..40]);
     pop.run(Duration::from_secs(8));
     pop.assert_settled();
-    for &check in &all {
-        let gap = pop.longest_gap(check, from, pop.now);
-        assert!(gap <= INTERVAL + Duration::from_secs(1), "{check}: {gap:?}");
-    }
+    pop.assert_gaps_within(&all, from, INTERVAL + Duration::from_secs(1));
 }
 
 #[test]
@@ -166,13 +154,7 @@ fn a_drained_member_hands_over_before_it_stops() {
     pop.run(Duration::from_secs(14));
     assert!(pop.node(0).checks_probed() > 0);
     pop.assert_settled();
-    for &check in &all {
-        let gap = pop.longest_gap(check, from, pop.now);
-        assert!(
-            gap <= INTERVAL + Duration::from_millis(150),
-            "{check}: {gap:?}"
-        );
-    }
+    pop.assert_gaps_within(&all, from, INTERVAL + Duration::from_millis(150));
 }
 
 #[test]
@@ -184,20 +166,14 @@ fn a_leaving_member_hands_over_and_goes() {
     pop.run(Duration::from_secs(6));
     assert!(pop.hosts[3].left);
     pop.assert_settled();
-    for &check in &all {
-        let gap = pop.longest_gap(check, from, pop.now);
-        assert!(
-            gap <= INTERVAL + Duration::from_millis(150),
-            "{check}: {gap:?}"
-        );
-    }
+    pop.assert_gaps_within(&all, from, INTERVAL + Duration::from_millis(150));
 }
 
 #[test]
 fn both_sides_of_a_partition_probe_everything_and_agree_after_it() {
     let mut pop = Pop::settled(6, 60, 9);
     let all = checks(60);
-    pop.partition(&[0, 1], &[2, 3, 4, 5], true);
+    pop.links.partition(&[0, 1], &[2, 3, 4, 5]);
     pop.run(Duration::from_secs(15));
     pop.down.extend(&all[..10]);
     pop.run(Duration::from_secs(10));
@@ -206,7 +182,7 @@ fn both_sides_of_a_partition_probe_everything_and_agree_after_it() {
         assert_eq!(probers.iter().filter(|&&host| host < 2).count(), 1);
         assert_eq!(probers.iter().filter(|&&host| host >= 2).count(), 1);
     }
-    pop.partition(&[0, 1], &[2, 3, 4, 5], false);
+    pop.links.heal();
     pop.run(Duration::from_secs(20));
     pop.assert_settled();
 }

@@ -30,11 +30,11 @@ fn the_last_of_168_knows_it_within_five_seconds_and_probes_everything() {
 #[test]
 fn who_reaches_neither_members_nor_origins_buries_nobody_for_ten_seconds() {
     let mut pop = Pop::settled(8, 80, 2);
-    pop.partition(&[0], &[1, 2, 3, 4, 5, 6, 7], true);
+    pop.links.partition(&[0], &[1, 2, 3, 4, 5, 6, 7]);
     pop.blind.insert(0);
     pop.run(9 * SECOND);
     assert_eq!(pop.node(0).living(), 8);
-    pop.partition(&[0], &[1, 2, 3, 4, 5, 6, 7], false);
+    pop.links.heal();
     pop.blind.clear();
     pop.run(15 * SECOND);
     pop.assert_settled();

@@ -125,14 +125,14 @@ fn two_operators_at_once_converge_and_the_later_one_wins() {
     pop.run(SECOND);
     let first = says(&pop, "shop")[0];
     assert!(first.is_some() && all_say(&pop, "shop", first));
-    pop.partition(&left, &right, true);
+    pop.links.partition(&left, &right);
     pop.run(10 * SECOND);
     pop.decide(0, Op::Drain, &["shop"], None);
     pop.decide(1, Op::Down, &["shop"], None);
     // The second decision of one side knows of more than the other's only one.
     pop.decide(1, Op::Auto, &["shop"], None);
     pop.run(5 * SECOND);
-    pop.partition(&left, &right, false);
+    pop.links.heal();
     let healed = pop.run_until(30 * SECOND, |pop| {
         pop.converged() && all_say(pop, "shop", None)
     });

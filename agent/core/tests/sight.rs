@@ -99,10 +99,10 @@ fn peers_that_contradict_each_other_call_one_more() {
 fn a_node_that_sees_nothing_and_hears_nobody_decides_nothing() {
     let mut pop = Pop::settled(6, 60, 28);
     pop.blind.insert(2);
-    pop.partition(&[2], &[0, 1, 3, 4, 5], true);
+    pop.links.partition(&[2], &[0, 1, 3, 4, 5]);
     pop.run(Duration::from_secs(6));
     assert_eq!(downs(&pop), 0);
-    pop.partition(&[2], &[0, 1, 3, 4, 5], false);
+    pop.links.heal();
     pop.run(Duration::from_secs(6));
     assert_eq!(downs(&pop), 0);
 }
@@ -110,7 +110,9 @@ fn a_node_that_sees_nothing_and_hears_nobody_decides_nothing() {
 #[test]
 fn a_node_that_hears_and_is_not_heard_sees_a_dead_origin_in_the_end() {
     let mut pop = Pop::settled(6, 60, 30);
-    pop.cut.extend([0, 1, 3, 4, 5].map(|other| (2, other)));
+    for other in [0, 1, 3, 4, 5] {
+        pop.links.cut(2, other);
+    }
     pop.run(Duration::from_secs(15));
     assert_eq!(downs(&pop), 0);
     let owned: Vec<CheckId> = pop.node(2).checks_owned().take(3).collect();

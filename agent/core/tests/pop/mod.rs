@@ -4,28 +4,30 @@
 #![allow(dead_code, unreachable_pub, reason = "each test uses its share")]
 
 pub mod garbler;
+mod observe;
+mod prober;
 mod still;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::io::{
-    BulkEvent, CheckMeta, ConnId, Event, Inherit, Input, Output, Published, Report, ReportKind,
+    BulkEvent, CheckMeta, ConnId, Event, Input, Output, Published, ReportKind,
 };
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_core::overrides::{Decided, Decision, Kept, Op, Request};
 use watchfire_core::rng::Rng;
+use watchfire_testkit::{CutLinks, EventQueue};
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, TAG_BYTES};
 use watchfire_wire::message::{ArchivedBody, access};
-use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Verdict, Vote};
+use watchfire_wire::{CheckId, NodeId, Time, Vote};
+
+use prober::Prober;
 
 pub const INTERVAL: Duration = Duration::from_secs(1);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
-const RISE: u8 = 2;
-const FALL: u8 = 3;
 const WALL_MS: u64 = 1_800_000_000_000;
 
 /// A POP.
@@ -33,7 +35,7 @@ pub struct Pop {
     pub now: Time,
     pub hosts: Vec<Host>,
     pub loss_percent: usize,
-    pub cut: BTreeSet<(usize, usize)>,
+    pub links: CutLinks<usize>,
     pub down: BTreeSet<CheckId>,
     pub blind: BTreeSet<usize>,
     pub unmeasurable: BTreeSet<(usize, CheckId)>,
@@ -47,9 +49,9 @@ pub struct Pop {
     pub probes: Vec<Probed>,
     pub bytes: u64,
     pub bulk_bytes: u64,
-    queue: BinaryHeap<Reverse<(Time, u64)>>,
-    happenings: HashMap<u64, Happening>,
-    next: u64,
+    queue: EventQueue<Happening>,
+    /// How many connections were accepted; it numbers them.
+    accepted: u64,
     rng: Rng,
     configure: Box<dyn Fn(&mut NodeConfig)>,
 }
@@ -82,15 +84,6 @@ pub struct Host {
     probers: BTreeMap<CheckId, Prober>,
     streams: BTreeMap<u64, (usize, u64)>,
     wake: Time,
-}
-
-struct Prober {
-    generation: u32,
-    verdict: Verdict,
-    run: u8,
-    failing: u8,
-    attend: bool,
-    unmeasured: u32,
 }
 
 enum Happening {
@@ -151,7 +144,7 @@ impl Pop {
             now: Time::from_millis(1_000),
             hosts: (0..hosts).map(|_| Host::new()).collect(),
             loss_percent: 0,
-            cut: BTreeSet::new(),
+            links: CutLinks::default(),
             down: BTreeSet::new(),
             blind: BTreeSet::new(),
             unmeasurable: BTreeSet::new(),
@@ -162,9 +155,8 @@ impl Pop {
             probes: Vec::new(),
             bytes: 0,
             bulk_bytes: 0,
-            queue: BinaryHeap::new(),
-            happenings: HashMap::new(),
-            next: 0,
+            queue: EventQueue::default(),
+            accepted: 0,
             rng: Rng::from_seed([seed; 32]),
             configure: Box::new(configure),
         }
@@ -284,13 +276,8 @@ impl Pop {
 
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
-        while let Some(&Reverse((at, id))) = self.queue.peek() {
-            if at > end {
-                break;
-            }
-            self.queue.pop();
-            self.now = self.now.max(at);
-            let happening = self.happenings.remove(&id).expect("once each");
+        while let Some((at_us, happening)) = self.queue.pop_due(end.as_micros()) {
+            self.now = self.now.max(Time::from_micros(at_us));
             self.happen(happening);
         }
         self.now = end;
@@ -307,118 +294,6 @@ impl Pop {
             self.run(Duration::from_millis(1));
         }
         Some(self.now.since(start))
-    }
-
-    /// Cuts the network between two groups, both ways, or heals it.
-    pub fn partition(&mut self, left: &[usize], right: &[usize], cut: bool) {
-        for &a in left {
-            for &b in right {
-                for pair in [(a, b), (b, a)] {
-                    if cut {
-                        self.cut.insert(pair);
-                    } else {
-                        self.cut.remove(&pair);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Who probes a check, among running hosts.
-    pub fn probers(&self, check: CheckId) -> Vec<usize> {
-        self.running()
-            .into_iter()
-            .filter(|&host| self.node(host).is_probing(check))
-            .collect()
-    }
-
-    pub fn converged(&self) -> bool {
-        let running = self.running();
-        let first = self.node(running[0]).digest();
-        running
-            .iter()
-            .all(|&host| self.node(host).digest() == first)
-    }
-
-    /// Each configured check is probed by exactly one running host, the first
-    /// in its order that knows it.
-    pub fn assert_settled(&self) {
-        let all: BTreeSet<CheckId> = self
-            .running()
-            .iter()
-            .flat_map(|&host| self.hosts[host].checks.iter().copied())
-            .collect();
-        for check in all {
-            let probers = self.probers(check);
-            assert_eq!(probers.len(), 1, "{check} at {}: {probers:?}", self.now);
-        }
-        assert!(self.converged(), "digests differ at {}", self.now);
-        let running = self.running();
-        for &host in &running {
-            for check in &self.hosts[host].checks {
-                let first = self.node(running[0]).store().winner(*check);
-                let here = self.node(host).store().winner(*check);
-                assert_eq!(first, here);
-                let verdict = self.hosts[host].table.get(check).map(|p| p.verdict);
-                let expected = if self.down.contains(check) {
-                    Verdict::Down
-                } else {
-                    Verdict::Up
-                };
-                assert_eq!(verdict, Some(expected), "{check} at host {host}");
-            }
-        }
-    }
-
-    /// The longest time between two probes of a check within a window.
-    pub fn longest_gap(&self, check: CheckId, from: Time, to: Time) -> Duration {
-        let mut last = from;
-        let mut gap = Duration::ZERO;
-        for probed in self.probes.iter().filter(|probed| probed.check == check) {
-            if probed.at >= from && probed.at <= to {
-                gap = gap.max(probed.at.since(last));
-                last = probed.at;
-            }
-        }
-        gap.max(to.since(last))
-    }
-
-    pub fn probes_between(&self, from: Time, to: Time) -> usize {
-        self.probes
-            .iter()
-            .filter(|probed| probed.at >= from && probed.at < to)
-            .count()
-    }
-
-    /// The same of all that were started.
-    pub fn tries_between(&self, from: Time, to: Time) -> usize {
-        self.tries
-            .iter()
-            .filter(|tried| tried.at >= from && tried.at < to)
-            .count()
-    }
-
-    /// The most hosts that probed one check at the same time while this long
-    /// passed.
-    pub fn most_probers(&mut self, time: Duration, checks: &[CheckId]) -> usize {
-        let end = self.now + time;
-        let mut most = 0;
-        while self.now < end {
-            self.run(Duration::from_millis(20));
-            let probers = checks.iter().map(|&check| self.probers(check).len());
-            most = most.max(probers.max().unwrap_or(0));
-        }
-        most
-    }
-
-    /// One counter of all running hosts together.
-    pub fn counted(&self, name: &str) -> u64 {
-        let of = |host| {
-            let counters = self.node(host).counters();
-            let found = counters.iter().find(|(known, _)| *known == name);
-            found.expect("a counter of this name").1
-        };
-        self.running().into_iter().map(of).sum()
     }
 
     fn happen(&mut self, happening: Happening) {
@@ -487,130 +362,8 @@ impl Pop {
         }
     }
 
-    fn passes(&self, host: usize, check: CheckId) -> bool {
-        !self.down.contains(&check) && !self.blind.contains(&host)
-    }
-
-    fn report(&mut self, host: usize, check: CheckId, generation: u32, kind: ReportKind) {
-        self.feed(
-            host,
-            Input::Report(Report {
-                check,
-                generation,
-                kind,
-            }),
-        );
-    }
-
-    fn probe(&mut self, host: usize, check: CheckId, generation: u32) {
-        let unmeasurable = self.unmeasurable.contains(&(host, check));
-        let passes = self.passes(host, check);
-        let stuck = self.stuck.contains(&host);
-        let probed = Probed {
-            at: self.now,
-            by: host,
-            check,
-        };
-        let Some(prober) = self.hosts[host].probers.get_mut(&check) else {
-            return;
-        };
-        if prober.generation != generation {
-            return;
-        }
-        self.tries.push(probed);
-        let kind = if stuck {
-            None
-        } else if unmeasurable {
-            prober.unmeasured += 1;
-            Some(ReportKind::Unmeasured {
-                reason: Cause::from_code(131),
-                in_a_row: prober.unmeasured,
-            })
-        } else {
-            prober.unmeasured = 0;
-            let says = if passes { Verdict::Up } else { Verdict::Down };
-            let mut attend = core::mem::take(&mut prober.attend);
-            if prober.verdict == says {
-                prober.run = 0;
-            } else {
-                prober.run += 1;
-                let needed = if passes { RISE } else { FALL };
-                if prober.run >= needed {
-                    prober.verdict = says;
-                    prober.run = 0;
-                    attend = true;
-                }
-            }
-            attend.then_some(ReportKind::Measured {
-                verdict: prober.verdict,
-                reason: if passes {
-                    Reason::Passed.cause()
-                } else {
-                    Reason::ConnectRefused.cause()
-                },
-                contrary: prober.run,
-                latency_us: 300,
-            })
-        };
-        if !unmeasurable && !stuck {
-            self.probes.push(probed);
-        }
-        let at = next_phase(self.now + Duration::from_micros(1), check);
-        self.schedule_probe(at, host, check, generation);
-        if let Some(kind) = kind {
-            self.report(host, check, generation, kind);
-        }
-    }
-
-    fn schedule_probe(&mut self, at: Time, host: usize, check: CheckId, generation: u32) {
-        let start = self.hosts[host].starts;
-        self.schedule(
-            at,
-            Happening::Probe {
-                host,
-                check,
-                generation,
-                start,
-            },
-        );
-    }
-
     fn schedule(&mut self, at: Time, happening: Happening) {
-        self.next += 1;
-        self.happenings.insert(self.next, happening);
-        self.queue.push(Reverse((at.max(self.now), self.next)));
-    }
-
-    fn start_probing(
-        &mut self,
-        host: usize,
-        check: CheckId,
-        generation: u32,
-        inherit: Option<Inherit>,
-        first: First,
-    ) {
-        let this = &mut self.hosts[host];
-        assert!(
-            !this.probers.contains_key(&check),
-            "started twice: {check} at host {host}"
-        );
-        this.probers.insert(
-            check,
-            Prober {
-                generation,
-                verdict: inherit.map_or(Verdict::Unknown, |inherit| inherit.verdict),
-                run: inherit.map_or(0, |inherit| inherit.contrary),
-                failing: 0,
-                attend: true,
-                unmeasured: 0,
-            },
-        );
-        let at = match first {
-            First::At(at) => at,
-            First::Phase { ahead } => next_phase(self.now + ahead, check) - ahead,
-            First::AfterPhase(delay) => next_phase(self.now, check) + delay,
-        };
-        self.schedule_probe(at, host, check, generation);
+        self.queue.push(at.max(self.now).as_micros(), happening);
     }
 
     fn carry_out(&mut self, host: usize) {
@@ -621,7 +374,7 @@ impl Pop {
                     let to = host_of(to);
                     let lost = self.rng.below(100) < self.loss_percent
                         || self.words_lost && is_a_word(&bytes);
-                    if !lost && to < self.hosts.len() && !self.cut.contains(&(host, to)) {
+                    if !lost && to < self.hosts.len() && !self.links.is_cut(host, to) {
                         let bytes = self.garbler.turn(host, bytes);
                         let delay = Duration::from_micros(80 + self.rng.below(40) as u64);
                         self.schedule(
@@ -638,11 +391,11 @@ impl Pop {
                 Output::Hurry(_) => {}
                 Output::BulkConnect { conn, to, hello } => {
                     let to = host_of(to);
-                    let open = !self.cut.contains(&(host, to))
+                    let open = !self.links.is_cut(host, to)
                         && self.hosts.get(to).is_some_and(|host| host.node.is_some());
                     if open {
-                        self.next += 1;
-                        let accepted = self.next | ConnId::ACCEPTED;
+                        self.accepted += 1;
+                        let accepted = self.accepted | ConnId::ACCEPTED;
                         self.hosts[host].streams.insert(conn.0, (to, accepted));
                         self.hosts[to].streams.insert(accepted, (host, conn.0));
                         self.stream(host, conn.0, Some(hello));
@@ -774,12 +527,4 @@ fn meta() -> CheckMeta {
         reference: false,
         able: true,
     }
-}
-
-fn next_phase(now: Time, check: CheckId) -> Time {
-    let interval_us = u64::try_from(INTERVAL.as_micros()).unwrap();
-    let phase = check.prefix() % interval_us;
-    let at = now.as_micros();
-    let base = at - at % interval_us + phase;
-    Time::from_micros(if base >= at { base } else { base + interval_us })
 }

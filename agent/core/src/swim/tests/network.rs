@@ -118,7 +118,7 @@ fn a_node_that_is_cut_off_suspects_everybody_within_a_second() {
 #[test]
 fn a_one_way_path_is_saved_by_relays() {
     let mut world = World::settled(8, 6);
-    world.block = Some((world.nodes[0].addr, world.nodes[1].addr));
+    world.links.cut(world.nodes[0].addr, world.nodes[1].addr);
     world.run(MINUTE);
     assert!(world.said(|o| matches!(o, Output::Died(_))).is_empty());
     assert!(world.swim(0).counters().saved_by_relay > 0);

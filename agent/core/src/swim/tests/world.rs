@@ -6,6 +6,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use watchfire_testkit::{CutLinks, EventQueue};
 use watchfire_wire::frame::{FrameBuf, OVERHEAD_BYTES};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::Profile;
@@ -22,7 +23,7 @@ pub(crate) const ONE_WAY: Duration = Duration::from_micros(100);
 pub(crate) const IP_UDP_BYTES: u64 = 28;
 
 /// A datagram on its way.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Datagram {
     pub(crate) from: SocketAddr,
     pub(crate) to: SocketAddr,
@@ -49,15 +50,15 @@ pub(crate) struct World {
     pub(crate) config: SwimConfig,
     pub(crate) loss: f64,
     pub(crate) seeds: Vec<SocketAddr>,
-    /// Nothing gets from the one address to the other.
-    pub(crate) block: Option<(SocketAddr, SocketAddr)>,
+    /// What is cut besides the links between groups.
+    pub(crate) links: CutLinks<SocketAddr>,
     /// What membership said, by whom and when; sends are not among it.
     pub(crate) log: Vec<(Time, usize, Output)>,
     /// Every datagram that was sent, if asked for.
     pub(crate) record: Option<Vec<Datagram>>,
-    queue: BinaryHeap<Reverse<(Time, u64, Datagram)>>,
+    queue: EventQueue<Datagram>,
+    /// Apart from the queue: at one time they come after all datagrams, in the order of nodes.
     ticks: BinaryHeap<Reverse<(Time, usize)>>,
-    order: u64,
     rng: Rng,
 }
 
@@ -100,12 +101,11 @@ impl World {
             config,
             loss: 0.0,
             seeds: (0..3).map(addr_of).collect(),
-            block: None,
+            links: CutLinks::default(),
             log: Vec::new(),
             record: None,
-            queue: BinaryHeap::new(),
+            queue: EventQueue::default(),
             ticks: BinaryHeap::new(),
-            order: 0,
             rng: Rng::from_seed([seed; 32]),
         }
     }
@@ -248,7 +248,7 @@ impl World {
             .at
             .get(&to)
             .is_some_and(|&other| self.nodes[other].group != self.nodes[index].group);
-        let blocked = self.block == Some((datagram.from, to));
+        let blocked = self.links.is_cut(datagram.from, to);
         if !lost && !crosses && !blocked {
             let held = self.nodes[index].blocked_until.since(self.now);
             self.inject(datagram, held + ONE_WAY);
@@ -257,15 +257,13 @@ impl World {
 
     /// Lets a datagram arrive after a while, whoever sent it.
     pub(crate) fn inject(&mut self, datagram: Datagram, after: Duration) {
-        self.order += 1;
-        self.queue
-            .push(Reverse((self.now + after, self.order, datagram)));
+        self.queue.push((self.now + after).as_micros(), datagram);
     }
 
     pub(crate) fn run(&mut self, span: Duration) {
         let end = self.now + span;
         loop {
-            let datagram = self.queue.peek().map(|Reverse((time, ..))| *time);
+            let datagram = self.queue.next_us().map(Time::from_micros);
             let tick = self.ticks.peek().map(|Reverse((time, _))| *time);
             let Some(next) = [datagram, tick].into_iter().flatten().min() else {
                 break;
@@ -275,7 +273,7 @@ impl World {
             }
             self.now = self.now.max(next);
             if datagram == Some(next) {
-                let Some(Reverse((_, _, datagram))) = self.queue.pop() else {
+                let Some((_, datagram)) = self.queue.pop() else {
                     break;
                 };
                 self.deliver(datagram);
