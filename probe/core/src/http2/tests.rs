@@ -1,13 +1,14 @@
 //! What an origin may say over HTTP/2, and what each kind that rides on it makes of
 //! that: every fault by its name, wherever the bytes are cut.
 
-use proptest::prelude::*;
+mod cuts;
+
 use watchfire_wire::Reason;
 
 use super::frame::{self, END_HEADERS, END_STREAM, PADDED, put};
 use super::hpack::encode;
 use crate::keys::{Keys, Value};
-use crate::kind::{CheckKind, Exchange, Fresh, Next, grpc, h2};
+use crate::kind::{CheckKind, Exchange, Fresh, Next, h2};
 use crate::limits::{HEADERS, HTTP2_FRAMES, INTERIM_HEADS};
 
 /// Frames, one after the other.
@@ -543,62 +544,3 @@ pub(crate) fn message(bytes: &[u8]) -> Vec<u8> {
 
 pub(crate) const GRPC: [(&str, &str); 2] =
     [(":status", "200"), ("content-type", "application/grpc")];
-
-/// Frames and junk, mostly of an origin that said hello.
-fn anything() -> impl Strategy<Value = Vec<u8>> {
-    let payload = prop_oneof![
-        proptest::collection::vec(any::<u8>(), 0..12),
-        Just(b"\x88".to_vec()),
-        Just(message(&[8, 1])),
-        Just(block(&[
-            (":status", "200"),
-            ("content-type", "application/grpc")
-        ])),
-        Just(block(&[("grpc-status", "0")])),
-        Just(vec![0; 8]),
-    ];
-    let flags = prop_oneof![Just(4_u8), Just(5), Just(0), Just(1), any::<u8>()];
-    let stream = prop_oneof![5 => Just(1_u32), 2 => Just(0), 1 => 0_u32..5];
-    let frame = (0_u8..11, flags, stream, payload).prop_map(|(kind, flags, stream, payload)| {
-        Say::default().frame(kind, flags, stream, &payload).0
-    });
-    let piece = prop_oneof![
-        6 => frame,
-        2 => Just(Say::default().headers(0, &GRPC).0),
-        2 => Just(Say::default().data(0, &message(&[8, 1])).0),
-        1 => Just(Say::default().headers(END_STREAM, &[("grpc-status", "0")]).0),
-        1 => proptest::collection::vec(any::<u8>(), 1..20),
-    ];
-    (any::<u8>(), proptest::collection::vec(piece, 0..10)).prop_map(|(honest, pieces)| {
-        let start = if honest < 230 {
-            Say::hello().0
-        } else {
-            Vec::new()
-        };
-        [start, pieces.concat()].concat()
-    })
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4_096))]
-    #[test]
-    fn the_result_does_not_depend_on_where_the_bytes_are_cut(
-        bytes in anything(),
-        mut cuts in proptest::collection::vec(0_usize..200, 0..12),
-    ) {
-        cuts.sort_unstable();
-        let each: Vec<usize> = (0..bytes.len()).collect();
-        let expects = [("expect_body", text("a")), ("degraded_status", text("404"))];
-        let plain: h2::Spec = read(&[]);
-        let looks: h2::Spec = read(&expects);
-        let asks: grpc::Spec = read(&[]);
-        for spec in [&plain, &looks] {
-            let at_once = probe(spec, &bytes, &[]).0;
-            prop_assert_eq!(at_once, probe(spec, &bytes, &cuts).0);
-            prop_assert_eq!(at_once, probe(spec, &bytes, &each).0);
-        }
-        let at_once = probe(&asks, &bytes, &[]).0;
-        prop_assert_eq!(at_once, probe(&asks, &bytes, &cuts).0);
-        prop_assert_eq!(at_once, probe(&asks, &bytes, &each).0);
-    }
-}

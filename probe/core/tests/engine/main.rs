@@ -1,17 +1,19 @@
 //! The engine in virtual time: schedule, health, truthfulness, reports, slots.
 
+mod properties;
+mod stalls;
+#[path = "../world/mod.rs"]
 mod world;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use proptest::prelude::*;
-use watchfire_probe_core::engine::{Action, Event, Inherited, Report, ReportKind, Start};
+use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
 use watchfire_probe_core::limits::ASKS;
 use watchfire_probe_core::rate::Caps;
-use watchfire_probe_core::{CheckDraft, HealthRule, Kind, Outcome};
+use watchfire_probe_core::{CheckDraft, Outcome};
 use watchfire_wire::{First, Reason, Unmeasured, Verdict, Vote};
-use world::{End, Net, OK, SECOND, World, http, keeping, tcp};
+use world::{Net, SECOND, World, http, keeping, tcp};
 
 #[test]
 fn one_probe_per_check_and_interval_evenly_spread() {
@@ -143,173 +145,6 @@ fn a_silent_origin_times_out_and_an_attentive_prober_says_so() {
         2
     );
     assert!(world.engine.slots_in_use() <= 2);
-}
-
-#[test]
-fn what_came_while_we_were_stopped_is_no_timeout() {
-    for http_check in [false, true] {
-        let mut world = World::new(64);
-        for n in 0..50 {
-            let spec = if http_check { http(n) } else { tcp(n) };
-            world.start(
-                &spec,
-                Some(Inherited {
-                    verdict: Verdict::Up,
-                    contrary: 2,
-                    passing: false,
-                }),
-            );
-        }
-        // One fail is enough to turn each: a stop must not be that one.
-        for _ in 0..20 {
-            world.run(Duration::from_millis(137));
-            world.stall(SECOND * 3);
-        }
-        world.run(SECOND * 2);
-        let stats = world.engine.stats();
-        assert_eq!(stats.failed(), 0);
-        assert!(stats.skipped > 0);
-        assert_eq!(stats.transitions, 0);
-        assert_eq!(
-            world
-                .verdicts()
-                .iter()
-                .filter(|&&verdict| verdict == Verdict::Down)
-                .count(),
-            0
-        );
-    }
-}
-
-#[test]
-fn nothing_bursts_after_a_stall() {
-    let mut world = World::new(4_096);
-    for n in 0..1_000 {
-        world.start(&tcp(n), None);
-    }
-    world.run(SECOND * 2);
-    world.starts.clear();
-    world.stall(SECOND * 3);
-    let at_once = world.starts.len();
-    assert!(at_once < 600, "{at_once} of 1000 at once");
-    world.run(SECOND * 2);
-    assert!(world.starts.len() < 2_600, "{}", world.starts.len());
-}
-
-#[test]
-fn silence_during_a_stall_is_asked_again_before_it_counts() {
-    let mut world = World::new(16);
-    world.net = Net::Hangs;
-    let spec = http(1);
-    world.start(
-        &spec,
-        Some(Inherited {
-            verdict: Verdict::Up,
-            contrary: 2,
-            passing: false,
-        }),
-    );
-    while world.starts.is_empty() {
-        world.run(Duration::from_millis(1));
-    }
-    world.run(Duration::from_millis(100));
-    // Stopped over the deadline, but not for long: the time is given again.
-    world.stall(Duration::from_millis(450));
-    assert_eq!(world.engine.stats().failed(), 0);
-    world.run(Duration::from_millis(470));
-    let stats = world.engine.stats();
-    assert_eq!((stats.failed(), stats.not_measured()), (1, 0));
-}
-
-/// A probe is wanted, and the thread stalls before the operation reaches the
-/// kernel: the origin has its whole timeout from then on, and no more.
-#[test]
-fn a_stall_before_the_submission_is_given_back_to_the_origin() {
-    for http_check in [false, true] {
-        for stall in [40, 450].map(Duration::from_millis) {
-            for answers in [true, false] {
-                let timeout = stall + Duration::from_millis(50);
-                let (mut world, rtt) = (World::new(16), Duration::from_millis(80));
-                let plain = if http_check { http(1) } else { tcp(1) };
-                let timeout = timeout.max(rtt);
-                world.start(&CheckDraft { timeout, ..plain }, None);
-                // Up to the turn that wants the operation in question: the
-                // open of a half-open check, the exchange of another.
-                let (slot, wanted) = loop {
-                    world.now += Duration::from_millis(1);
-                    world.engine.begin_turn(0);
-                    world.engine.advance(world.now);
-                    let mut actions = Vec::new();
-                    world.engine.take_actions(&mut actions);
-                    match actions.first() {
-                        Some(&Action::Open(slot)) if http_check => {
-                            world.engine.begin_turn(0);
-                            let (now, event) = (world.now, Event::Connected);
-                            world.engine.on_event(now, slot, event);
-                            world.engine.advance(now);
-                            world.engine.take_actions(&mut actions);
-                            assert_eq!(actions, [Action::Exchange(slot)]);
-                            break (slot, End::Answer(OK));
-                        }
-                        Some(&Action::Open(slot)) => break (slot, End::Connected),
-                        _ => {}
-                    }
-                };
-                world.now += stall;
-                if answers {
-                    world.later(slot, rtt, wanted);
-                }
-                world.turn(stall);
-                world.run(timeout - Duration::from_millis(2));
-                let stats = world.engine.stats();
-                assert_eq!(stats.failed(), 0, "{stall:?}: {:?}", stats.by_reason);
-                assert_eq!(stats.passed(), u64::from(answers), "{stall:?}");
-                world.run(Duration::from_millis(4));
-                let stats = world.engine.stats();
-                assert_eq!(stats.failed(), u64::from(!answers), "{stall:?}");
-                assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
-            }
-        }
-    }
-}
-
-/// Being busy in every turn is no stall: an origin that hangs meanwhile is
-/// found at its timeout.
-#[test]
-fn a_busy_thread_still_finds_an_origin_that_hangs() {
-    let mut world = World::new(16);
-    world.net = Net::Hangs;
-    let timeout = Duration::from_millis(500);
-    for n in 0..4 {
-        world.start(&CheckDraft { timeout, ..tcp(n) }, None);
-    }
-    for _ in 0..2 * SECOND.as_millis() / 3 {
-        world.stall(Duration::from_millis(3));
-    }
-    let stats = world.engine.stats();
-    assert!(stats.reason(Reason::ConnectTimeout) >= 4);
-    assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
-}
-
-/// An event and the deadline share one late turn: its time is given once.
-#[test]
-fn a_late_turn_is_given_back_once() {
-    let mut world = World::new(16);
-    world.net = Net::Hangs;
-    let timeout = Duration::from_millis(500);
-    world.start(&CheckDraft { timeout, ..http(1) }, None);
-    while world.starts.is_empty() {
-        world.now += Duration::from_millis(1);
-        world.turn(Duration::ZERO);
-    }
-    // Let the connect be found in the very turn that finds the deadline.
-    world.now += Duration::from_millis(480);
-    world.engine.begin_turn(0);
-    world.now += Duration::from_millis(30);
-    world.turn(Duration::from_millis(30));
-    world.run(Duration::from_millis(25));
-    let stats = world.engine.stats();
-    assert_eq!(stats.reason(Reason::FirstByteTimeout), 1);
 }
 
 #[test]
@@ -539,87 +374,6 @@ fn a_kept_connection_that_went_silent_is_no_fail() {
 }
 
 /// Anything that can happen to an engine from outside.
-#[derive(Clone, Debug)]
-enum Deed {
-    Start(u16, bool),
-    Stop(u16),
-    Ask(u16),
-    Net(Net),
-    Run(u64),
-    Stall(u64),
-}
-
-fn deed() -> impl Strategy<Value = Deed> {
-    let net = prop_oneof![
-        Just(Net::Answers),
-        Just(Net::Refuses),
-        Just(Net::Hangs),
-        Just(Net::NoFiles),
-        Just(Net::Resets)
-    ];
-    prop_oneof![
-        (0_u16..20, any::<bool>()).prop_map(|(n, reuse)| Deed::Start(n, reuse)),
-        (0_u16..20).prop_map(Deed::Stop),
-        (0_u16..20).prop_map(Deed::Ask),
-        net.prop_map(Deed::Net),
-        (1_u64..2_000).prop_map(Deed::Run),
-        (1_u64..4_000).prop_map(Deed::Stall),
-    ]
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
-    #[test]
-    fn whatever_happens_no_slot_and_no_question_is_lost(
-        deeds in proptest::collection::vec(deed(), 1..40)
-    ) {
-        let mut world = World::new(6);
-        let spec = |n: u16, reuse: bool| {
-            let mut spec = if n.is_multiple_of(2) { tcp(n) } else { http(n) };
-            spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
-            if let Kind::Http(http) = &mut spec.kind {
-                http.reuse = reuse;
-            }
-            spec
-        };
-        let mut asked = 0_u64;
-        for deed in deeds {
-            match deed {
-                Deed::Start(n, reuse) => { world.start(&spec(n, reuse), None); }
-                Deed::Stop(n) => {
-                    world.engine.stop(spec(n, false).id());
-                    world.engine.stop(spec(n, true).id());
-                }
-                Deed::Ask(n) => {
-                    let spec = Arc::new(spec(n, false).build().unwrap());
-                    world.engine.ask(spec.id(), &spec, asked, Caps::default(), world.now);
-                    asked += 1;
-                }
-                Deed::Net(net) => world.net = net,
-                Deed::Run(ms) => world.run(Duration::from_millis(ms)),
-                Deed::Stall(ms) => world.stall(Duration::from_millis(ms)),
-            }
-            prop_assert!(world.engine.slots_in_use() <= 6);
-        }
-        for n in 0..20 {
-            world.engine.stop(spec(n, false).id());
-            world.engine.stop(spec(n, true).id());
-        }
-        world.run(SECOND * 30);
-        prop_assert_eq!(world.engine.slots_in_use(), 0);
-        prop_assert_eq!(world.engine.checks(), 0);
-        prop_assert_eq!(world.engine.next_timeout(), None);
-        let answered =
-            world.reports.iter().filter(|report| matches!(report.kind, ReportKind::Opinion { .. }));
-        prop_assert_eq!(answered.count() as u64, asked);
-        let stats = world.engine.stats();
-        prop_assert_eq!(stats.waiting, 0);
-        // Each probe that was started has at most one outcome.
-        let outcomes = stats.measured() + stats.not_measured();
-        prop_assert!(stats.measured() <= stats.started && outcomes >= stats.measured());
-    }
-}
-
 #[test]
 fn who_remembers_probes_is_told_of_each_and_of_what_came_when_it_turned() {
     let mut world = World::new(16);

@@ -1,0 +1,92 @@
+//! What holds whatever is done to the engine, in whatever order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use watchfire_probe_core::engine::ReportKind;
+use watchfire_probe_core::rate::Caps;
+use watchfire_probe_core::{HealthRule, Kind};
+
+use crate::world::{Net, SECOND, World, http, tcp};
+
+#[derive(Clone, Debug)]
+enum Deed {
+    Start(u16, bool),
+    Stop(u16),
+    Ask(u16),
+    Net(Net),
+    Run(u64),
+    Stall(u64),
+}
+
+fn deed() -> impl Strategy<Value = Deed> {
+    let net = prop_oneof![
+        Just(Net::Answers),
+        Just(Net::Refuses),
+        Just(Net::Hangs),
+        Just(Net::NoFiles),
+        Just(Net::Resets)
+    ];
+    prop_oneof![
+        (0_u16..20, any::<bool>()).prop_map(|(n, reuse)| Deed::Start(n, reuse)),
+        (0_u16..20).prop_map(Deed::Stop),
+        (0_u16..20).prop_map(Deed::Ask),
+        net.prop_map(Deed::Net),
+        (1_u64..2_000).prop_map(Deed::Run),
+        (1_u64..4_000).prop_map(Deed::Stall),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+    #[test]
+    fn whatever_happens_no_slot_and_no_question_is_lost(
+        deeds in proptest::collection::vec(deed(), 1..40)
+    ) {
+        let mut world = World::new(6);
+        let spec = |n: u16, reuse: bool| {
+            let mut spec = if n.is_multiple_of(2) { tcp(n) } else { http(n) };
+            spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
+            if let Kind::Http(http) = &mut spec.kind {
+                http.reuse = reuse;
+            }
+            spec
+        };
+        let mut asked = 0_u64;
+        for deed in deeds {
+            match deed {
+                Deed::Start(n, reuse) => { world.start(&spec(n, reuse), None); }
+                Deed::Stop(n) => {
+                    world.engine.stop(spec(n, false).id());
+                    world.engine.stop(spec(n, true).id());
+                }
+                Deed::Ask(n) => {
+                    let spec = Arc::new(spec(n, false).build().unwrap());
+                    world.engine.ask(spec.id(), &spec, asked, Caps::default(), world.now);
+                    asked += 1;
+                }
+                Deed::Net(net) => world.net = net,
+                Deed::Run(ms) => world.run(Duration::from_millis(ms)),
+                Deed::Stall(ms) => world.stall(Duration::from_millis(ms)),
+            }
+            prop_assert!(world.engine.slots_in_use() <= 6);
+        }
+        for n in 0..20 {
+            world.engine.stop(spec(n, false).id());
+            world.engine.stop(spec(n, true).id());
+        }
+        world.run(SECOND * 30);
+        prop_assert_eq!(world.engine.slots_in_use(), 0);
+        prop_assert_eq!(world.engine.checks(), 0);
+        prop_assert_eq!(world.engine.next_timeout(), None);
+        let answered =
+            world.reports.iter().filter(|report| matches!(report.kind, ReportKind::Opinion { .. }));
+        prop_assert_eq!(answered.count() as u64, asked);
+        let stats = world.engine.stats();
+        prop_assert_eq!(stats.waiting, 0);
+        // Each probe that was started has at most one outcome.
+        let outcomes = stats.measured() + stats.not_measured();
+        prop_assert!(stats.measured() <= stats.started && outcomes >= stats.measured());
+    }
+}
