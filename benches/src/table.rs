@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use watchfire_table::{Entry, Lookup, Reader, TableVerdict, Writer, WriterOptions, monotonic_ns};
+use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, Cause, NodeId};
 
 /// Lookups per batch.
@@ -139,7 +140,7 @@ impl Bench {
         for n in 0..names {
             writer.set(&name(n), &entry(n as u64))?;
         }
-        let mut random = Xorshift(0x9e37_79b9_7f4a_7c15);
+        let mut random = SeededRng::new(0x9e37_79b9_7f4a_7c15);
         let indexes: Vec<u32> = (0..BATCH)
             .map(|_| random.below(names as u64) as u32)
             .collect();
@@ -318,7 +319,7 @@ fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
 
 /// Updates random entries at the agreed rate until told to stop.
 fn pace(writer: &mut Writer, names: u64, stop: &AtomicBool) {
-    let mut random = Xorshift(77);
+    let mut random = SeededRng::new(77);
     let start = Instant::now();
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -405,18 +406,5 @@ fn actor() -> Actor {
         node: NodeId::of_name("bench"),
         epoch: 1,
         boot: 1,
-    }
-}
-
-/// Numbers that look random, the same in every run: xorshift64*.
-struct Xorshift(u64);
-
-impl Xorshift {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        let random = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d);
-        ((u128::from(random) * u128::from(bound)) >> 64) as u64
     }
 }

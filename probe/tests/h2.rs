@@ -3,16 +3,17 @@
 
 mod common;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use common::nginx::Nginx;
-use common::openssl::{BROAD, Server, authority, await_port, file, text};
+use common::openssl::{BROAD, Server, authority, file, text};
 use common::{Bench, backends, check_of, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::ProxyHeader;
 use watchfire_probe_core::keys::Value;
+use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy};
 use watchfire_wire::Reason;
 
 fn table(name: &str, value: &str) -> Value {
@@ -157,29 +158,12 @@ fn an_origin_that_knows_no_alpn_is_told_so() {
     }
 }
 
-struct Haproxy(Child);
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// HAProxy with a frontend for each of these words behind its address.
-fn haproxy(dir: &Path, binds: &[&str]) -> Option<(Haproxy, Vec<SocketAddr>)> {
-    if !Path::new("/usr/sbin/haproxy").exists() {
-        assert!(std::env::var_os("CI").is_none(), "haproxy is not installed");
-        eprintln!("skipped: haproxy is not installed");
+fn haproxy(dir: &Path, binds: &[&str]) -> Option<(ProxyProcess, Vec<SocketAddr>)> {
+    if !has_haproxy() {
         return None;
     }
-    let free: Vec<_> = binds
-        .iter()
-        .map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"))
-        .collect();
-    let addrs = free.iter().map(|it| it.local_addr().expect("an address"));
-    let addrs: Vec<SocketAddr> = addrs.collect();
-    drop(free);
+    let addrs = free_addrs(binds.len());
     let frontends = binds.iter().zip(&addrs).enumerate().map(|(place, (bind, addr))| {
         format!(
             "frontend f{place}\n bind {addr} {bind}\n http-request return status 200 content-type \
@@ -191,19 +175,11 @@ fn haproxy(dir: &Path, binds: &[&str]) -> Option<(Haproxy, Vec<SocketAddr>)> {
          timeout server 9s\n{}",
         frontends.collect::<String>()
     );
-    std::fs::write(dir.join("h.cfg"), config).expect("a folder");
-    let child = Command::new("/usr/sbin/haproxy")
-        .args(["-db", "-f", "h.cfg"])
-        .current_dir(dir)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("haproxy can be started");
-    let child = Haproxy(child);
+    let mut process = ProxyProcess::haproxy(dir, &config).expect("haproxy starts");
     for addr in &addrs {
-        await_port(*addr, "haproxy");
+        process.await_addr(*addr).expect("haproxy listens");
     }
-    Some((child, addrs))
+    Some((process, addrs))
 }
 
 #[test]

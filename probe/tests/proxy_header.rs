@@ -5,57 +5,15 @@
 mod common;
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::{Kind, ProxyHeader, TlsSpec};
+use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx};
 use watchfire_wire::Reason;
-
-/// A server that ends with its test.
-struct Server(Child);
-
-impl Server {
-    fn start(program: &str, arguments: &[&str], addr: SocketAddr) -> Self {
-        let child = Command::new(program)
-            .args(arguments)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{program}, which this test needs: {error}"));
-        let server = Self(child);
-        let until = Instant::now() + Duration::from_secs(20);
-        while TcpStream::connect(addr).is_err() {
-            assert!(Instant::now() < until, "{program} does not start");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        server
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Addresses that nobody uses now.
-fn free<const N: usize>() -> [SocketAddr; N] {
-    let held = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-    held.each_ref()
-        .map(|held| held.local_addr().expect("an address"))
-}
-
-fn write(dir: &Path, name: &str, text: &str) -> String {
-    let path = dir.join(name);
-    std::fs::write(&path, text).expect("a file");
-    path.display().to_string()
-}
 
 fn spec(addr: SocketAddr, tls: bool, reuse: bool, proxy: Option<ProxyHeader>) -> CheckDraft {
     let mut spec = CheckDraft::http(addr, "/health");
@@ -96,36 +54,42 @@ fn judge(what: &str, addr: SocketAddr, tls: bool) {
 
 #[test]
 fn haproxy_takes_it_in_the_clear_and_before_tls() {
+    if !has_haproxy() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
-    let [plain, tls] = free();
+    let addrs = free_addrs(2);
+    let (plain, tls) = (addrs[0], addrs[1]);
     let key = rcgen::generate_simple_self_signed(vec!["origin.test".to_owned()]).unwrap();
     let pem = key.cert.pem() + &key.signing_key.serialize_pem();
-    let pem = write(dir.path(), "both.pem", &pem);
+    std::fs::write(dir.path().join("both.pem"), pem).unwrap();
     let config = format!(
         "defaults\n mode http\n timeout client 5s\n timeout server 5s\n timeout connect 5s\n\
-         frontend f\n bind {plain} accept-proxy\n bind {tls} accept-proxy ssl crt {pem}\n \
+         frontend f\n bind {plain} accept-proxy\n bind {tls} accept-proxy ssl crt both.pem\n \
          http-request return status 200 content-type text/plain string ok\n"
     );
-    let config = write(dir.path(), "haproxy.cfg", &config);
-    let _server = Server::start("haproxy", &["-db", "-f", &config], plain);
+    let mut haproxy = ProxyProcess::haproxy(dir.path(), &config).unwrap();
+    haproxy.await_addr(plain).unwrap();
     judge("haproxy", plain, false);
     judge("haproxy with TLS", tls, true);
 }
 
 #[test]
 fn nginx_takes_it() {
+    if !has_nginx() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
-    let [plain] = free();
+    let plain = free_addrs(1)[0];
     let at = dir.path().display();
     let config = format!(
-        "daemon off; master_process off; pid {at}/pid; error_log {at}/log; events {{}}\n\
+        "daemon off; master_process off; pid {at}/pid; error_log error.log; events {{}}\n\
          http {{ access_log off; client_body_temp_path {at}; proxy_temp_path {at};\n\
          fastcgi_temp_path {at}; uwsgi_temp_path {at}; scgi_temp_path {at};\n\
          server {{ listen {plain} proxy_protocol; location / {{ return 200 ok; }} }} }}\n"
     );
-    let config = write(dir.path(), "nginx.conf", &config);
-    let log = format!("{at}/log");
-    let _server = Server::start("nginx", &["-e", &log, "-c", &config], plain);
+    let mut nginx = ProxyProcess::nginx(dir.path(), &config).unwrap();
+    nginx.await_addr(plain).unwrap();
     judge("nginx", plain, false);
 }
 

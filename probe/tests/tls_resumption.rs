@@ -4,6 +4,7 @@
 
 mod common;
 
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::nginx::Nginx;
@@ -30,6 +31,20 @@ const SERVERS: [(&str, &str); 4] = [
 
 /// Requests that one look waits for.
 const LOOK: usize = 3;
+
+/// An nginx with all of [`SERVERS`], whose certificate is by a new authority in this folder.
+fn start_servers(dir: &Path) -> Option<Nginx> {
+    authority(dir, "one");
+    Nginx::start(dir, &SERVERS.map(|(_, lines)| lines))
+}
+
+/// These options, with that authority as the only root.
+fn trusting(dir: &Path, options: Options) -> Options {
+    Options {
+        tls_roots: Some(dir.join("one-ca.pem")),
+        ..options
+    }
+}
 
 fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, Value)>) -> CheckDraft {
     CheckDraft {
@@ -61,17 +76,11 @@ fn watch(bench: &mut Bench, nginx: &Nginx, place: usize, spec: &CheckDraft) -> V
 fn a_session_is_resumed_by_the_next_probe_unless_the_check_says_no() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    authority(dir, "one");
-    let lines = SERVERS.map(|(_, lines)| lines);
-    let Some(nginx) = Nginx::start(dir, &lines) else {
+    let Some(nginx) = start_servers(dir) else {
         return;
     };
     for backend in backends() {
-        let roots = Options {
-            tls_roots: Some(dir.join("one-ca.pem")),
-            ..options(backend)
-        };
-        let mut bench = Bench::new(roots);
+        let mut bench = Bench::new(trusting(dir, options(backend)));
         let own = || ("ca_file", file(dir, "one-ca.pem"));
         // A server's last request may be logged late: between two looks at it come
         // the others.
@@ -113,16 +122,11 @@ fn a_session_is_resumed_by_the_next_probe_unless_the_check_says_no() {
 fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    authority(dir, "one");
-    let lines = SERVERS.map(|(_, lines)| lines);
-    let Some(nginx) = Nginx::start(dir, &lines) else {
+    let Some(nginx) = start_servers(dir) else {
         return;
     };
     for backend in backends() {
-        let roots = Options {
-            tls_roots: Some(dir.join("one-ca.pem")),
-            ..options(backend)
-        };
+        let roots = trusting(dir, options(backend));
         let mut bench = Bench::new(roots.clone());
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             // A fail while this machine was busy for half of the timeout is none.
@@ -168,17 +172,11 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
 fn an_origin_that_forgot_its_sessions_is_up_all_the_same() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    authority(dir, "one");
-    let lines = SERVERS.map(|(_, lines)| lines);
-    let Some(nginx) = Nginx::start(dir, &lines) else {
+    let Some(nginx) = start_servers(dir) else {
         return;
     };
     for backend in backends() {
-        let roots = Options {
-            tls_roots: Some(dir.join("one-ca.pem")),
-            ..options(backend)
-        };
-        let mut bench = Bench::new(roots);
+        let mut bench = Bench::new(trusting(dir, options(backend)));
         let before: Vec<_> = (0..SERVERS.len()).map(|it| nginx.log(it).len()).collect();
         for place in 0..SERVERS.len() {
             let spec = CheckDraft {
@@ -207,19 +205,13 @@ fn an_origin_that_forgot_its_sessions_is_up_all_the_same() {
 fn the_end_of_a_certificate_is_reported_once() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    authority(dir, "one");
-    let lines = SERVERS.map(|(_, lines)| lines);
-    let Some(nginx) = Nginx::start(dir, &lines) else {
+    let Some(nginx) = start_servers(dir) else {
         return;
     };
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let days_9 = now_s.as_secs() + 9 * 86_400;
     for backend in backends() {
-        let roots = Options {
-            tls_roots: Some(dir.join("one-ca.pem")),
-            ..options(backend)
-        };
-        let mut bench = Bench::new(roots);
+        let mut bench = Bench::new(trusting(dir, options(backend)));
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             let never = vec![("tls_resumption", Value::Flag(false))];
             let spec = check(&nginx, place, never);

@@ -6,11 +6,12 @@ mod common;
 
 use std::time::{Duration, Instant};
 
-use common::{Random, count, folder, mangle, small_table};
+use common::{count, folder, mangle, small_table};
 use watchfire_table::layout::LayoutError;
 use watchfire_table::limits::{NAME_BYTES, PROBLEMS};
 use watchfire_table::sync::AtomicU64;
 use watchfire_table::{Stat, Verification, View};
+use watchfire_testkit::SeededRng;
 
 /// Reads everything that can be read; what opening said.
 fn read_everything(bytes: &[u8]) -> Result<(), LayoutError> {
@@ -48,7 +49,7 @@ fn a_reader_survives_any_bytes() {
     let folder = folder();
     let good = small_table(folder.path());
     assert_eq!(read_everything(&good), Ok(()));
-    let mut random = Random(0xfeed_f00d);
+    let mut random = SeededRng::new(0xfeed_f00d);
     let mut opened = 0;
     let mut longest = Duration::ZERO;
     for _ in 0..files {
@@ -69,14 +70,14 @@ fn a_reader_survives_any_bytes() {
 fn sizes_that_contradict_are_refused_with_any_checksum() {
     let folder = folder();
     let good = small_table(folder.path());
-    let mut random = Random(99);
+    let mut random = SeededRng::new(99);
     // All but the seed, which may be anything.
     for field in [2, 4, 5] {
         for _ in 0..500 {
             let mut bytes = good.clone();
             let at = field * 8;
             let wild = match random.below(3) {
-                0 => random.next(),
+                0 => random.bits(),
                 1 => random.below(1 << 20),
                 _ => u64::MAX - random.below(4_096),
             };

@@ -12,13 +12,12 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::{folder, options};
-use watchfire_table::{
-    Entry, Reader, TableVerdict, WhenStale, Writer, WriterOptions, monotonic_ns,
-};
+use common::{folder, fresh_writer};
+use watchfire_table::{Entry, Reader, TableVerdict, WhenStale};
+use watchfire_testkit::{ProxyProcess, has_haproxy, program};
 use watchfire_wire::Cause;
 
 const UP: [&str; 2] = ["2", "0"];
@@ -27,17 +26,10 @@ const MAINT: [&str; 2] = ["0", "1"];
 const DRAIN_BY_HAND: [&str; 2] = ["2", "8"];
 const ORIGINS: [&str; 4] = ["origin-a", "origin-b", "origin-c", "origin-d"];
 
-/// HAProxy with the example's configuration; killed at the end.
+/// HAProxy with the example's configuration.
 struct Haproxy {
-    process: Child,
+    _process: ProxyProcess,
     socket: PathBuf,
-}
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Haproxy {
@@ -57,15 +49,8 @@ impl Haproxy {
             assert!(configuration.contains(from));
             configuration = configuration.replace(from, &to);
         }
-        let path = folder.join("haproxy.cfg");
-        fs::write(&path, configuration).expect("writable");
-        let process = Command::new("haproxy")
-            .arg("-db")
-            .arg("-f")
-            .arg(&path)
-            .spawn()
-            .expect("haproxy is installed");
-        Self { process, socket }
+        let _process = ProxyProcess::haproxy(folder, &configuration).expect("haproxy starts");
+        Self { _process, socket }
     }
 
     /// Each server's state: operational ("0" stopped, "2" running) and
@@ -126,16 +111,6 @@ impl Haproxy {
     }
 }
 
-fn has_haproxy() -> bool {
-    let has = Command::new("haproxy").arg("-v").output().is_ok();
-    if !has {
-        let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-        assert!(!ci, "haproxy must be installed here");
-        eprintln!("skipped: no haproxy");
-    }
-    has
-}
-
 #[test]
 fn haproxy_follows_the_table_through_its_agent_check() {
     if !has_haproxy() {
@@ -143,11 +118,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     }
     let folder = folder();
     let path = folder.path().join("table");
-    let options = WriterOptions {
-        stale_after_ms: 60_000,
-        ..options(64)
-    };
-    let mut writer = Writer::open(&path, &options, monotonic_ns()).expect("writable");
+    let mut writer = fresh_writer(&path);
     let mut set = |name: &str, verdict| {
         let entry = Entry {
             verdict,
@@ -212,7 +183,7 @@ fn haproxy_accepts_the_example_as_printed() {
     }
     let folder = folder();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/haproxy/haproxy.cfg");
-    let check = Command::new("haproxy")
+    let check = Command::new(program("haproxy"))
         .current_dir(folder.path())
         .arg("-c")
         .arg("-f")
@@ -232,15 +203,17 @@ fn haproxy_starts_with_the_example_as_printed() {
         return;
     }
     let folder = folder();
-    let process = Command::new("unshare")
+    let mut command = Command::new("unshare");
+    command
         .current_dir(folder.path())
         .args(["--net", "sh", "-c"])
-        .arg("ip link set lo up && exec haproxy -db -f \"$0\"")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/haproxy/haproxy.cfg"))
-        .spawn()
-        .expect("unshare has just run");
+        .arg("ip link set lo up && exec \"$0\" -db -f \"$1\"")
+        .arg(program("haproxy"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/haproxy/haproxy.cfg"));
+    let log = folder.path().join("haproxy.log");
+    let _process = ProxyProcess::spawn(&mut command, log).expect("unshare has just run");
     let socket = folder.path().join("haproxy.sock");
-    let haproxy = Haproxy { process, socket };
+    let haproxy = Haproxy { _process, socket };
     for name in ORIGINS {
         haproxy.await_state(name, UP);
     }

@@ -9,8 +9,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{Random, count, entry, folder, is_whole, options};
+use common::{count, entry, folder, is_whole, options};
 use watchfire_table::{Entry, Lookup, Reader, Writer, monotonic_ns};
+use watchfire_testkit::SeededRng;
 use watchfire_wire::NodeId;
 
 /// Names that are always in the table once the first writer has set them.
@@ -87,7 +88,7 @@ fn a_writer_killed_anywhere_leaves_a_whole_table() {
     let kills = count("WATCHFIRE_KILLS", 150);
     let folder = folder();
     let path = folder.path().join("table");
-    let mut random = Random(count("WATCHFIRE_SEED", 0xdead));
+    let mut random = SeededRng::new(count("WATCHFIRE_SEED", 0xdead));
     // All steady names are there before the first death.
     let mut writer = Writer::open(&path, &options(64), monotonic_ns()).expect("writable");
     for n in 0..STEADY {

@@ -5,15 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::servers::Server;
-use crate::support::program::Running;
 use crate::support::{Agent, Pop, WATCHFIRE};
 use watchfire_table::{Reader, TableVerdict};
+use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx};
 
 /// Verdicts by the names of origins: whether each is up.
 type Verdicts = BTreeMap<String, bool>;
@@ -38,9 +37,10 @@ fn each_program_and_an_agent_agree() {
 }
 
 fn haproxy_and_an_agent_agree(world: &World) {
-    let Some(program) = installed("/usr/sbin/haproxy") else {
+    if !has_haproxy() {
         return;
-    };
+    }
+    let program = watchfire_testkit::program("haproxy");
     compare("haproxy", world, |file, dir| {
         let socket = dir.join("stats");
         let global = dir.join("global");
@@ -143,6 +143,7 @@ fn extras(certificates: &Path) -> [(String, String); 2] {
 struct World {
     /// What the variables of the configurations are.
     env: Vec<(String, String)>,
+    _nginx: ProxyProcess,
     _dir: tempfile::TempDir,
     _servers: Vec<Server>,
     _sockets: Vec<socket2::Socket>,
@@ -153,22 +154,14 @@ impl World {
     fn start() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         certificate(dir.path());
-        let free: Vec<_> = (0..4)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let ports: Vec<u16> = free
-            .iter()
-            .map(|it| it.local_addr().unwrap().port())
-            .collect();
-        drop(free);
-        let nginx = nginx(dir.path(), &ports[..3])?;
+        let ports: Vec<u16> = free_addrs(5).iter().map(|addr| addr.port()).collect();
+        let nginx = nginx(dir.path(), &ports[..4])?;
         let servers = [
             ("REDIS", crate::servers::redis()?),
             ("SMTP", crate::servers::smtp()?),
             ("LDAP", crate::servers::ldap()?),
             ("MYSQL", crate::servers::mysql()?),
             ("PGSQL", crate::servers::postgresql("")?),
-            ("HTTP", nginx),
         ];
         // One that connects and never says a word, and one that nobody can take.
         let silent = bound();
@@ -182,7 +175,8 @@ impl World {
             ("HTTPS", ports[0]),
             ("H2C", ports[1]),
             ("PROXIED", ports[2]),
-            ("BIND", ports[3]),
+            ("HTTP", ports[3]),
+            ("BIND", ports[4]),
             ("SILENT", port(&silent)),
             ("CLOSED", port(&closed)),
         ];
@@ -193,6 +187,7 @@ impl World {
         let env = env.map(|(name, port)| (name.to_owned(), port.to_string()));
         Some(Self {
             env: env.chain(extras(dir.path())).collect(),
+            _nginx: nginx,
             _dir: dir,
             _servers: servers.into_iter().map(|(_, server)| server).collect(),
             _sockets: vec![silent, closed],
@@ -228,21 +223,23 @@ fn certificate(dir: &Path) {
 }
 
 /// An nginx that answers at each path as the configurations want it.
-fn nginx(dir: &Path, ports: &[u16]) -> Option<Server> {
+fn nginx(dir: &Path, ports: &[u16]) -> Option<ProxyProcess> {
+    if !has_nginx() {
+        return None;
+    }
     let statuses = ["204", "301", "404", "418", "500", "503"];
     let statuses: String = statuses
         .iter()
         .map(|status| format!("location = /{status} {{ return {status} 'Not so well.'; }}\n"))
         .collect();
-    let (tls, h2c, proxied) = (ports[0], ports[1], ports[2]);
+    let (tls, h2c, proxied, plain) = (ports[0], ports[1], ports[2], ports[3]);
     let path = dir.display();
-    // PORT and HOME are the server's own.
     let config = format!(
-        "daemon off; worker_processes 1; pid HOME/pid; error_log HOME/error.log;\n\
+        "daemon off; worker_processes 1; pid pid; error_log error.log;\n\
          events {{ worker_connections 512; }}\n\
-         http {{ access_log off; client_body_temp_path HOME/a; proxy_temp_path HOME/b;\n\
-         fastcgi_temp_path HOME/c; uwsgi_temp_path HOME/d; scgi_temp_path HOME/e;\n\
-         server {{ listen 127.0.0.1:PORT; location = / {{ return 200 ok; }}\n\
+         http {{ access_log off; client_body_temp_path a; proxy_temp_path b;\n\
+         fastcgi_temp_path c; uwsgi_temp_path d; scgi_temp_path e; root /usr/share/nginx/html;\n\
+         server {{ listen 127.0.0.1:{plain}; location = / {{ return 200 ok; }}\n\
          location = /health {{ add_header X-Flags 'fast, ready'; add_header X-Build '7.1';\n\
          return 200 'status=\"ok\" All is well.'; }}\n\
          location = /host {{ if ($host != shop.example) {{ return 404; }}\n\
@@ -252,25 +249,15 @@ fn nginx(dir: &Path, ports: &[u16]) -> Option<Server> {
          server {{ listen 127.0.0.1:{h2c} http2; location / {{ return 200; }} }}\n\
          server {{ listen 127.0.0.1:{proxied} proxy_protocol; location / {{ return 200; }} }} }}\n"
     );
-    let template = dir.join("nginx.conf");
-    fs::write(
-        &template,
-        config
-            .replace("HOME", "@DIR@")
-            .replace("PORT;", "@NUMBER@;"),
-    )
-    .unwrap();
-    let line = format!(
-        "sed 's|@DIR@|HOME|g; s|@NUMBER@|PORT|' {} > HOME/conf; exec PROGRAM -c HOME/conf",
-        template.display()
-    );
-    crate::servers::start("/usr/sbin/nginx", &line)
+    let mut process = ProxyProcess::nginx(dir, &config).unwrap();
+    process.await_port(plain).unwrap();
+    Some(process)
 }
 
 /// The program on one configuration, and how it is asked.
 struct Other {
     file: PathBuf,
-    _program: Running,
+    _program: ProxyProcess,
     says: Says,
 }
 
@@ -293,17 +280,10 @@ fn compare(program: &str, world: &World, start: impl Fn(&Path, &Path) -> (Comman
         let (text, _) = convert(program, &filled, &world.env);
         fs::write(agent.home.join(format!("{number}.origins")), text).unwrap();
         let (mut command, says) = start(&filled, &home);
-        let log = fs::File::create(home.join("log")).unwrap();
-        let child = command
-            .envs(world.env.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+        command.envs(world.env.iter().cloned());
         running.push(Other {
             file,
-            _program: Running(child),
+            _program: ProxyProcess::spawn(&mut command, home.join("log")).unwrap(),
             says,
         });
     }

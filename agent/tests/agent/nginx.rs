@@ -19,18 +19,24 @@ const TAKEOVER_S: f64 = 3.0;
 /// the wake-ups of two processes differ.
 const DOUBLE_S: f64 = 0.95;
 
-#[test]
-fn one_agent_probes_each_origin_and_all_tables_follow() {
-    let Some(mut nginx) = Nginx::start() else {
-        return;
-    };
-    let mut pop = Pop::new(5);
+/// So many agents that all know every origin, and have shared them out.
+fn settled(agents: usize, nginx: &Nginx) -> Pop {
+    let mut pop = Pop::new(agents);
     for agent in &mut pop.agents {
         agent.write_origins(&origins_toml(0..ORIGINS, nginx.port));
         agent.start();
     }
     pop.wait_for(Up, ORIGINS as usize, SETTLE);
     sleep(Duration::from_secs(2));
+    pop
+}
+
+#[test]
+fn one_agent_probes_each_origin_and_all_tables_follow() {
+    let Some(mut nginx) = Nginx::start() else {
+        return;
+    };
+    let mut pop = settled(5, &nginx);
 
     let from_s = wall_s();
     sleep(Duration::from_secs(10));
@@ -135,13 +141,7 @@ fn an_agent_that_restarts_without_some_origins_leaves_none_unprobed() {
     let Some(nginx) = Nginx::start() else {
         return;
     };
-    let mut pop = Pop::new(3);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins_toml(0..ORIGINS, nginx.port));
-        agent.start();
-    }
-    pop.wait_for(Up, ORIGINS as usize, SETTLE);
-    sleep(Duration::from_secs(2));
+    let mut pop = settled(3, &nginx);
     let from_s = wall_s();
     sleep(Duration::from_secs(1));
     let agent = &mut pop.agents[1];

@@ -2,9 +2,8 @@
 //! way to the origins is cut and the clients' is not: every request reaches its
 //! origin. And the control: of what really dies, none is used.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -15,8 +14,8 @@ use std::time::{Duration, Instant};
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
 use crate::support::origin::{Does, Origin};
-use crate::support::program::Running;
 use watchfire_table::TableVerdict::{Down, Up};
+use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx_with_lua};
 
 const ORIGINS: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -24,7 +23,7 @@ const CUT: Duration = Duration::from_secs(12);
 
 /// A proxy, and where clients ask it.
 struct Proxy {
-    _process: Running,
+    _process: ProxyProcess,
     port: u16,
 }
 
@@ -53,11 +52,6 @@ impl Proxy {
             sleep(Duration::from_millis(50));
         }
     }
-}
-
-fn free_port() -> u16 {
-    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-    socket.local_addr().unwrap().port()
 }
 
 fn nginx(folder: &Path, table: &Path, origin_port: u16) -> Proxy {
@@ -93,18 +87,12 @@ fn haproxy(folder: &Path, agent_port: u16, origin_port: u16) -> Proxy {
              127.0.0.1 agent-port {agent_port} agent-inter 200ms agent-send \"o{n}\\n\"\n"
         );
     }
-    let path = folder.join("haproxy.cfg");
-    fs::write(&path, configuration).unwrap();
-    let process = Command::new("haproxy")
-        .arg("-db")
-        .arg("-f")
-        .arg(&path)
-        .stderr(Stdio::null())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _process = Running(process).listens(port);
-    Proxy { _process, port }
+    let mut process = ProxyProcess::haproxy(folder, &configuration).unwrap();
+    process.await_port(port).unwrap();
+    Proxy {
+        _process: process,
+        port,
+    }
 }
 
 /// The C program that asks as a proxy does.
@@ -142,19 +130,9 @@ fn asked(child: Child) -> (u64, u64) {
     (numbers.next().unwrap(), numbers.next().unwrap())
 }
 
-fn has_proxies() -> bool {
-    let lua = Path::new("/usr/lib/nginx/modules/ngx_http_lua_module.so").exists();
-    let has = lua && Command::new("haproxy").arg("-v").output().is_ok();
-    if !has {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "no proxies");
-        eprintln!("skipped: no nginx with its Lua module, or no haproxy");
-    }
-    has
-}
-
 #[test]
 fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
-    if !has_proxies() {
+    if !has_nginx_with_lua() || !has_haproxy() {
         return;
     }
     let silent = Arc::new(AtomicU64::new(0));

@@ -4,16 +4,16 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
-use crate::support::program::Running;
 use watchfire_origin::{Farm, FarmOptions, Fault, Hit, now_us};
 use watchfire_table::TableVerdict::{Down, Up};
+use watchfire_testkit::{ProxyProcess, free_port, has_nginx_with_lua};
 
 const ORIGINS: u32 = 60;
 
@@ -33,12 +33,7 @@ const CLIENT: &str = "a-client";
 
 #[test]
 fn nginx_on_another_server_stops_using_an_origin_that_fails() {
-    if !Path::new("/usr/lib/nginx/modules/ngx_http_lua_module.so").exists() {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "nginx's Lua module is not installed, and this test must run in CI"
-        );
-        eprintln!("skipped: no Lua in nginx (Debian: apt-get install libnginx-mod-http-lua)");
+    if !has_nginx_with_lua() {
         return;
     }
     let farm = Farm::start(FarmOptions {
@@ -128,17 +123,13 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
 
 /// nginx with the example's Lua files in front of the farm.
 struct Nginx {
-    _process: Running,
+    _process: ProxyProcess,
     port: u16,
 }
 
 impl Nginx {
     fn start(dir: &Path, table: &Path, farm: &Farm) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        let port = free_port();
         let home = dir.join("nginx");
         fs::create_dir(&home).unwrap();
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("table/examples/nginx");

@@ -8,6 +8,7 @@ use crate::support::Pop;
 use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Reader, TableVerdict};
+use watchfire_testkit::SeededRng;
 use watchfire_wire::Reason;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -47,19 +48,6 @@ fn now_ms() -> u64 {
 fn lasts() -> Duration {
     let given = std::env::var("WATCHFIRE_TRUTH_S").ok();
     Duration::from_secs(given.map_or(30, |text| text.parse().unwrap()))
-}
-
-/// The same numbers in each run.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        usize::try_from(self.0 >> 33).unwrap() % bound
-    }
 }
 
 /// What the table of each agent that runs says of every origin.
@@ -106,8 +94,9 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     pop.wait_for(Up, ORIGINS as usize, PATIENCE);
 
     // Each origin's last change, and what has been so since then.
-    let mut dice = Dice(now_ms());
-    println!("dice: {}", dice.0);
+    let seed = now_ms();
+    println!("seed: {seed}");
+    let mut rng = SeededRng::new(seed);
     let begin = Instant::now();
     let mut since = vec![(now_ms(), None); ORIGINS as usize];
     let mut periods: Vec<Period> = Vec::new();
@@ -115,7 +104,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     let mut killed = false;
     while begin.elapsed() < lasts() {
         std::thread::sleep(pace);
-        let n = dice.below(ORIGINS as usize);
+        let n = rng.index(ORIGINS as usize);
         let (from_ms, fault): (u64, Option<(Fault, Reason)>) = since[n];
         let to_ms = now_ms();
         if to_ms < from_ms + 2 * SETTLED_MS {
@@ -136,7 +125,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
             reason: fault.map_or(Reason::Passed, |(_, reason)| reason),
         });
         let origin = u32::try_from(n).unwrap();
-        let next = fault.is_none().then(|| FAULTS[dice.below(FAULTS.len())]);
+        let next = fault.is_none().then(|| FAULTS[rng.index(FAULTS.len())]);
         match next {
             Some((fault, _)) => farm.set_fault(origin..origin + 1, fault).unwrap(),
             None => farm.clear_fault(origin..origin + 1).unwrap(),
@@ -151,10 +140,10 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
 
     assert!(periods.len() >= ASKED, "{} are too few", periods.len());
     for asked in 0..ASKED {
-        let period = periods.swap_remove(dice.below(periods.len()));
+        let period = periods.swap_remove(rng.index(periods.len()));
         let settled = period.from_ms + SETTLED_MS;
         let span = usize::try_from(period.to_ms - settled).unwrap();
-        let at_ms = settled + dice.below(span) as u64;
+        let at_ms = settled + rng.index(span) as u64;
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms));
         let agent = &pop.agents[asked % 3];
         let told = agent.ask(&["why", &period.name, "--at", &at.to_string()]);

@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::program::Running;
+use watchfire_testkit::{ProxyProcess, free_port, has_nginx, nginx_lua_config};
 
 /// One line of the access log.
 #[derive(Clone, Debug)]
@@ -23,7 +21,8 @@ pub(crate) struct Request {
 
 pub(crate) struct Nginx {
     pub(crate) port: u16,
-    process: Option<Running>,
+    config: String,
+    process: Option<ProxyProcess>,
     dir: tempfile::TempDir,
 }
 
@@ -31,23 +30,14 @@ impl Nginx {
     /// Starts nginx on a free port, or says that it is not installed. Under
     /// `CI=true` that is a failure.
     pub(crate) fn start() -> Option<Self> {
-        if !binary().exists() {
-            assert!(
-                std::env::var("CI").as_deref() != Ok("true"),
-                "nginx is not installed, and this test must run in CI"
-            );
-            eprintln!("skipped: nginx is not installed (Debian: apt-get install nginx-light)");
+        if !has_nginx() {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
         // nginx's worker may run as another user; it must get at its files.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(dir.path(), mode).unwrap();
-        let port = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        let port = free_port();
         let path = dir.path().display();
         let config = format!(
             "daemon off;\nworker_processes 1;\npid {path}/pid;\nerror_log {path}/error.log;\n\
@@ -58,9 +48,9 @@ impl Nginx {
              scgi_temp_path {path}/e;\n  server {{ listen {port} backlog=4096; \
              location / {{ return 200 'ok'; }} }}\n}}\n"
         );
-        fs::write(dir.path().join("nginx.conf"), config).unwrap();
         let mut nginx = Self {
             port,
+            config,
             dir,
             process: None,
         };
@@ -70,15 +60,7 @@ impl Nginx {
 
     /// Starts it again after [`stop`](Self::stop).
     pub(crate) fn run(&mut self) {
-        let child = Command::new(binary())
-            .arg("-c")
-            .arg(self.dir.path().join("nginx.conf"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        self.process = Some(Running(child).listens(self.port));
+        self.process = Some(listening(self.dir.path(), &self.config, self.port));
     }
 
     pub(crate) fn stop(&mut self) {
@@ -112,26 +94,14 @@ impl Nginx {
 
 /// An nginx with Lua and these directives below `http`, from this folder: a proxy that reads
 /// the table.
-pub(crate) fn with_lua(folder: &Path, port: u16, http: &str) -> Running {
-    let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-    let user = user.unwrap().map_or("nobody".to_owned(), |user| user.name);
-    let config = format!(
-        "user {user};\n\
-         load_module /usr/lib/nginx/modules/ndk_http_module.so;\n\
-         load_module /usr/lib/nginx/modules/ngx_http_lua_module.so;\n\
-         daemon off;\nworker_processes 1;\npid nginx.pid;\nerror_log error.log warn;\n\
-         events {{ worker_connections 512; }}\nhttp {{\n  access_log off;\n{http}}}\n"
-    );
-    fs::write(folder.join("nginx.conf"), config).unwrap();
-    let process = Command::new(binary())
-        .arg("-p")
-        .arg(folder)
-        .args(["-c", "nginx.conf"])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    Running(process).listens(port)
+pub(crate) fn with_lua(folder: &Path, port: u16, http: &str) -> ProxyProcess {
+    listening(folder, &nginx_lua_config(http), port)
+}
+
+fn listening(folder: &Path, config: &str, port: u16) -> ProxyProcess {
+    let mut process = ProxyProcess::nginx(folder, config).unwrap();
+    process.await_port(port).unwrap();
+    process
 }
 
 /// The wall clock that nginx's log uses, seconds since 1970.
@@ -162,12 +132,4 @@ pub(crate) fn doubles(requests: &[Request], from_s: f64, to_s: f64, within_s: f6
         .filter(|pair| (from_s..to_s).contains(&pair[1].at_s))
         .filter(|pair| pair[0].who != pair[1].who && pair[1].at_s - pair[0].at_s < within_s)
         .count()
-}
-
-fn binary() -> PathBuf {
-    ["/usr/sbin/nginx", "/usr/bin/nginx"]
-        .into_iter()
-        .map(PathBuf::from)
-        .find(|path| path.exists())
-        .unwrap_or_else(|| "/usr/sbin/nginx".into())
 }

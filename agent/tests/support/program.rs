@@ -51,7 +51,7 @@ pub(crate) fn on_free_port(start: impl Fn(u16) -> Child) -> (Running, u16) {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Killed, an nginx or HAProxy would leave its workers behind.
+        // Killed, a server would leave its workers behind.
         if self.0.try_wait().is_ok_and(|ended| ended.is_none()) {
             super::signal(&self.0, Signal::SIGTERM);
         }

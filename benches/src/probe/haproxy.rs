@@ -5,10 +5,10 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use watchfire_origin::KernelCounts;
+use watchfire_testkit::ProxyProcess;
 
 use super::contender::{Kind, Run};
 use super::farm::FarmProcess;
@@ -18,7 +18,7 @@ const READING_MOST: Duration = Duration::from_secs(30);
 
 /// A running HAProxy; it ends with this value.
 pub(super) struct HaProxy {
-    child: Child,
+    process: ProxyProcess,
     _folder: tempfile::TempDir,
 }
 
@@ -32,11 +32,10 @@ impl HaProxy {
         rate_per_s: u32,
     ) -> Result<Self, Box<dyn Error>> {
         let folder = tempfile::tempdir()?;
-        let path = folder.path().join("haproxy.cfg");
         let stats = folder.path().join("stats");
         let interval_ms = u64::from(origins) * 1_000 / u64::from(rate_per_s);
         let mut config = format!(
-            "global\n nbthread 1\n no strict-limits\n spread-checks 20\n \
+            "global\n quiet\n nbthread 1\n no strict-limits\n spread-checks 20\n \
              stats socket {}\ndefaults\n mode tcp\n timeout connect 5s\n timeout server 5s\n \
              timeout client 5s\n timeout check 2s\nbackend farm\n",
             stats.display()
@@ -51,18 +50,8 @@ impl HaProxy {
                 " server s{origin} {address} check inter {interval_ms}ms"
             )?;
         }
-        fs::write(&path, config)?;
-        let child = Command::new("haproxy")
-            .arg("-db")
-            .arg("-q")
-            .arg("-f")
-            .arg(&path)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(|error| format!("cannot start haproxy ({error}); install Debian's package"))?;
         Ok(Self {
-            child,
+            process: ProxyProcess::haproxy(folder.path(), &config)?,
             _folder: folder,
         })
     }
@@ -89,9 +78,7 @@ impl HaProxy {
         farm: &mut FarmProcess,
         window: Duration,
     ) -> Result<Run, Box<dyn Error>> {
-        if let Some(status) = self.child.try_wait()? {
-            return Err(format!("haproxy ended at once: {status}").into());
-        }
+        self.process.ensure_running()?;
         let cpu_before = self.cpu_us()?;
         let (kernel_before, requests_before) = (KernelCounts::read()?, farm.requests()?);
         let began = Instant::now();
@@ -116,7 +103,7 @@ impl HaProxy {
     /// CPU time of all of its threads so far: nanoseconds, unlike the ticks in
     /// `stat`.
     fn cpu_us(&self) -> Result<u64, Box<dyn Error>> {
-        let tasks = PathBuf::from(format!("/proc/{}/task", self.child.id()));
+        let tasks = PathBuf::from(format!("/proc/{}/task", self.process.pid()));
         let mut sum_ns = 0;
         for task in fs::read_dir(tasks)? {
             let text = fs::read_to_string(task?.path().join("schedstat"))?;
@@ -127,13 +114,5 @@ impl HaProxy {
             sum_ns += on_cpu.parse::<u64>()?;
         }
         Ok(sum_ns / 1_000)
-    }
-}
-
-impl Drop for HaProxy {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

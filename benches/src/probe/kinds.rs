@@ -4,16 +4,17 @@
 
 use std::error::Error;
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use watchfire_probe::{CheckDraft, Kind};
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{Keys, Value};
 use watchfire_probe_core::stream::tls::TlsOptions;
+use watchfire_testkit::ProxyProcess;
 
 use super::datagrams::HERE;
 use super::pairs::{median, ratio};
@@ -26,8 +27,6 @@ const RATE: u32 = 1_000;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long one kind is watched.
 const WINDOW: Duration = Duration::from_secs(4);
-/// How long a server may take to listen.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A row of the table: its name, its kind, its origin, its keys.
 type Row = (
@@ -160,7 +159,7 @@ impl Keys for Given {
 
 /// Debian's nginx with a server of each kind; it ends with this value.
 struct Nginx {
-    child: Child,
+    _process: ProxyProcess,
     /// Plain HTTP, HTTP/2, HTTPS, HTTP/2 in TLS.
     addrs: [SocketAddr; 4],
 }
@@ -189,32 +188,12 @@ impl Nginx {
              http {{ access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
              ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}}}\n"
         );
-        std::fs::write(folder.join("nginx.conf"), config)?;
-        let child = Command::new("nginx")
-            .arg("-p")
-            .arg(folder)
-            .args(["-c", "nginx.conf", "-e", "error.log"])
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(|error| format!("cannot start nginx ({error}); install nginx-light"))?;
-        let nginx = Self { child, addrs };
-        let began = Instant::now();
-        while TcpStream::connect(addrs[3]).is_err() {
-            if began.elapsed() > PATIENCE {
-                return Err("nginx does not listen".into());
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(nginx)
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // Its worker ends by the master's word, not by the master's death.
-        let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-        let _ = self.child.wait();
+        let mut process = ProxyProcess::nginx(folder, &config)?;
+        process.await_addr(addrs[3])?;
+        Ok(Self {
+            _process: process,
+            addrs,
+        })
     }
 }
 

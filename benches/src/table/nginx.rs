@@ -2,14 +2,15 @@
 //! against LuaJIT, the same names in the same order.
 
 use std::error::Error;
-use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-/// How long nginx may take to start, and to answer.
+use watchfire_testkit::{ProxyProcess, free_port, nginx_lua_config};
+
+/// How long nginx may take to answer.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a look costs in the worker, without the loop around it and the fetching
@@ -127,52 +128,33 @@ pub(crate) fn shared_dict(
     table: &Path,
     names: usize,
 ) -> Result<Peer, Box<dyn Error>> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let port = free_port();
     let worker = WORKER
         .replace("NAMES", &names.to_string())
         .replace("TURNS", "200000")
         .replace("TABLE", &table.display().to_string())
         .replace("LIBRARY", &library()?.display().to_string());
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/table/examples/nginx");
-    let configuration = format!(
-        "load_module /usr/lib/nginx/modules/ndk_http_module.so;
-        load_module /usr/lib/nginx/modules/ngx_http_lua_module.so;
-        user root;
-        daemon off;
-        worker_processes 1;
-        pid nginx.pid;
-        error_log error.log warn;
-        events {{}}
-        http {{
-            access_log off;
-            lua_package_path '{}/?.lua;;';
-            lua_shared_dict verdicts 128m;
-            server {{
-                listen 127.0.0.1:{port};
-                location / {{ content_by_lua_block {{ {worker} }} }}
-            }}
+    let http = format!(
+        "lua_package_path '{}/?.lua;;';
+        lua_shared_dict verdicts 128m;
+        server {{
+            listen 127.0.0.1:{port};
+            location / {{ content_by_lua_block {{ {worker} }} }}
         }}",
         example.display()
     );
-    fs::write(folder.join("nginx.conf"), configuration)?;
-    let process = Command::new("nginx")
-        .arg("-p")
-        .arg(folder)
-        .args(["-c", "nginx.conf"])
-        .spawn()
-        .map_err(|e| format!("cannot start nginx (libnginx-mod-http-lua is needed too): {e}"))?;
-    let _nginx = Nginx(process);
-    let answer = ask(port).map_err(|error| {
-        let log = fs::read_to_string(folder.join("error.log")).unwrap_or_default();
-        format!("nginx does not answer: {error}\n{log}")
-    })?;
+    let mut nginx = ProxyProcess::nginx(folder, &nginx_lua_config(&http))?;
+    nginx.await_port(port)?;
+    let answer =
+        ask(port).map_err(|error| format!("nginx does not answer: {error}\n{}", nginx.log()))?;
     let rounds: Vec<Vec<f64>> = answer
         .lines()
         .map(|line| line.split(' ').filter_map(|n| n.parse().ok()).collect())
         .filter(|round: &Vec<f64>| round.len() == 6)
         .collect();
     if rounds.is_empty() {
-        let log = fs::read_to_string(folder.join("error.log")).unwrap_or_default();
+        let log = nginx.log();
         return Err(format!("nginx measured nothing: {answer}\n{log}").into());
     }
     // Each kind is three columns: the loop alone, over the table, over the
@@ -191,30 +173,9 @@ pub(crate) fn shared_dict(
     })
 }
 
-/// A running nginx; ended with its worker on drop.
-struct Nginx(Child);
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        if let Ok(pid) = i32::try_from(self.0.id()) {
-            let pid = nix::unistd::Pid::from_raw(pid);
-            // One that has ended by itself needs no signal.
-            let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-        }
-        let _ = self.0.wait();
-    }
-}
-
-/// One request, once nginx listens: the body.
+/// One request: the body.
 fn ask(port: u16) -> std::io::Result<String> {
-    let start = Instant::now();
-    let mut socket = loop {
-        match TcpStream::connect(("127.0.0.1", port)) {
-            Ok(socket) => break socket,
-            Err(error) if start.elapsed() > PATIENCE => return Err(error),
-            Err(_) => std::thread::sleep(Duration::from_millis(10)),
-        }
-    };
+    let mut socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();

@@ -1,16 +1,14 @@
 //! Debian's nginx, which speaks TLS and logs what it saw of it.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use watchfire_testkit::{ProxyProcess, free_addrs, has_nginx};
 
 /// One running nginx, and where each of its servers listens.
 pub(crate) struct Nginx {
-    child: Child,
+    process: ProxyProcess,
     pub(crate) addrs: Vec<SocketAddr>,
     log: PathBuf,
 }
@@ -18,7 +16,7 @@ pub(crate) struct Nginx {
 impl Nginx {
     /// Starts one with a server for each of these lines of its configuration;
     /// the certificate and key are `one.pem` and `one.key`. Nothing if it is not
-    /// installed, which under `CI` is a failure.
+    /// installed, which under `CI=true` is a failure.
     pub(crate) fn start(dir: &Path, servers: &[&str]) -> Option<Self> {
         let with_tls: Vec<_> = servers.iter().map(|lines| ("ssl", *lines)).collect();
         Self::start_as(dir, &with_tls)
@@ -26,19 +24,10 @@ impl Nginx {
 
     /// The same with what follows each server's address on its `listen` line.
     pub(crate) fn start_as(dir: &Path, servers: &[(&str, &str)]) -> Option<Self> {
-        let binary = ["/usr/sbin/nginx", "/usr/bin/nginx"];
-        let Some(binary) = binary.into_iter().find(|path| Path::new(path).exists()) else {
-            assert!(std::env::var_os("CI").is_none(), "nginx is not installed");
-            eprintln!("skipped: nginx is not installed (Debian: apt-get install nginx-light)");
+        if !has_nginx() {
             return None;
-        };
-        let free: Vec<_> = servers
-            .iter()
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"))
-            .collect();
-        let addrs = free.iter().map(|it| it.local_addr().expect("an address"));
-        let addrs: Vec<_> = addrs.collect();
-        drop(free);
+        }
+        let addrs = free_addrs(servers.len());
         let path = dir.display();
         let servers: String = servers
             .iter()
@@ -60,22 +49,13 @@ impl Nginx {
              fastcgi_temp_path {path}/c;\n  uwsgi_temp_path {path}/d;\n  \
              scgi_temp_path {path}/e;\n{servers}}}\n"
         );
-        std::fs::write(dir.join("nginx.conf"), config).expect("a folder to write to");
-        let child = Command::new(binary)
-            .arg("-c")
-            .arg(dir.join("nginx.conf"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("nginx can be started");
-        let nginx = Self {
-            child,
+        let mut process = ProxyProcess::nginx(dir, &config).expect("nginx starts");
+        process.await_addr(addrs[0]).expect("nginx listens");
+        Some(Self {
+            process,
             addrs,
             log: dir.join("access.log"),
-        };
-        super::openssl::await_port(nginx.addrs[0], "nginx");
-        Some(nginx)
+        })
     }
 
     /// What it logged of the server of this place: whether the session was
@@ -106,16 +86,6 @@ impl Nginx {
 
     /// Makes it forget the keys of its tickets: it reads its configuration anew.
     pub(crate) fn reload(&self) {
-        let pid = i32::try_from(self.child.id()).expect("a pid");
-        kill(Pid::from_raw(pid), Signal::SIGHUP).expect("it runs");
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // Its worker ends with it only if it may say so.
-        let pid = i32::try_from(self.child.id()).expect("a pid");
-        let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-        let _ = self.child.wait();
+        self.process.hang_up().expect("it runs");
     }
 }

@@ -113,7 +113,7 @@ fn free_port() -> SocketAddr {
     free.expect("there is no end of them")
 }
 
-pub(crate) fn await_port(addr: SocketAddr, what: &str) {
+fn await_port(addr: SocketAddr, what: &str) {
     let until = Instant::now() + Duration::from_secs(20);
     while TcpStream::connect(addr).is_err() {
         assert!(Instant::now() < until, "{what} does not answer");

@@ -1,29 +1,26 @@
 //! Inputs from a corpus, by a generator that a seed determines.
 
+use watchfire_testkit::SeededRng;
+
 /// Longest input, bytes.
 const INPUT_BYTES: usize = 64 * 1_024;
 
 /// Makes inputs.
-pub(crate) struct Mutator(u64);
+pub(crate) struct Mutator {
+    rng: SeededRng,
+}
 
 impl Mutator {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    /// A number below `bound`, by xorshift64*.
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        let word = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33;
-        usize::try_from(word).unwrap_or(0) % bound.max(1)
+        Self {
+            rng: SeededRng::new(seed),
+        }
     }
 
     /// One of the corpus, changed a few times.
     pub(crate) fn input(&mut self, corpus: &[&[u8]]) -> Vec<u8> {
-        let mut input = corpus[self.below(corpus.len())].to_vec();
-        for _ in 0..=self.below(6) {
+        let mut input = corpus[self.rng.index(corpus.len())].to_vec();
+        for _ in 0..=self.rng.index(6) {
             self.change(&mut input, corpus);
         }
         input.truncate(INPUT_BYTES);
@@ -32,44 +29,44 @@ impl Mutator {
 
     fn change(&mut self, input: &mut Vec<u8>, corpus: &[&[u8]]) {
         const TELLING: &[u8] = b"\r\n\t :;,0f9-+\0\xff\x80\"{}[]";
-        let at = self.below(input.len() + 1);
-        let end = at + self.below(input.len() + 1 - at).min(64);
-        match self.below(8) {
+        let at = self.rng.index(input.len() + 1);
+        let end = at + self.rng.index(input.len() + 1 - at).min(64);
+        match self.rng.index(8) {
             0 => {
                 input.drain(at..end);
             }
             1 => {
                 let part = input[at..end].to_vec();
-                for _ in 0..=self.below(200) {
+                for _ in 0..=self.rng.index(200) {
                     input.extend_from_slice(&part);
                 }
             }
             2 => {
-                let byte = TELLING[self.below(TELLING.len())];
+                let byte = TELLING[self.rng.index(TELLING.len())];
                 input.insert(at, byte);
             }
             3 => {
-                let byte = self.below(256) as u8;
+                let byte = self.rng.index(256) as u8;
                 input.insert(at, byte);
             }
             4 => {
-                let other = corpus[self.below(corpus.len())];
-                let from = self.below(other.len() + 1);
+                let other = corpus[self.rng.index(corpus.len())];
+                let from = self.rng.index(other.len() + 1);
                 input.splice(at..end, other[from..].iter().copied());
             }
             5 => {
                 if let Some(byte) = input.get_mut(at) {
-                    *byte ^= 1 << self.below(8);
+                    *byte ^= 1 << self.rng.index(8);
                 }
             }
             6 => {
-                let byte = TELLING[self.below(TELLING.len())];
-                let count = self.below(5_000);
+                let byte = TELLING[self.rng.index(TELLING.len())];
+                let count = self.rng.index(5_000);
                 input.splice(at..at, std::iter::repeat_n(byte, count));
             }
             _ => {
                 if let Some(byte) = input.get_mut(at) {
-                    *byte = TELLING[self.below(TELLING.len())];
+                    *byte = TELLING[self.rng.index(TELLING.len())];
                 }
             }
         }

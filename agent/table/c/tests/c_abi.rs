@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::{Random, count, entry, folder, options};
+use common::{count, entry, folder, options};
 use watchfire_table::answer::{Answer, BUSY, NOT_IN_TABLE};
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
     Condition, Cursor, Entry, Flags, PopState, Reader, TableVerdict, Usage, WhenStale, Writer,
     monotonic_ns,
 };
+use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 use watchfire_wire::{Cause, NodeId};
 
@@ -238,7 +239,7 @@ fn the_address_sanitizer_sees_no_bad_read_whatever_the_bytes() {
         &["-fsanitize=address,undefined"],
     );
     let good = common::small_table(folder.path());
-    let mut random = Random(0x5eed);
+    let mut random = SeededRng::new(0x5eed);
     let mut opened = 0;
     for batch in 0..files.div_ceil(50) {
         let paths: Vec<PathBuf> = (0..50)

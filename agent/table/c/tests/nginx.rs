@@ -10,37 +10,25 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command};
 use std::time::{Duration, Instant, SystemTime};
 
-use common::{folder, options};
+use common::{folder, fresh_writer, options};
 use watchfire_table::{Entry, TableVerdict, Writer, WriterOptions, monotonic_ns};
+use watchfire_testkit::{
+    ProxyProcess, free_port, has_nginx_with_lua, nginx_lua_config, nginx_user,
+};
 
 const ORIGINS: [&str; 4] = ["origin-a", "origin-b", "origin-c", "origin-d"];
 
-/// nginx with the example's configuration on a port of its own; killed at the
-/// end.
+/// nginx with the example's configuration on a port of its own.
 struct Nginx {
-    process: Child,
+    _process: ProxyProcess,
     port: u16,
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // The worker follows when its master's channel closes; SIGTERM lets
-        // the master take it along.
-        let pid = nix::unistd::Pid::from_raw(self.process.id() as i32);
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-        let _ = self.process.wait();
-    }
 }
 
 impl Nginx {
     fn start(folder: &Path, table: &Path, ports: &[u16]) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .and_then(|socket| socket.local_addr())
-            .expect("a free port")
-            .port();
+        let port = free_port();
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/nginx");
         for file in ["watchfire.lua", "pool.lua"] {
             fs::copy(example.join(file), folder.join(file)).expect("writable");
@@ -66,31 +54,18 @@ impl Nginx {
             configuration = configuration.replace(&from, &format!("port = {to}"));
         }
         // The test's folder belongs to its user alone, and so must the worker.
-        configuration.insert_str(0, &format!("user {};\n", user()));
+        configuration.insert_str(0, &nginx_user());
         Self::run(folder, &configuration, port)
     }
 
     /// nginx in this folder with this configuration, once it listens.
     fn run(folder: &Path, configuration: &str, port: u16) -> Self {
-        fs::write(folder.join("nginx.conf"), configuration).expect("writable");
-        let process = Command::new("nginx")
-            .arg("-p")
-            .arg(folder)
-            .args(["-c", "nginx.conf"])
-            .spawn()
-            .expect("nginx is installed");
-        let nginx = Self { process, port };
-        let start = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            let log = || fs::read_to_string(folder.join("error.log")).unwrap_or_default();
-            assert!(
-                start.elapsed() < Duration::from_secs(10),
-                "nginx: {}",
-                log()
-            );
-            std::thread::sleep(Duration::from_millis(10));
+        let mut process = ProxyProcess::nginx(folder, configuration).expect("nginx starts");
+        process.await_port(port).expect("nginx listens");
+        Self {
+            _process: process,
+            port,
         }
-        nginx
     }
 
     /// Which origin answers a request.
@@ -147,41 +122,19 @@ fn only_a_is_down(writer: &mut Writer) {
     }
 }
 
-fn user() -> String {
-    let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-    user.ok()
-        .flatten()
-        .map_or_else(|| "nobody".to_owned(), |user| user.name)
-}
-
 fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |now| now.as_millis() as u64)
 }
 
-fn has_nginx() -> bool {
-    let has_lua = Path::new("/usr/lib/nginx/modules/ngx_http_lua_module.so").exists();
-    let has = has_lua && Command::new("nginx").arg("-v").output().is_ok();
-    if !has {
-        let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-        assert!(!ci, "nginx with its Lua module must be installed here");
-        eprintln!("skipped: no nginx with its Lua module (libnginx-mod-http-lua)");
-    }
-    has
-}
-
 #[test]
 fn nginx_obeys_the_table_within_one_request() {
-    if !has_nginx() {
+    if !has_nginx_with_lua() {
         return;
     }
     let folder = folder();
     let path = folder.path().join("table");
-    let options = WriterOptions {
-        stale_after_ms: 60_000,
-        ..options(64)
-    };
-    let mut writer = Writer::open(&path, &options, monotonic_ns()).expect("writable");
+    let mut writer = fresh_writer(&path);
     let mut set = |name: &str, verdict, since_ms| {
         let entry = Entry {
             verdict,
@@ -234,7 +187,7 @@ fn nginx_obeys_the_table_within_one_request() {
 
 #[test]
 fn a_stale_table_fails_static_or_open_as_the_pool_says() {
-    if !has_nginx() {
+    if !has_nginx_with_lua() {
         return;
     }
     let folder = folder();
@@ -269,7 +222,7 @@ fn a_stale_table_fails_static_or_open_as_the_pool_says() {
 /// Every case of the rule, asked through the Lua files.
 #[test]
 fn lua_follows_the_one_rule() {
-    if !has_nginx() {
+    if !has_nginx_with_lua() {
         return;
     }
     let folder = folder();
@@ -279,33 +232,26 @@ fn lua_follows_the_one_rule() {
     let lines: Vec<_> = common::rule_cases().collect();
     fs::write(&cases, lines.join("\n") + "\n").expect("writable");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let port = TcpListener::bind("127.0.0.1:0")
-        .and_then(|socket| socket.local_addr())
-        .expect("a free port")
-        .port();
+    let port = free_port();
     let library = library::folder().join("libwatchfire_table.so");
-    let configuration = format!(
-        "user {};\nload_module /usr/lib/nginx/modules/ndk_http_module.so;\n\
-         load_module /usr/lib/nginx/modules/ngx_http_lua_module.so;\ndaemon off;\n\
-         worker_processes 1;\npid nginx.pid;\nerror_log error.log warn;\nevents {{}}\n\
-         http {{ access_log off; lua_package_path \"{}/?.lua;;\";\n\
+    let http = format!(
+        "lua_package_path \"{}/?.lua;;\";\n\
          server {{ listen 127.0.0.1:{port}; location / {{\n\
          set $wf_table {}; set $wf_library {}; set $wf_cases {};\n\
-         content_by_lua_file {}; }} }} }}\n",
-        user(),
+         content_by_lua_file {}; }} }}",
         here.join("../examples/nginx").display(),
         path.display(),
         library.display(),
         cases.display(),
         here.join("tests/lua_rule.lua").display(),
     );
-    let nginx = Nginx::run(folder.path(), &configuration, port);
+    let nginx = Nginx::run(folder.path(), &nginx_lua_config(&http), port);
     assert_eq!(nginx.ask("/"), format!("{} cases", lines.len()));
 }
 
 #[test]
 fn nginx_may_start_before_the_agent() {
-    if !has_nginx() {
+    if !has_nginx_with_lua() {
         return;
     }
     let folder = folder();
@@ -315,11 +261,7 @@ fn nginx_may_start_before_the_agent() {
     for pool in ["/", "/open/"] {
         assert_eq!(nginx.share(pool, 200).len(), 4, "{pool}: all are used");
     }
-    let options = WriterOptions {
-        stale_after_ms: 60_000,
-        ..options(64)
-    };
-    let mut writer = Writer::open(&path, &options, monotonic_ns()).expect("writable");
+    let mut writer = fresh_writer(&path);
     only_a_is_down(&mut writer);
     // It looks once a second, and nobody reloads it.
     let appeared = Instant::now();
@@ -335,7 +277,7 @@ fn nginx_may_start_before_the_agent() {
 /// Who keeps a table's function alone has the library with it.
 #[test]
 fn what_lua_collects_takes_no_function_along() {
-    if !has_nginx() {
+    if !has_nginx_with_lua() {
         return;
     }
     let folder = folder();
@@ -348,16 +290,9 @@ fn what_lua_collects_takes_no_function_along() {
         folder.path().join("watchfire.lua"),
     )
     .expect("writable");
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    let port = free.expect("a free port").port();
-    let configuration = format!(
-        r#"user {};
-load_module /usr/lib/nginx/modules/ndk_http_module.so;
-load_module /usr/lib/nginx/modules/ngx_http_lua_module.so;
-daemon off; worker_processes 1; pid nginx.pid; error_log error.log warn;
-events {{ worker_connections 64; }}
-http {{
-    access_log off;
+    let port = free_port();
+    let http = format!(
+        r#"
     lua_package_path "$prefix/?.lua;;";
     init_worker_by_lua_block {{
         local opened = require("watchfire").open("{}", "{}")
@@ -371,13 +306,11 @@ http {{
             ngx.print((lookup("origin-a", now_ns)))
         }} }}
     }}
-}}
 "#,
-        user(),
         path.display(),
         library::folder().join("libwatchfire_table.so").display(),
     );
-    let nginx = Nginx::run(folder.path(), &configuration, port);
+    let nginx = Nginx::run(folder.path(), &nginx_lua_config(&http), port);
     for _ in 0..3 {
         assert_eq!(nginx.ask("/"), (TableVerdict::Down as u8).to_string());
     }

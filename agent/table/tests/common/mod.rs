@@ -2,7 +2,8 @@
 #![allow(dead_code)] // Each test file uses its part.
 
 use tempfile::TempDir;
-use watchfire_table::{Entry, Flags, TableVerdict, WriterOptions};
+use watchfire_table::{Entry, Flags, TableVerdict, Writer, WriterOptions, monotonic_ns};
+use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, Cause, NodeId};
 
 /// A folder in memory, removed at the end.
@@ -24,6 +25,15 @@ pub(crate) fn options(capacity: usize) -> WriterOptions {
         capacity,
         ..WriterOptions::new(actor, "n1")
     }
+}
+
+/// A writer of a small table that stays fresh for a test's length without a heartbeat.
+pub(crate) fn fresh_writer(path: &std::path::Path) -> Writer {
+    let options = WriterOptions {
+        stale_after_ms: 60_000,
+        ..options(64)
+    };
+    Writer::open(path, &options, monotonic_ns()).expect("the folder is writable")
 }
 
 /// An entry all of whose fields follow from one number.
@@ -53,22 +63,6 @@ pub(crate) fn is_whole(found: &Entry) -> bool {
     } == expected
 }
 
-/// Numbers that look random, from a seed: xorshift64*.
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
-    }
-}
-
 /// A count from the environment, for longer runs by hand.
 pub(crate) fn count(variable: &str, otherwise: u64) -> u64 {
     match std::env::var(variable) {
@@ -81,8 +75,7 @@ pub(crate) fn count(variable: &str, otherwise: u64) -> u64 {
 /// owners.
 pub(crate) fn small_table(folder: &std::path::Path) -> Vec<u8> {
     let path = folder.join("table");
-    let mut writer =
-        watchfire_table::Writer::open(&path, &options(64), 1).expect("the folder is writable");
+    let mut writer = Writer::open(&path, &options(64), 1).expect("the folder is writable");
     for n in 0..60_u64 {
         let name = format!("origin-{n}{}", "-long".repeat((n % 5 * 9) as usize));
         let written = Entry {
@@ -101,28 +94,28 @@ pub(crate) fn small_table(folder: &std::path::Path) -> Vec<u8> {
 /// A damaged copy: some words overwritten with numbers that hurt, mostly where
 /// names and values lie; sometimes a whole region, sometimes the header with
 /// its checksum made right again, sometimes noise altogether.
-pub(crate) fn mangle(good: &[u8], random: &mut Random) -> Vec<u8> {
+pub(crate) fn mangle(good: &[u8], random: &mut SeededRng) -> Vec<u8> {
     use watchfire_table::layout;
     const SLOTS: u64 = 86_016;
     let mut bytes = good.to_vec();
     let words = (bytes.len() / 8) as u64;
-    let hurtful = |random: &mut Random| match random.below(6) {
+    let hurtful = |random: &mut SeededRng| match random.below(6) {
         0 => 0,
         1 => u64::MAX,
         2 => random.below(1 << 17),
         3 => random.below(1 << 20) << 32 | random.below(300),
         4 => 1 << random.below(64),
-        _ => random.next(),
+        _ => random.bits(),
     };
     match random.below(20) {
         0 => bytes
             .iter_mut()
-            .for_each(|byte| *byte = random.next() as u8),
+            .for_each(|byte| *byte = random.bits() as u8),
         1 => bytes.truncate(random.below(good.len() as u64) as usize),
         2 => {
             let from = random.below(words) as usize * 8;
             let to = (from + random.below(8_192) as usize).min(bytes.len());
-            let fill = random.next() as u8;
+            let fill = random.bits() as u8;
             bytes[from..to].fill(fill);
         }
         _ => {
@@ -149,8 +142,7 @@ pub(crate) const RULE_STALE_NS: u64 = 1 << 60;
 /// The table that `rule.txt` speaks of.
 pub(crate) fn rule_table(path: &std::path::Path) {
     use watchfire_table::TableVerdict::{Down, Draining, Unknown, Up};
-    let mut writer =
-        watchfire_table::Writer::open(path, &options(64), 1_000).expect("the folder is writable");
+    let mut writer = Writer::open(path, &options(64), 1_000).expect("the folder is writable");
     for (name, verdict, flags) in [
         ("up", Up, Flags::NONE),
         ("down", Down, Flags::NONE),
