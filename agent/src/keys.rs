@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_wire::keys::KeyRing;
 
 use crate::config::ConfigError;
@@ -15,9 +15,9 @@ use crate::config::ConfigError;
 /// # Errors
 ///
 /// The file cannot be read, or its text is not a key file's.
-pub(crate) fn load(path: Option<&Path>) -> Result<Keys, ConfigError> {
+pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
     let Some(path) = path else {
-        return Ok(Keys::Insecure);
+        return Ok(Sealing::Insecure);
     };
     let is_file = std::fs::metadata(path).map(|meta| meta.is_file());
     if let Ok(false) = is_file {
@@ -47,7 +47,7 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Keys, ConfigError> {
             },
         )
     })?;
-    KeyRing::parse(&text).map(Keys::Sealed).map_err(|error| {
+    KeyRing::parse(&text).map(Sealing::Sealed).map_err(|error| {
         ConfigError::of_file(
             path,
             error.to_string(),
@@ -115,7 +115,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pop.key");
         create(&file, 1).unwrap();
-        assert!(matches!(load(Some(&file)), Ok(Keys::Sealed(_))));
+        assert!(matches!(load(Some(&file)), Ok(Sealing::Sealed(_))));
         assert!(create(&file, 2).is_err());
         let mode = |mode| std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(&file, mode(0o644)).unwrap();

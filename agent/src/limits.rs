@@ -63,7 +63,7 @@ pub(crate) const BULK_ACCEPTS_PER_TURN: usize = 32;
 
 /// Of those so many may come from addresses at which no member is known. Above
 /// it they are closed unread: the other places are for members.
-pub(crate) const BULK_STRANGERS: usize = 16;
+pub(crate) const BULK_NON_MEMBERS: usize = 16;
 
 /// Accepted bulk streams per peer address. Above it the newest is closed.
 pub(crate) const BULK_STREAMS_PER_ADDRESS: usize = 4;
@@ -73,10 +73,10 @@ pub(crate) const BULK_STREAMS_PER_ADDRESS: usize = 4;
 pub(crate) const BULK_FIRST_FRAME: Duration = Duration::from_millis(250);
 
 /// A bulk stream on which nothing moved for so long is closed and pulled again.
-pub(crate) const BULK_LIFE: Duration = Duration::from_secs(10);
+pub(crate) const BULK_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Longest life of a bulk stream, however it moves.
-pub(crate) const BULK_LIFE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const BULK_LIFETIME_MAX: Duration = Duration::from_secs(120);
 
 /// Largest frame on a bulk stream, bytes. A peer that claims more is cut off.
 pub(crate) const BULK_FRAME_BYTES: usize = 256 << 10;
@@ -160,7 +160,7 @@ pub(crate) const METRICS_STATUS: Duration = Duration::from_secs(1);
 
 /// How long `check --everywhere` waits for its agent: longer than that waits for
 /// any member, in the largest POP and with the longest timeout.
-pub(crate) const LOOK_ANSWER: Duration = Duration::from_secs(90);
+pub(crate) const QUERY_ANSWER: Duration = Duration::from_secs(90);
 
 /// Origins that have metrics of their own at one member. Beyond it the rest is
 /// counted in `watchfire_origin_series_left_out`.
@@ -269,8 +269,8 @@ pub(crate) const LOG_VALUE_BYTES: usize = 32 << 10;
 // A question that waits is no request that takes too long, and leaves others places.
 const _: () = assert!(FOLLOW_WAIT.as_millis() * 2 <= METRICS_REQUEST.as_millis());
 const _: () = assert!(FOLLOWERS < ADMIN_PER_USER);
-const _: () = assert!(BULK_STREAMS_PER_ADDRESS <= BULK_STRANGERS);
-const _: () = assert!(BULK_STRANGERS * 2 <= BULK_ACCEPTED);
+const _: () = assert!(BULK_STREAMS_PER_ADDRESS <= BULK_NON_MEMBERS);
+const _: () = assert!(BULK_NON_MEMBERS * 2 <= BULK_ACCEPTED);
 const _: () = assert!(ADMIN_PER_USER < ADMIN_CONNECTIONS);
 const _: () = assert!(METRICS_PER_ADDRESS <= METRICS_CONNECTIONS);
 const _: () = assert!(AGENT_CHECK_PER_ADDRESS <= AGENT_CHECK_CONNECTIONS);

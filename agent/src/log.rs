@@ -102,7 +102,7 @@ struct Fields(NonBlocking);
 
 impl<S: Subscriber> Layer<S> for Fields {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut entry = Entry::default();
+        let mut entry = JournalLine::default();
         event.record(&mut entry);
         let entry = entry.finish(*event.metadata().level());
         // What finds no room is counted by the queue.
@@ -112,13 +112,13 @@ impl<S: Subscriber> Layer<S> for Fields {
 
 /// One entry of the journal: what people read, and the same by fields.
 #[derive(Default)]
-struct Entry {
+struct JournalLine {
     message: String,
     named: String,
     fields: Vec<u8>,
 }
 
-impl Entry {
+impl JournalLine {
     fn name(&mut self, field: &Field, shown: &dyn Debug, value: &str) {
         let name = field.name();
         // What a line of the `log` crate brings about itself.
@@ -143,7 +143,7 @@ impl Entry {
     }
 }
 
-impl Visit for Entry {
+impl Visit for JournalLine {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             self.message.push_str(value);

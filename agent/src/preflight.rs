@@ -15,7 +15,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use watchfire_table::layout::Geometry;
 
 use crate::config::{AgentConfig, ConfigError};
-use crate::token::Token;
+use crate::token::AdminToken;
 
 /// Longest path of a socket that the kernel takes, bytes.
 const SOCKET_PATH_BYTES: usize = 107;
@@ -66,7 +66,7 @@ pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
     let token = agent
         .admin_tcp
         .as_ref()
-        .map(|tcp| Token::read(&tcp.token_file));
+        .map(|tcp| AdminToken::read(&tcp.token_file));
     errors.extend(token.and_then(Result::err));
     errors
 }

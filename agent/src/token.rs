@@ -14,7 +14,7 @@ const TOKEN_BYTES: usize = 16;
 const READER: &str = "Watchfire 2026-11 admin API: a key that reads";
 
 /// The secret of a file, which may be another at any time: a new one ends the old one.
-pub(crate) struct Token {
+pub(crate) struct AdminToken {
     file: PathBuf,
     now: Mutex<Now>,
 }
@@ -37,7 +37,7 @@ pub(crate) enum May {
     Change,
 }
 
-impl Token {
+impl AdminToken {
     /// Reads the first line of a file that is its owner's alone.
     ///
     /// # Errors
@@ -93,7 +93,7 @@ fn seen(file: &Path) -> Option<Seen> {
 ///
 /// # Errors
 ///
-/// Like [`Token::read`].
+/// Like [`AdminToken::read`].
 pub(crate) fn reader_key(file: &Path) -> Result<String, ConfigError> {
     text(file).map(|token| reader(&token))
 }
@@ -140,7 +140,7 @@ mod tests {
         let read = |text: &str, mode| {
             fs::write(file.path(), text).unwrap();
             fs::set_permissions(file.path(), fs::Permissions::from_mode(mode)).unwrap();
-            Token::read(file.path()).map_err(|error| error.to_string())
+            AdminToken::read(file.path()).map_err(|error| error.to_string())
         };
         let token = read("0123456789abcdef\n", 0o600).ok().unwrap();
         assert_eq!(token.lets(b"0123456789abcdef"), Some(May::Change));

@@ -17,7 +17,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use support::Pop;
-use watchfire_origin::{Farm, FarmOptions, Fault, now_us};
+use watchfire_origin::{Farm, FarmOptions, OriginFault, now_us};
 use watchfire_table::TableVerdict::{self, Down, Up};
 use watchfire_table::layout::hash_name;
 use watchfire_table::limits::PROBE_LIMIT;
@@ -135,7 +135,9 @@ impl World {
             return self.fares_as_in(calm, what);
         }
         sleep(BAD);
-        self.farm.set_fault(0..NEIGHBOURS, Fault::Refuse).unwrap();
+        self.farm
+            .set_fault(0..NEIGHBOURS, OriginFault::Refuse)
+            .unwrap();
         let down = self.wait_for(Down);
         self.farm.clear_fault(0..NEIGHBOURS).unwrap();
         println!(
@@ -154,7 +156,9 @@ impl World {
         let until_us = from_us + COUNTED.as_micros() as u64;
         hits.retain(|hit| (from_us..until_us).contains(&hit.at_us));
         let due = f64::from(NEIGHBOURS) * COUNTED.as_secs_f64();
-        self.farm.set_fault(0..NEIGHBOURS, Fault::Refuse).unwrap();
+        self.farm
+            .set_fault(0..NEIGHBOURS, OriginFault::Refuse)
+            .unwrap();
         let down = self.wait_for(Down);
         self.farm.clear_fault(0..NEIGHBOURS).unwrap();
         self.wait_for(Up);
@@ -290,7 +294,7 @@ fn silent() -> Farm {
         ..FarmOptions::default()
     });
     let farm = farm.unwrap();
-    farm.set_fault(0..1, Fault::Blackhole).unwrap();
+    farm.set_fault(0..1, OriginFault::Blackhole).unwrap();
     farm
 }
 

@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use watchfire_core::io::CheckMeta;
 use watchfire_core::mutations::Mutations;
 use watchfire_core::ownership::ranks::Ranks;
-use watchfire_core::ownership::{Ctx, Duties, Load, OwnershipConfig, OwnershipCounters, View};
+use watchfire_core::ownership::{
+    Candidacy, Ctx, Load, Ownership, OwnershipConfig, OwnershipCounters,
+};
 use watchfire_core::replica::Store;
 use watchfire_probe_core::outcome::{Outcome, Phases};
-use watchfire_probe_core::trace::{Probed, Trace};
+use watchfire_probe_core::trace::{EndedProbe, Trace};
 use watchfire_wire::message::replica::{Claim, Delta, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
@@ -30,7 +32,7 @@ pub(crate) fn run(json: bool) {
     let large = delta_of_ten_us(CHECKS);
     let merge = merge_slots_per_s();
     let (join, leave) = ranks_ms();
-    let (suspect, die, back) = duties_ms();
+    let (suspect, die, back) = ownership_ms();
     let figures = [
         ("delta_10_of_1k_us", small),
         ("delta_10_of_100k_us", large),
@@ -72,7 +74,7 @@ fn remembered_ns(touched: usize) -> f64 {
     let mut turn = |first: u32| {
         for n in first..first + TOGETHER {
             let place = n * 7_919 % TRACED;
-            probed.push(black_box(Probed {
+            probed.push(black_box(EndedProbe {
                 place,
                 check: checks[place as usize],
                 at,
@@ -191,10 +193,10 @@ fn ranks_ms() -> (f64, f64) {
 
 /// The whole of it: ranks, evidence and decisions, when one of 168 members is
 /// suspected, dies and comes back, as one of the others sees it.
-fn duties_ms() -> (f64, f64, f64) {
+fn ownership_ms() -> (f64, f64, f64) {
     let me = actor(0);
     let mut store = Store::new(me, Mutations::NONE);
-    let mut duties = Duties::new(me);
+    let mut ownership = Ownership::new(me);
     let config = OwnershipConfig::default();
     let mut counters = OwnershipCounters::default();
     let mut out = VecDeque::new();
@@ -218,31 +220,31 @@ fn duties_ms() -> (f64, f64, f64) {
         counters: &mut counters,
     };
     for node in 0..NODES {
-        duties.set_member(&mut ctx, NodeId(node), Some(view(node)));
+        ownership.set_member(&mut ctx, NodeId(node), Some(view(node)));
     }
     ctx.now += Duration::from_secs(1);
-    duties.take_members(&mut ctx);
-    duties.change(&mut ctx, &all, &[]);
-    write_as_owners(&duties, ctx.store, &all);
+    ownership.take_members(&mut ctx);
+    ownership.change(&mut ctx, &all, &[]);
+    write_as_owners(&ownership, ctx.store, &all);
     let changed = ctx.store.take_changed();
-    duties.set_ready(&mut ctx);
-    duties.changed(&mut ctx, &changed);
+    ownership.set_ready(&mut ctx);
+    ownership.changed(&mut ctx, &changed);
     ctx.out.clear();
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for node in (1..=RUNS as u64).map(|run| run * 7) {
-        let suspect = View {
+        let suspect = Candidacy {
             suspect: true,
             ..view(node)
         };
-        let dead = View {
+        let dead = Candidacy {
             living: false,
             ..view(node)
         };
         for (times, view) in times.iter_mut().zip([suspect, dead, view(node)]) {
             let start = Instant::now();
-            duties.set_member(&mut ctx, NodeId(node), Some(view));
+            ownership.set_member(&mut ctx, NodeId(node), Some(view));
             ctx.now += Duration::from_secs(1);
-            duties.take_members(&mut ctx);
+            ownership.take_members(&mut ctx);
             times.push(start.elapsed());
             ctx.out.clear();
         }
@@ -255,13 +257,13 @@ fn duties_ms() -> (f64, f64, f64) {
     )
 }
 
-/// Gives every check its owner's word.
-fn write_as_owners(duties: &Duties, store: &mut Store, all: &[(CheckId, CheckMeta)]) {
+/// Gives every check its owner's slot.
+fn write_as_owners(ownership: &Ownership, store: &mut Store, all: &[(CheckId, CheckMeta)]) {
     let mut authors: Vec<Store> = (0..NODES)
         .map(|node| Store::new(actor(node), Mutations::NONE))
         .collect();
     for (ix, &(id, _)) in (0..).zip(all) {
-        let owner = duties
+        let owner = ownership
             .ranks()
             .first(ix, |_| true)
             .expect("all are eligible");
@@ -279,8 +281,8 @@ fn write_as_owners(duties: &Duties, store: &mut Store, all: &[(CheckId, CheckMet
     }
 }
 
-fn view(node: u64) -> View {
-    View {
+fn view(node: u64) -> Candidacy {
+    Candidacy {
         actor: actor(node),
         living: true,
         suspect: false,

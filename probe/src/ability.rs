@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use socket2::{Domain, Protocol, Socket, Type};
-use watchfire_probe_core::engine::Manner;
+use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::{CheckSpec, Egress};
 use watchfire_wire::Unmeasured;
 
@@ -69,7 +69,7 @@ impl Families {
 }
 
 /// A way out, for sockets of a manner, by IPv6 or not.
-type Way = (Option<Box<Egress>>, Manner, bool);
+type Way = (Option<Box<Egress>>, SocketMode, bool);
 
 /// What this host lacks for a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,11 +115,11 @@ impl Ability {
                 ),
             });
         }
-        let key = (spec.egress.clone(), spec.manner(), v6);
+        let key = (spec.egress.clone(), spec.socket_mode(), v6);
         if let Some(known) = self.ways.borrow().get(&key) {
             return known.clone();
         }
-        let lack = Self::try_way(spec.egress.as_deref(), spec.manner(), v6);
+        let lack = Self::try_way(spec.egress.as_deref(), spec.socket_mode(), v6);
         self.ways.borrow_mut().insert(key, lack.clone());
         lack
     }
@@ -138,9 +138,9 @@ impl Ability {
         })
     }
 
-    fn try_way(egress: Option<&Egress>, manner: Manner, v6: bool) -> Option<Lack> {
+    fn try_way(egress: Option<&Egress>, socket_mode: SocketMode, v6: bool) -> Option<Lack> {
         let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-        let (kind, protocol) = kind_of(manner, v6);
+        let (kind, protocol) = kind_of(socket_mode, v6);
         let kind = Type::from(kind).cloexec();
         let socket = match Socket::new(family, kind, Some(Protocol::from(protocol))) {
             Ok(socket) => socket,
@@ -153,7 +153,10 @@ impl Ability {
                     ),
                 });
             }
-            Err(error) if manner == Manner::Echo && error.raw_os_error() == Some(libc::EACCES) => {
+            Err(error)
+                if socket_mode == SocketMode::Echo
+                    && error.raw_os_error() == Some(libc::EACCES) =>
+            {
                 let allowed = std::fs::read_to_string("/proc/sys/net/ipv4/ping_group_range");
                 let allowed = allowed.unwrap_or_default();
                 return Some(Lack {

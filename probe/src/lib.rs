@@ -71,7 +71,7 @@ pub use statistics::{Ailment, Statistics};
 pub use tls_roots::{Trust, trusted};
 pub use watchfire_probe_core::crowd::Crowds;
 pub use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
-pub use watchfire_probe_core::trace::{Answer, Past, Traced};
+pub use watchfire_probe_core::trace::{Excerpt, Past, Traced};
 pub use watchfire_probe_core::{
     CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,
 };

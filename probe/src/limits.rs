@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use watchfire_probe_core::engine::Manner;
+use watchfire_probe_core::engine::SocketMode;
 
 /// Commands on their way to one thread. The rest waits at the prober, merged
 /// by check.
@@ -65,7 +65,7 @@ pub(crate) const WAYS_KEPT: usize = 1_024;
 
 /// Socket plans of one way. There are no others: one for each manner and family, with the
 /// usual ports and with either half of them.
-pub(crate) const PLANS_PER_WAY: usize = Manner::ALL.len() * 2 * 3;
+pub(crate) const PLANS_PER_WAY: usize = SocketMode::ALL.len() * 2 * 3;
 
 /// From one look at the interfaces' links to the next, at least.
 pub(crate) const LINKS_LOOK: Duration = Duration::from_millis(200);

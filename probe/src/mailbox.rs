@@ -20,7 +20,7 @@ use crate::wake::Wake;
 
 /// What the prober wants of a thread.
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum ThreadCommand {
     /// Probe a check from now on.
     Start {
         id: CheckId,
@@ -55,7 +55,7 @@ pub(crate) enum Command {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     /// To the thread. When it is full, the prober keeps the rest.
-    pub(crate) commands: ArrayQueue<Command>,
+    pub(crate) commands: ArrayQueue<ThreadCommand>,
     /// What is in doubt is probed at its fast interval.
     pub(crate) hurry: AtomicBool,
     /// From the thread. When it is full, the thread keeps the rest, merged by
@@ -69,7 +69,7 @@ pub(crate) struct Mailbox {
     /// The thread is to publish now: a ticket that it repeats when it did.
     pub(crate) publish: AtomicU64,
     pub(crate) pulse: CachePadded<Pulse>,
-    published: Mutex<Published>,
+    published: Mutex<ThreadStats>,
     /// The last probes. The thread writes them when nobody looks.
     trace: Mutex<Trace>,
     /// Probes that were forgotten because somebody looked for too long.
@@ -99,7 +99,7 @@ impl Pulse {
 
 /// What a thread did since its start, as of its last publication.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Published {
+pub(crate) struct ThreadStats {
     pub(crate) stats: Stats,
     /// CPU time of the thread, microseconds.
     pub(crate) cpu_us: u64,
@@ -139,7 +139,7 @@ impl Mailbox {
 
     /// What the thread published. A thread that died while publishing left
     /// numbers, no broken invariant.
-    pub(crate) fn published(&self) -> MutexGuard<'_, Published> {
+    pub(crate) fn published(&self) -> MutexGuard<'_, ThreadStats> {
         self.published
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -18,7 +18,7 @@ use watchfire_wire::{CheckId, Unmeasured, Vote};
 
 use crate::error::StartError;
 use crate::limits::ASKS_WAITING;
-use crate::mailbox::{Command, Mailbox};
+use crate::mailbox::{Mailbox, ThreadCommand};
 use crate::options::{Backend, Options};
 use crate::paces::Paces;
 use crate::start::{self, Started};
@@ -50,7 +50,7 @@ struct Lane {
     pending: HashMap<CheckId, Pending>,
     /// The checks of `pending`, in the order in which they got there.
     order: VecDeque<CheckId>,
-    asks: VecDeque<Command>,
+    asks: VecDeque<ThreadCommand>,
     /// What the thread is to trust by, if it was not told yet.
     trust: Option<Arc<TlsContext>>,
 }
@@ -60,8 +60,8 @@ struct Lane {
 struct Pending {
     /// Stop it; before the start, if there is one.
     stop: bool,
-    start: Option<Command>,
-    retarget: Option<Command>,
+    start: Option<ThreadCommand>,
+    retarget: Option<ThreadCommand>,
     attend: bool,
 }
 
@@ -130,7 +130,7 @@ impl Prober {
     pub fn start_check(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, start: Start) {
         let id = spec.id();
         let caps = self.paces.of(spec.target.ip(), tenant);
-        self.lane(id).pending(id).start = Some(Command::Start {
+        self.lane(id).pending(id).start = Some(ThreadCommand::Start {
             id,
             spec,
             start,
@@ -145,7 +145,7 @@ impl Prober {
     pub fn retarget(&mut self, tenant: Tenant, spec: Arc<CheckSpec>) {
         let id = spec.id();
         let caps = self.paces.of(spec.target.ip(), tenant);
-        self.lane(id).pending(id).retarget = Some(Command::Retarget { id, spec, caps });
+        self.lane(id).pending(id).retarget = Some(ThreadCommand::Retarget { id, spec, caps });
     }
 
     /// Probes a check no more. Takes effect with the next flush; a report of it
@@ -192,7 +192,7 @@ impl Prober {
         let caps = self.paces.of(spec.target.ip(), tenant);
         let lane = self.lane(id);
         if lane.asks.len() < ASKS_WAITING {
-            lane.asks.push_back(Command::Ask {
+            lane.asks.push_back(ThreadCommand::Ask {
                 id,
                 spec,
                 ask,
@@ -221,7 +221,7 @@ impl Prober {
     /// just started for one probe.
     pub(crate) fn record(&self, recorder: &Arc<Recorder>) {
         for lane in &self.lanes {
-            lane.send(Command::Record(Arc::clone(recorder)));
+            lane.send(ThreadCommand::Record(Arc::clone(recorder)));
         }
     }
 
@@ -319,7 +319,7 @@ impl Lane {
             }
             if let Some(trust) = self.trust.take() {
                 any = true;
-                self.send(Command::Trust(trust));
+                self.send(ThreadCommand::Trust(trust));
                 continue;
             }
             if let Some(ask) = self.asks.pop_front() {
@@ -335,7 +335,7 @@ impl Lane {
             };
             any = true;
             if pending.stop {
-                self.send(Command::Stop(id));
+                self.send(ThreadCommand::Stop(id));
             }
             if let Some(start) = pending.start {
                 self.send(start);
@@ -344,7 +344,7 @@ impl Lane {
                 self.send(retarget);
             }
             if pending.attend {
-                self.send(Command::Attend(id));
+                self.send(ThreadCommand::Attend(id));
             }
         };
         if any {
@@ -353,7 +353,7 @@ impl Lane {
         all
     }
 
-    fn send(&self, command: Command) {
+    fn send(&self, command: ThreadCommand) {
         let sent = self.mailbox.commands.push(command);
         // This handle is the queue's only producer, and it looked before.
         debug_assert!(sent.is_ok(), "room was there");

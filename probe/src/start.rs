@@ -10,7 +10,7 @@ use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
 use watchfire_probe_core::Schedule;
-use watchfire_probe_core::engine::{Config, Pacing};
+use watchfire_probe_core::engine::{EngineConfig, Pacing};
 use watchfire_probe_core::limits::GRIDS_US;
 
 use crate::clock;
@@ -56,7 +56,7 @@ pub(crate) fn start(
     let tls = Trust::read(options)?.context;
     // No two servers, and no two threads, start what they gathered at one time.
     let own_shift_us = RandomState::new().hash_one(wall_us) % GRIDS_US[0];
-    let config = Config {
+    let config = EngineConfig {
         slots: slots(options, backend),
         pacing,
         user_agent: options.user_agent.clone(),
@@ -72,7 +72,7 @@ pub(crate) fn start(
             .as_ref()
             .map(|cores| cores[index % cores.len()]);
         let apart_us = GRIDS_US[0] * index as u64 / options.threads as u64;
-        let config = Config {
+        let config = EngineConfig {
             schedule: config.schedule.shifted(own_shift_us + apart_us),
             seed: seed(),
             ..config.clone()
@@ -169,7 +169,7 @@ fn start_thread(
     (index, threads): (usize, usize),
     core: Option<usize>,
     backend: Backend,
-    config: Config,
+    config: EngineConfig,
     plans: &Arc<SocketPlans>,
     waker: &Waker,
 ) -> Result<(Arc<Mailbox>, JoinHandle<()>), StartError> {
@@ -216,7 +216,7 @@ fn start_thread(
 type Ready = SyncSender<Result<(), StartError>>;
 
 fn run_uring(
-    config: Config,
+    config: EngineConfig,
     plans: &SocketPlans,
     mailbox: &Mailbox,
     waker: Waker,
@@ -236,7 +236,7 @@ fn run_uring(
 }
 
 fn run_epoll(
-    config: Config,
+    config: EngineConfig,
     plans: &SocketPlans,
     mailbox: &Mailbox,
     waker: Waker,

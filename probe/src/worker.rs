@@ -7,18 +7,18 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use watchfire_probe_core::engine::{Action, Config, Engine, Report, ReportKind};
+use watchfire_probe_core::engine::{Engine, EngineConfig, Report, ReportKind, SocketAction};
 use watchfire_probe_core::limits::TRACE_WAITING;
 use watchfire_probe_core::sickness::Sickness;
 use watchfire_probe_core::stream::tls::TlsContext;
-use watchfire_probe_core::trace::Probed;
+use watchfire_probe_core::trace::EndedProbe;
 use watchfire_wire::{Time, Unmeasured, Verdict};
 
 use crate::clock;
 use crate::driver::Driver;
 use crate::limits::{COMMANDS_PER_TURN, END_WITHIN, PUBLISH_EVERY, REPORT_RETRY, WAIT_MAX};
 use crate::links::Links;
-use crate::mailbox::{Command, Mailbox};
+use crate::mailbox::{Mailbox, ThreadCommand};
 
 /// Called after reports were put into a mailbox.
 pub(crate) type Waker = Arc<dyn Fn() + Send + Sync>;
@@ -31,7 +31,7 @@ pub(crate) struct Worker<'a, D> {
     engine: ManuallyDrop<Engine>,
     mailbox: &'a Mailbox,
     waker: Waker,
-    actions: Vec<Action>,
+    actions: Vec<SocketAction>,
     /// Reports that found no room, or that come before those of the engine.
     held: VecDeque<Report>,
     /// The last ticket for a publication that was served.
@@ -40,14 +40,14 @@ pub(crate) struct Worker<'a, D> {
     publish_at: Time,
     sickness: Sickness,
     /// Probes that are yet to be remembered.
-    probed: Vec<Probed>,
+    probed: Vec<EndedProbe>,
     /// Told the wall clock, by which certificates are judged.
     tls: Option<Arc<TlsContext>>,
     links: Links,
 }
 
 impl<'a, D: Driver> Worker<'a, D> {
-    pub(crate) fn new(driver: D, config: Config, mailbox: &'a Mailbox, waker: Waker) -> Self {
+    pub(crate) fn new(driver: D, config: EngineConfig, mailbox: &'a Mailbox, waker: Waker) -> Self {
         let now = clock::now();
         let tls = config.tls.clone();
         let mut engine = Engine::new(config, now);
@@ -114,7 +114,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             .late_us
             .fetch_max(late_us, Ordering::Relaxed);
         self.engine.begin_turn(late_us);
-        self.driver.harvest(&mut self.engine, now)?;
+        self.driver.reap(&mut self.engine, now)?;
         self.mailbox.pulse.beat_us.store(now.0, Ordering::Relaxed);
         Ok(now)
     }
@@ -143,7 +143,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                 return;
             };
             match command {
-                Command::Start {
+                ThreadCommand::Start {
                     id,
                     spec,
                     start,
@@ -163,15 +163,15 @@ impl<'a, D: Driver> Worker<'a, D> {
                         });
                     }
                 }
-                Command::Trust(tls) => {
+                ThreadCommand::Trust(tls) => {
                     self.tls = Some(Arc::clone(&tls));
                     self.engine.trust(tls);
                 }
-                Command::Record(recorder) => self.engine.record(recorder),
-                Command::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
-                Command::Stop(id) => self.engine.stop(id),
-                Command::Attend(id) => self.engine.attend(id),
-                Command::Ask {
+                ThreadCommand::Record(recorder) => self.engine.record(recorder),
+                ThreadCommand::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
+                ThreadCommand::Stop(id) => self.engine.stop(id),
+                ThreadCommand::Attend(id) => self.engine.attend(id),
+                ThreadCommand::Ask {
                     id,
                     spec,
                     ask,
@@ -302,7 +302,7 @@ mod tests {
     }
 
     impl Driver for Ends<'_> {
-        fn carry_out(&mut self, _: &Engine, _: &[Action]) {}
+        fn carry_out(&mut self, _: &Engine, _: &[SocketAction]) {}
 
         fn wait(&mut self, _: Duration) -> io::Result<()> {
             match self.1 {
@@ -315,7 +315,7 @@ mod tests {
             }
         }
 
-        fn harvest(&mut self, _: &mut Engine, _: Time) -> io::Result<bool> {
+        fn reap(&mut self, _: &mut Engine, _: Time) -> io::Result<bool> {
             Ok(false)
         }
     }
@@ -325,7 +325,7 @@ mod tests {
         for manner in [Manner::Panics, Manner::Breaks, Manner::IsDismissed] {
             let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000).unwrap());
             let mailbox = Mailbox::new(1).unwrap();
-            let config = Config {
+            let config = EngineConfig {
                 slots: 4,
                 pacing: Pacing::Scheduled,
                 user_agent: "test".to_owned(),

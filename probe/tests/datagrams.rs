@@ -15,7 +15,7 @@ use common::namespace::{FarHost, in_namespace, nft, run};
 use common::{Bench, backends, check_of, options};
 use watchfire_probe::{Ability, Backend, CheckDraft, Outcome};
 use watchfire_probe_core::Egress;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{Reason, Unmeasured};
 
 fn main() -> ExitCode {
@@ -83,23 +83,23 @@ fn all_come_to(bench: &mut Bench, cases: &[Case]) {
     }
 }
 
-fn probe(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckDraft {
+fn probe(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
     CheckDraft {
         timeout: Duration::from_millis(800),
         ..check_of(kind, addr, keys)
     }
 }
 
-fn text(text: &str) -> Value {
-    Value::Text(text.to_owned())
+fn text(text: &str) -> KeyValue {
+    KeyValue::Text(text.to_owned())
 }
 
 /// Sends PING and expects this, unless nothing is expected.
 fn ping(addr: SocketAddr, expect: &str, silence: &str) -> CheckDraft {
-    let step = |key: &str, value: &str| Value::Table(vec![(key.to_owned(), text(value))]);
+    let step = |key: &str, value: &str| KeyValue::Table(vec![(key.to_owned(), text(value))]);
     let mut steps = vec![step("send", "PING")];
     steps.extend((!expect.is_empty()).then(|| step("expect", expect)));
-    let keys = vec![("steps", Value::List(steps)), ("silence", text(silence))];
+    let keys = vec![("steps", KeyValue::List(steps)), ("silence", text(silence))];
     probe("udp", addr, keys)
 }
 
@@ -402,7 +402,7 @@ fn echoes() -> Vec<Case> {
 
 /// Questions to a real server.
 fn questions(addr: SocketAddr) -> Vec<Case> {
-    let ask = |name, query_type: &str, more: Vec<(&'static str, Value)>| {
+    let ask = |name, query_type: &str, more: Vec<(&'static str, KeyValue)>| {
         let mut keys = vec![("query", text(name)), ("query_type", text(query_type))];
         keys.extend(more);
         probe("dns", addr, keys)

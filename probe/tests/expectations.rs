@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Inherited, Kind, Outcome, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_wire::{Reason, Verdict};
 
 /// Answers every request with `answer` after `delay`; remembers the last
@@ -37,24 +37,24 @@ fn origin(answer: &'static str, delay: Duration) -> (SocketAddr, Arc<Mutex<Strin
     (addr, seen)
 }
 
-struct Given(Vec<(&'static str, Value)>);
+struct Given(Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let place = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(place).1)
     }
 }
 
-fn text(text: &str) -> Value {
-    Value::Text(text.to_owned())
+fn text(text: &str) -> KeyValue {
+    KeyValue::Text(text.to_owned())
 }
 
-fn table(name: &str, value: Value) -> Value {
-    Value::Table(vec![(name.to_owned(), value)])
+fn table(name: &str, value: KeyValue) -> KeyValue {
+    KeyValue::Table(vec![(name.to_owned(), value)])
 }
 
-fn http(addr: SocketAddr, keys: &[(&'static str, Value)]) -> CheckDraft {
+fn http(addr: SocketAddr, keys: &[(&'static str, KeyValue)]) -> CheckDraft {
     let read = Kind::read("http", &mut Given(keys.to_vec()), &addr);
     let (kind, _) = read.expect("a kind").expect("good keys");
 
@@ -83,7 +83,7 @@ fn headers_and_content_are_looked_at() {
         ("expect_headers", table("x-ready", text("no")), bad_header),
         (
             "expect_headers",
-            table("X-Other", Value::Flag(true)),
+            table("X-Other", KeyValue::Flag(true)),
             bad_header,
         ),
         (
@@ -102,7 +102,7 @@ fn headers_and_content_are_looked_at() {
         ("expect_body_regex", text("^ok"), bad_content),
         (
             "expect_json",
-            table("/n/0", Value::Number(7)),
+            table("/n/0", KeyValue::Number(7)),
             Outcome::Pass,
         ),
         ("expect_json", table("/status", text("bad")), bad_content),

@@ -7,31 +7,35 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use common::{Bench, backends, options};
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
 
 /// What a probe of an origin with this fault is to find.
-fn expected(fault: Fault) -> Outcome {
+fn expected(fault: OriginFault) -> Outcome {
     let fail = Outcome::Fail;
     match fault {
-        Fault::Refuse => fail(Reason::ConnectRefused),
-        Fault::Blackhole => fail(Reason::ConnectTimeout),
-        Fault::Hang => fail(Reason::FirstByteTimeout),
-        Fault::Reset(Phase::Accept | Phase::Request | Phase::Head | Phase::Body) => {
-            fail(Reason::ReceiveReset)
-        }
-        Fault::Close(_) | Fault::HalfClose => fail(Reason::ClosedEarly),
-        Fault::SlowFirstByte(_) => fail(Reason::FirstByteTimeout),
-        Fault::Drip(_) => fail(Reason::ResponseTimeout),
-        Fault::Status(_) => fail(Reason::BadStatus),
-        Fault::BigHead(_) => fail(Reason::HeadersTooLarge),
-        Fault::Junk => fail(Reason::NotHttp),
-        Fault::BadChunked => fail(Reason::BadBody),
+        OriginFault::Refuse => fail(Reason::ConnectRefused),
+        OriginFault::Blackhole => fail(Reason::ConnectTimeout),
+        OriginFault::Hang => fail(Reason::FirstByteTimeout),
+        OriginFault::Reset(
+            ExchangeStage::Accept
+            | ExchangeStage::Request
+            | ExchangeStage::Head
+            | ExchangeStage::Body,
+        ) => fail(Reason::ReceiveReset),
+        OriginFault::Close(_) | OriginFault::HalfClose => fail(Reason::ClosedEarly),
+        OriginFault::SlowFirstByte(_) => fail(Reason::FirstByteTimeout),
+        OriginFault::Drip(_) => fail(Reason::ResponseTimeout),
+        OriginFault::Status(_) => fail(Reason::BadStatus),
+        OriginFault::BigHead(_) => fail(Reason::HeadersTooLarge),
+        OriginFault::Junk => fail(Reason::NotHttp),
+        OriginFault::BadChunked => fail(Reason::BadBody),
         // Of a long body the beginning is read.
-        Fault::BigBody(_) | Fault::Informational | Fault::Chunked | Fault::CloseAfter(_) => {
-            Outcome::Pass
-        }
+        OriginFault::BigBody(_)
+        | OriginFault::Informational
+        | OriginFault::Chunked
+        | OriginFault::CloseAfter(_) => Outcome::Pass,
     }
 }
 
@@ -43,11 +47,11 @@ fn http(addr: SocketAddr) -> CheckDraft {
 }
 
 /// The farm's examples, with a body that no check reads to its end.
-fn faults() -> Vec<Fault> {
-    Fault::EXAMPLES
+fn faults() -> Vec<OriginFault> {
+    OriginFault::EXAMPLES
         .iter()
         .map(|&fault| match fault {
-            Fault::BigBody(_) => Fault::BigBody(3 << 20),
+            OriginFault::BigBody(_) => OriginFault::BigBody(3 << 20),
             other => other,
         })
         .collect()
@@ -78,7 +82,8 @@ fn each_fault_has_its_own_reason_on_both_drivers() {
             // reset, which may overtake what it did before.
             let gone = matches!(
                 fault,
-                Fault::Reset(Phase::Accept) | Fault::Close(Phase::Accept)
+                OriginFault::Reset(ExchangeStage::Accept)
+                    | OriginFault::Close(ExchangeStage::Accept)
             );
             let overtaken = gone
                 && matches!(
@@ -101,8 +106,8 @@ fn a_half_open_check_is_not_seen_by_the_application() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::Refuse).unwrap();
-    farm.set_fault(2..3, Fault::Blackhole).unwrap();
+    farm.set_fault(1..2, OriginFault::Refuse).unwrap();
+    farm.set_fault(2..3, OriginFault::Blackhole).unwrap();
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         let tcp = |origin| CheckDraft {
@@ -134,7 +139,8 @@ fn phases_are_in_order_and_the_status_is_told() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::SlowFirstByte(60)).unwrap();
+    farm.set_fault(1..2, OriginFault::SlowFirstByte(60))
+        .unwrap();
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         for (origin, least_us) in [(0, 0), (1, 55_000)] {

@@ -12,12 +12,12 @@ use common::openssl::{BROAD, Server, authority, file, text};
 use common::{Bench, backends, check_of, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::ProxyHeader;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy};
 use watchfire_wire::Reason;
 
-fn table(name: &str, value: &str) -> Value {
-    Value::Table(vec![(name.to_owned(), text(value))])
+fn table(name: &str, value: &str) -> KeyValue {
+    KeyValue::Table(vec![(name.to_owned(), text(value))])
 }
 
 /// What a check comes to on every driver, and the status that it saw.
@@ -132,7 +132,7 @@ fn nginx_in_tls() {
         let found = ask(&check_of("https", addr, trusting("one-ca.pem")));
         assert_eq!(found, (Outcome::Pass, Some(200)), "{place}");
     }
-    let alpn = |names: &[&str]| Value::List(names.iter().map(|name| text(name)).collect());
+    let alpn = |names: &[&str]| KeyValue::List(names.iter().map(|name| text(name)).collect());
     for place in 2..4 {
         let addr = nginx.addrs[place];
         for offers in [vec![], vec![("alpn", alpn(&["h2", "http/1.1"]))]] {

@@ -9,9 +9,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use common::{Bench, backends, check_of, options};
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Options, Outcome};
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::Reason;
 
 #[test]
@@ -24,10 +24,11 @@ fn a_socket_used_again_tells_each_origin_as_it_is() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::Refuse).unwrap();
-    farm.set_fault(2..3, Fault::Blackhole).unwrap();
-    farm.set_fault(3..4, Fault::Reset(Phase::Head)).unwrap();
-    farm.set_fault(4..5, Fault::Hang).unwrap();
+    farm.set_fault(1..2, OriginFault::Refuse).unwrap();
+    farm.set_fault(2..3, OriginFault::Blackhole).unwrap();
+    farm.set_fault(3..4, OriginFault::Reset(ExchangeStage::Head))
+        .unwrap();
+    farm.set_fault(4..5, OriginFault::Hang).unwrap();
 
     let tcp = |target: SocketAddr| CheckDraft {
         timeout: Duration::from_millis(120),
@@ -95,15 +96,15 @@ fn no_manner_of_probe_inherits_from_another() {
             let _ = stream.write_all(b"220 ready\r\n");
         }
     });
-    let text = |text: &str| Value::Text(text.to_owned());
+    let text = |text: &str| KeyValue::Text(text.to_owned());
     let reset = CheckDraft::http(addr, "/");
     let fin = check_of(
         "http",
         addr,
         vec![("path", text("/")), ("close", text("fin"))],
     );
-    let greets = Value::Table(vec![("expect".to_owned(), text("220"))]);
-    let steps = vec![("steps", Value::List(vec![greets]))];
+    let greets = KeyValue::Table(vec![("expect".to_owned(), text("220"))]);
+    let steps = vec![("steps", KeyValue::List(vec![greets]))];
     let greeted = check_of("send-expect", greeting, steps);
     let half_open = CheckDraft::tcp(greeting);
     for backend in backends() {

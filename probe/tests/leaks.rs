@@ -8,23 +8,23 @@ mod common;
 use std::time::Duration;
 
 use common::{Bench, backends, open_files, options};
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Kind, Start};
 
 const CHECKS: u32 = 400;
 
 /// The faults of the broken ones, in turn.
-const FAULTS: [Fault; 10] = [
-    Fault::Refuse,
-    Fault::Blackhole,
-    Fault::Hang,
-    Fault::Reset(Phase::Accept),
-    Fault::Reset(Phase::Body),
-    Fault::Close(Phase::Head),
-    Fault::Drip(20),
-    Fault::Status(500),
-    Fault::Junk,
-    Fault::CloseAfter(1),
+const FAULTS: [OriginFault; 10] = [
+    OriginFault::Refuse,
+    OriginFault::Blackhole,
+    OriginFault::Hang,
+    OriginFault::Reset(ExchangeStage::Accept),
+    OriginFault::Reset(ExchangeStage::Body),
+    OriginFault::Close(ExchangeStage::Head),
+    OriginFault::Drip(20),
+    OriginFault::Status(500),
+    OriginFault::Junk,
+    OriginFault::CloseAfter(1),
 ];
 
 #[test]

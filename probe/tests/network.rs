@@ -14,7 +14,7 @@ use common::namespace::{FarHost, in_namespace, nft, run};
 use common::{Bench, backends, check_of, options};
 use watchfire_probe::{Backend, CheckDraft, Kind, Outcome, Report, ReportKind, Start};
 use watchfire_probe_core::check::HealthRule;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::kind::http::Extra;
 use watchfire_wire::{Reason, Unmeasured, Verdict};
 
@@ -153,8 +153,8 @@ fn our_own_routes_measure_nothing(backend: Backend) {
 fn no_probe_answers_itself(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     for addr in (42_000..=42_003).flat_map(|port| [([127, 0, 0, 1], port).into(), six(port)]) {
-        let udp = Value::Table(vec![("send".to_owned(), Value::Text("PING".to_owned()))]);
-        let udp = check_of("udp", addr, vec![("steps", Value::List(vec![udp]))]);
+        let udp = KeyValue::Table(vec![("send".to_owned(), KeyValue::Text("PING".to_owned()))]);
+        let udp = check_of("udp", addr, vec![("steps", KeyValue::List(vec![udp]))]);
         let [tcp, http] = both(addr);
         for _ in 0..4 {
             for (spec, reason) in [

@@ -15,7 +15,7 @@ use common::{Bench, backends, options};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_probe::{
     Backend, CheckDraft, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
 };
@@ -135,7 +135,7 @@ fn none_is_down(reports: &[Report], stats: &Stats) {
 /// most probes find a place all the same.
 fn few_files(backend: Backend) {
     let farm = farm(100);
-    farm.set_fault(0..100, Fault::SlowFirstByte(30))
+    farm.set_fault(0..100, OriginFault::SlowFirstByte(30))
         .expect("a fault");
     let held = common::open_files() as u64;
     // The farm's ends of the connections are files of this process, too. Of a quarter of all
@@ -188,7 +188,7 @@ fn files_run_out(backend: Backend) {
 /// Two local ports for forty checks of one slow origin.
 fn no_ports(backend: Backend) {
     let farm = farm(1);
-    farm.set_fault(0..1, Fault::SlowFirstByte(150))
+    farm.set_fault(0..1, OriginFault::SlowFirstByte(150))
         .expect("a fault");
     let mut bench = Bench::new(Options {
         port_range: Some((42_000, 42_001)),

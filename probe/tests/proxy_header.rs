@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Outcome};
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::{Kind, ProxyHeader, TlsSpec};
 use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx};
 use watchfire_wire::Reason;
@@ -93,10 +93,10 @@ fn nginx_takes_it() {
     judge("nginx", plain, false);
 }
 
-struct Steps(Option<Value>);
+struct Steps(Option<KeyValue>);
 
 impl Keys for Steps {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         (key == "steps").then(|| self.0.take()).flatten()
     }
 }
@@ -120,9 +120,9 @@ fn an_origin_that_speaks_first_hears_the_header_first() {
         }
     });
     let step = |verb: &str, text: &str| {
-        Value::Table(vec![(verb.to_owned(), Value::Text(text.to_owned()))])
+        KeyValue::Table(vec![(verb.to_owned(), KeyValue::Text(text.to_owned()))])
     };
-    let steps = Value::List(vec![
+    let steps = KeyValue::List(vec![
         step("expect", "220 "),
         step("send", "QUIT\r\n"),
         step("expect", "221"),

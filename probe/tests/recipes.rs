@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use common::servers::{self, Server};
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Kind, Outcome};
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 
 /// Probes of one server in a row: more than the vanished clients after which
 /// MySQL would block a host as it is started here.
@@ -23,9 +23,9 @@ const SMTP_PROBES: usize = 6;
 struct Recipe(Option<&'static str>);
 
 impl Keys for Recipe {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let name = (key == "recipe").then(|| self.0.take()).flatten()?;
-        Some(Value::Text(name.to_owned()))
+        Some(KeyValue::Text(name.to_owned()))
     }
 }
 

@@ -5,7 +5,7 @@ mod common;
 use std::time::Duration;
 
 use common::{Bench, backends, options};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
 use watchfire_wire::Verdict;
 
@@ -46,7 +46,7 @@ fn an_origin_may_close_what_was_kept() {
             ..FarmOptions::default()
         })
         .unwrap();
-        farm.set_fault(0..20, Fault::CloseAfter(2)).unwrap();
+        farm.set_fault(0..20, OriginFault::CloseAfter(2)).unwrap();
         let mut bench = Bench::new(options(backend));
         for origin in 0..20 {
             let spec = keeping(farm.address(origin), "/");

@@ -8,7 +8,7 @@ use common::nginx::Nginx;
 use common::openssl::{BROAD, Given, Server, authority, file, https, text};
 use common::{Bench, backends, options};
 use watchfire_probe::Outcome;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::stream::tls::TlsOptions;
 use watchfire_wire::Reason;
 
@@ -55,7 +55,7 @@ fn a_certificate_may_bear_any_name_where_that_is_said() {
             let mut bench = Bench::new(options(backend));
             let mut ask = |ca: &str, verify_name| {
                 let trusted = ("ca_file", file(dir, ca));
-                let keys = vec![trusted, ("verify_name", Value::Flag(verify_name))];
+                let keys = vec![trusted, ("verify_name", KeyValue::Flag(verify_name))];
                 let mut spec = https(server.addr, keys);
                 if let Some(tls) = &mut spec.tls {
                     tls.server_name = "other.test".to_owned();
@@ -162,7 +162,7 @@ fn versions_below_the_least_are_refused_and_protocols_are_offered() {
         assert_eq!(below, Outcome::Fail(Reason::TlsProtocol), "{backend}");
         let offers = |names: &[&str]| {
             let names = names.iter().map(|name| text(name)).collect();
-            vec![ca(), ("alpn", Value::List(names))]
+            vec![ca(), ("alpn", KeyValue::List(names))]
         };
         assert_eq!(ask(&odd, offers(&["odd"])), Outcome::Pass, "{backend}");
         assert_eq!(ask(&odd, offers(&[])), Outcome::Pass, "{backend}");

@@ -12,7 +12,7 @@ use common::openssl::{authority, file, https};
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Options, ReportKind, Start, Trust};
 use watchfire_probe_core::Kind;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{First, Time};
 
 /// Servers that each library speaks with, and what each version keeps.
@@ -46,7 +46,7 @@ fn trusting(dir: &Path, options: Options) -> Options {
     }
 }
 
-fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, Value)>) -> CheckDraft {
+fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
     CheckDraft {
         interval: Duration::from_millis(100),
         timeout: Duration::from_millis(100),
@@ -95,7 +95,7 @@ fn a_session_is_resumed_by_the_next_probe_unless_the_check_says_no() {
             }
         }
         for (place, (name, _)) in SERVERS.iter().enumerate() {
-            let never = vec![own(), ("tls_resumption", Value::Flag(false))];
+            let never = vec![own(), ("tls_resumption", KeyValue::Flag(false))];
             let spec = check(&nginx, place, never);
             let seen = watch(&mut bench, &nginx, place, &spec);
             assert!(
@@ -213,7 +213,7 @@ fn the_end_of_a_certificate_is_reported_once() {
     for backend in backends() {
         let mut bench = Bench::new(trusting(dir, options(backend)));
         for (place, (name, _)) in SERVERS.iter().enumerate() {
-            let never = vec![("tls_resumption", Value::Flag(false))];
+            let never = vec![("tls_resumption", KeyValue::Flag(false))];
             let spec = check(&nginx, place, never);
             watch(&mut bench, &nginx, place, &spec);
             let mut ends = Vec::new();

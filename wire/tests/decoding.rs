@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use watchfire_wire::frame::{self, FrameBuf, Seal};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::limits::{DATAGRAM_BYTES, DATAGRAM_READ_BYTES};
-use watchfire_wire::message::overrides::{Decision, Op, Overrides};
+use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
 use watchfire_wire::message::replica::{Claim, Delta, Hold, Replica, Slot, Value};
 use watchfire_wire::message::swim::{ArchivedNews, News, Profile, Rumor, Swim, rumor_bytes};
 use watchfire_wire::message::{
@@ -107,11 +107,11 @@ fn packets() -> Vec<Packet> {
             }],
             floors: Vec::new(),
         }),
-        Body::Overrides(Overrides::Compare {
+        Body::Overrides(OverridesBody::Compare {
             sums: (0..64).collect(),
             answer: false,
         }),
-        Body::Overrides(Overrides::Decisions {
+        Body::Overrides(OverridesBody::Decisions {
             hops: 1,
             decisions: vec![Decision {
                 counter: 1,

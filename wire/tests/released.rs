@@ -10,9 +10,10 @@ use core::net::SocketAddr;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::overrides::{Decision, Op, Overrides};
+use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
 use watchfire_wire::message::replica::{
-    Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Sight, Slot, Value, Weather,
+    Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
+    Slot, Value,
 };
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
@@ -183,11 +184,11 @@ fn replica() -> Vec<Replica> {
                 })
                 .into(),
         },
-        Replica::Look { question },
-        Replica::Seen {
-            look: 1,
+        Replica::Query { question },
+        Replica::QueryResponse {
+            query: 1,
             check: CHECK,
-            sight: Sight {
+            summary: ProbeSummary {
                 cause: Cause::from_code(2),
                 degraded: true,
                 status: 3,
@@ -197,8 +198,8 @@ fn replica() -> Vec<Replica> {
                 total_us: 6,
             },
         },
-        Replica::Weather {
-            weather: [1, 7].map(|first| Weather {
+        Replica::Failures {
+            failure_share: [1, 7].map(|first| FailureShare {
                 window_ms: first,
                 probed: first + 1,
                 failed: first + 2,
@@ -222,7 +223,7 @@ fn replica() -> Vec<Replica> {
     ]
 }
 
-fn overrides() -> Vec<Overrides> {
+fn overrides() -> Vec<OverridesBody> {
     let decision = |op| Decision {
         counter: 1,
         by: actor(2),
@@ -234,12 +235,12 @@ fn overrides() -> Vec<Overrides> {
         names: vec!["short".to_owned(), "a-name-longer-than-inline".to_owned()],
     };
     vec![
-        Overrides::Digest { digest: 1 },
-        Overrides::Compare {
+        OverridesBody::Digest { digest: 1 },
+        OverridesBody::Compare {
             sums: vec![1, 2],
             answer: true,
         },
-        Overrides::Decisions {
+        OverridesBody::Decisions {
             hops: 1,
             decisions: Op::ALL.map(decision).into(),
         },
@@ -272,16 +273,16 @@ fn name(body: &Body) -> &'static str {
             Replica::Notify { .. } => "notify",
             Replica::Ask { .. } => "ask",
             Replica::Opinion { .. } => "opinion",
-            Replica::Look { .. } => "look",
-            Replica::Seen { .. } => "seen",
-            Replica::Weather { .. } => "weather",
+            Replica::Query { .. } => "look",
+            Replica::QueryResponse { .. } => "seen",
+            Replica::Failures { .. } => "weather",
             Replica::SetAsk { .. } => "set-ask",
             Replica::SetPart { .. } => "set-part",
         },
         Body::Overrides(overrides) => match overrides {
-            Overrides::Digest { .. } => "digest",
-            Overrides::Compare { .. } => "compare",
-            Overrides::Decisions { .. } => "decisions",
+            OverridesBody::Digest { .. } => "digest",
+            OverridesBody::Compare { .. } => "compare",
+            OverridesBody::Decisions { .. } => "decisions",
         },
     }
 }

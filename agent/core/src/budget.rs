@@ -33,7 +33,7 @@ pub enum Class {
     Retry,
     /// Pulls and their answers.
     Pull,
-    /// Questions and answers for second opinions: before words can be pulled
+    /// Questions and answers for second opinions: before slots can be pulled
     /// there must be some, and whoever gets no answer waits to write one.
     Opinion,
     /// Views of who is there, and the parts of them that differ, a few a

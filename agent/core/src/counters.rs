@@ -12,12 +12,12 @@ pub struct Counter {
     pub count: u64,
     /// For one of several that count the same by a label: the family's name, the
     /// label and its value.
-    pub family: Option<Family>,
+    pub family: Option<MetricFamily>,
 }
 
 /// Where a counter stands among those that count the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Family {
+pub struct MetricFamily {
     /// The name of all of them.
     pub name: &'static str,
     /// What tells them apart.

@@ -13,7 +13,7 @@ use watchfire_wire::message::{
     self, ArchivedPacket, DecodeError, EncodeError, PROTOCOL, PROTOCOL_MIN, Packet,
 };
 
-use crate::replay::{self, Lane, Numbers, Seen};
+use crate::replay::{self, Lane, Numbers, ReplayFilter};
 use crate::rng::Rng;
 
 /// Unknown key ids that are told apart; one more takes the place of the one
@@ -36,7 +36,7 @@ struct Unknown {
 
 /// How a POP seals its frames.
 #[derive(Clone, Debug)]
-pub enum Keys {
+pub enum Sealing {
     /// By a shared key: only holders of one are heard.
     Sealed(KeyRing),
     /// By a checksum: everybody is believed. For loopback, and for those who
@@ -44,7 +44,7 @@ pub enum Keys {
     Insecure,
 }
 
-impl Keys {
+impl Sealing {
     /// The ids of those that open, the one that seals first; none without keys.
     #[must_use]
     pub fn ids(&self) -> Vec<u32> {
@@ -57,7 +57,7 @@ impl Keys {
 
 /// Why a frame was refused. Nothing changed but a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum FrameRefused {
     /// Shorter than any frame.
     #[error("too short for a frame")]
     Short,
@@ -140,12 +140,12 @@ impl GateCounters {
 /// Seals and opens.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    keys: Keys,
+    keys: Sealing,
     protocol: u8,
     counters: GateCounters,
     unknown: Vec<Unknown>,
     numbers: Numbers,
-    seen: Seen,
+    seen: ReplayFilter,
     /// Of the last frame that was opened.
     lane: Lane,
     frame: FrameBuf,
@@ -155,12 +155,12 @@ impl Gate {
     /// A gate with these keys. The generator gives what tells its nonces from
     /// those of all other gates.
     #[must_use]
-    pub fn new(keys: Keys, mut rng: Rng) -> Self {
+    pub fn new(keys: Sealing, mut rng: Rng) -> Self {
         let lane = rng.bytes();
         Self {
             keys,
             numbers: Numbers::new(lane),
-            seen: Seen::default(),
+            seen: ReplayFilter::default(),
             lane,
             protocol: PROTOCOL,
             counters: GateCounters::default(),
@@ -176,11 +176,11 @@ impl Gate {
     pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
         let body = message::encode(packet, max_bytes, &mut self.frame)?;
         let by = match &self.keys {
-            Keys::Sealed(ring) => {
+            Sealing::Sealed(ring) => {
                 let (id, key) = ring.primary();
                 Seal::Keyed(id, key)
             }
-            Keys::Insecure => Seal::Checksum,
+            Sealing::Insecure => Seal::Checksum,
         };
         let frame = body.seal(self.protocol, by, &self.numbers.next());
         self.counters.sealed += 1;
@@ -190,22 +190,22 @@ impl Gate {
     /// Opens a datagram, as [`open`](Self::open) does, unless it came before.
     ///
     /// # Errors
-    /// As of `open`, or [`Refused::Replayed`]. It was counted.
+    /// As of `open`, or [`FrameRefused::Replayed`]. It was counted.
     pub fn open_from<'a>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
-    ) -> Result<&'a ArchivedPacket, Refused> {
+    ) -> Result<&'a ArchivedPacket, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
             return self.open(bytes);
         };
         let (lane, number) = replay::split(&nonce);
         if !self.seen.is_new(&lane, number, from) {
             self.counters.replayed += 1;
-            return Err(Refused::Replayed);
+            return Err(FrameRefused::Replayed);
         }
         let opened = self.count(Self::try_open(&self.keys, bytes));
-        if matches!(opened, Ok(_) | Err(Refused::Malformed)) {
+        if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
             self.lane = lane;
             self.seen.note(&lane, number, from);
         }
@@ -223,36 +223,36 @@ impl Gate {
     ///
     /// # Errors
     /// It is not to be believed, or not a packet. It was counted.
-    pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, Refused> {
+    pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
         self.count(Self::try_open(&self.keys, bytes))
     }
 
     fn count<'a>(
         &mut self,
-        opened: Result<&'a ArchivedPacket, Refused>,
-    ) -> Result<&'a ArchivedPacket, Refused> {
+        opened: Result<&'a ArchivedPacket, FrameRefused>,
+    ) -> Result<&'a ArchivedPacket, FrameRefused> {
         let opened = opened.map_err(|refused| match refused {
-            Refused::UnknownKey { id, .. } => self.unknown_key(id),
+            FrameRefused::UnknownKey { id, .. } => self.unknown_key(id),
             other => other,
         });
         let counter = match &opened {
             Ok(_) => &mut self.counters.opened,
-            Err(Refused::Short) => &mut self.counters.short,
-            Err(Refused::NotOurs) => &mut self.counters.not_ours,
-            Err(Refused::Protocol(_)) => &mut self.counters.protocol,
-            Err(Refused::UnknownKey { .. }) => &mut self.counters.unknown_key,
-            Err(Refused::Unsealed) => &mut self.counters.unsealed,
-            Err(Refused::Forged) => &mut self.counters.forged,
-            Err(Refused::Malformed) => &mut self.counters.malformed,
-            Err(Refused::Unaligned) => &mut self.counters.unaligned,
-            Err(Refused::Replayed) => &mut self.counters.replayed,
+            Err(FrameRefused::Short) => &mut self.counters.short,
+            Err(FrameRefused::NotOurs) => &mut self.counters.not_ours,
+            Err(FrameRefused::Protocol(_)) => &mut self.counters.protocol,
+            Err(FrameRefused::UnknownKey { .. }) => &mut self.counters.unknown_key,
+            Err(FrameRefused::Unsealed) => &mut self.counters.unsealed,
+            Err(FrameRefused::Forged) => &mut self.counters.forged,
+            Err(FrameRefused::Malformed) => &mut self.counters.malformed,
+            Err(FrameRefused::Unaligned) => &mut self.counters.unaligned,
+            Err(FrameRefused::Replayed) => &mut self.counters.replayed,
         };
         *counter += 1;
         opened
     }
 
     /// Other keys from now on, as after the key file was read again.
-    pub fn set_keys(&mut self, keys: Keys) {
+    pub fn set_keys(&mut self, keys: Sealing) {
         self.keys = keys;
         self.unknown.clear();
     }
@@ -265,7 +265,7 @@ impl Gate {
 
     /// The keys that it seals and opens with.
     #[must_use]
-    pub const fn keys(&self) -> &Keys {
+    pub const fn keys(&self) -> &Sealing {
         &self.keys
     }
 
@@ -275,24 +275,27 @@ impl Gate {
         &self.counters
     }
 
-    fn try_open<'a>(keys: &Keys, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, Refused> {
-        let header = frame::peek(bytes).map_err(Refused::from)?;
+    fn try_open<'a>(
+        keys: &Sealing,
+        bytes: &'a mut [u8],
+    ) -> Result<&'a ArchivedPacket, FrameRefused> {
+        let header = frame::peek(bytes).map_err(FrameRefused::from)?;
         if !(PROTOCOL_MIN..=PROTOCOL).contains(&header.protocol) {
-            return Err(Refused::Protocol(header.protocol));
+            return Err(FrameRefused::Protocol(header.protocol));
         }
-        let unknown_key = |id| Refused::UnknownKey { id, due: false };
+        let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };
         let body = match (keys, header.key) {
-            (Keys::Insecure, None) => frame::open(bytes, Seal::Checksum),
-            (Keys::Insecure, Some(id)) => return Err(unknown_key(id)),
-            (Keys::Sealed(_), None) => return Err(Refused::Unsealed),
-            (Keys::Sealed(ring), Some(id)) => match ring.get(id) {
+            (Sealing::Insecure, None) => frame::open(bytes, Seal::Checksum),
+            (Sealing::Insecure, Some(id)) => return Err(unknown_key(id)),
+            (Sealing::Sealed(_), None) => return Err(FrameRefused::Unsealed),
+            (Sealing::Sealed(ring), Some(id)) => match ring.get(id) {
                 Some(key) => frame::open(bytes, Seal::Keyed(id, key)),
                 None => return Err(unknown_key(id)),
             },
         };
         message::access(body?).map_err(|error| match error {
-            DecodeError::Unaligned => Refused::Unaligned,
-            DecodeError::Malformed => Refused::Malformed,
+            DecodeError::Unaligned => FrameRefused::Unaligned,
+            DecodeError::Malformed => FrameRefused::Malformed,
         })
     }
 
@@ -303,7 +306,7 @@ impl Gate {
         }
     }
 
-    fn unknown_key(&mut self, id: KeyId) -> Refused {
+    fn unknown_key(&mut self, id: KeyId) -> FrameRefused {
         let mut new = Unknown {
             id,
             count: 0,
@@ -326,14 +329,14 @@ impl Gate {
             }
         };
         known.count = known.count.saturating_add(1);
-        Refused::UnknownKey {
+        FrameRefused::UnknownKey {
             id,
             due: !known.named && known.count - known.error >= UNKNOWN_FRAMES,
         }
     }
 }
 
-impl From<FrameError> for Refused {
+impl From<FrameError> for FrameRefused {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Short => Self::Short,
@@ -361,7 +364,7 @@ mod tests {
         KeyRing::of(key_id(id), Key::from_bytes(&[byte; 32]))
     }
 
-    fn gate(keys: Keys) -> Gate {
+    fn gate(keys: Sealing) -> Gate {
         Gate::new(keys, Rng::from_seed([3; 32]))
     }
 
@@ -383,7 +386,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_refusal_has_its_own_counter() {
-        let mut ours = gate(Keys::Sealed(ring(1, 1)));
+        let mut ours = gate(Sealing::Sealed(ring(1, 1)));
         let good = sealed_by(&mut ours);
         let open = |gate: &mut Gate, mut frame: FrameBuf| {
             gate.open(frame.as_mut_slice())
@@ -398,22 +401,25 @@ mod tests {
 
         assert_eq!(open(&mut ours, copy()), Ok(packet().from));
         let short = FrameBuf::copied(&good.as_slice()[..20]);
-        assert_eq!(open(&mut ours, short), Err(Refused::Short));
-        assert_eq!(open(&mut ours, altered(0)), Err(Refused::NotOurs));
+        assert_eq!(open(&mut ours, short), Err(FrameRefused::Short));
+        assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
         assert_eq!(
             open(&mut ours, altered(2)),
-            Err(Refused::Protocol(PROTOCOL ^ 1))
+            Err(FrameRefused::Protocol(PROTOCOL ^ 1))
         );
         let cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() - 1]);
-        assert_eq!(open(&mut ours, cut), Err(Refused::Forged));
-        let foreign = sealed_by(&mut gate(Keys::Sealed(ring(1, 2))));
-        assert_eq!(open(&mut ours, foreign), Err(Refused::Forged));
-        let unsealed = sealed_by(&mut gate(Keys::Insecure));
-        assert_eq!(open(&mut ours, unsealed), Err(Refused::Unsealed));
+        assert_eq!(open(&mut ours, cut), Err(FrameRefused::Forged));
+        let foreign = sealed_by(&mut gate(Sealing::Sealed(ring(1, 2))));
+        assert_eq!(open(&mut ours, foreign), Err(FrameRefused::Forged));
+        let unsealed = sealed_by(&mut gate(Sealing::Insecure));
+        assert_eq!(open(&mut ours, unsealed), Err(FrameRefused::Unsealed));
         for due in [false, false, false, true] {
-            let newer = sealed_by(&mut gate(Keys::Sealed(ring(7, 1))));
+            let newer = sealed_by(&mut gate(Sealing::Sealed(ring(7, 1))));
             let id = key_id(7);
-            assert_eq!(open(&mut ours, newer), Err(Refused::UnknownKey { id, due }));
+            assert_eq!(
+                open(&mut ours, newer),
+                Err(FrameRefused::UnknownKey { id, due })
+            );
         }
         let expected = GateCounters {
             sealed: 1,
@@ -435,8 +441,8 @@ mod tests {
     #[test]
     fn a_datagram_is_opened_once() {
         let (mut one, mut two) = (
-            gate(Keys::Sealed(ring(1, 1))),
-            Gate::new(Keys::Sealed(ring(1, 1)), Rng::from_seed([4; 32])),
+            gate(Sealing::Sealed(ring(1, 1))),
+            Gate::new(Sealing::Sealed(ring(1, 1)), Rng::from_seed([4; 32])),
         );
         let (home, elsewhere) = (([192, 0, 2, 1], 1).into(), ([192, 0, 2, 2], 1).into());
         let frames: Vec<_> = (0..3).map(|_| sealed_by(&mut one)).collect();
@@ -452,14 +458,14 @@ mod tests {
         assert_eq!(open(&mut two, 0, elsewhere), Ok(()), "once from elsewhere");
         for at in 0..3 {
             for from in [home, elsewhere] {
-                assert_eq!(open(&mut two, at, from), Err(Refused::Replayed));
+                assert_eq!(open(&mut two, at, from), Err(FrameRefused::Replayed));
             }
         }
         // A forged number of a known lane pushes nobody out.
         let mut forged = FrameBuf::copied(frames[0].as_slice());
         forged.as_mut_slice()[24..32].fill(0xff);
         let refused = two.open_from(home, forged.as_mut_slice()).map(drop);
-        assert_eq!(refused, Err(Refused::Forged));
+        assert_eq!(refused, Err(FrameRefused::Forged));
         let mut next = sealed_by(&mut one);
         assert!(two.open_from(home, next.as_mut_slice()).is_ok());
         assert_eq!(two.counters().replayed, 6);
@@ -468,12 +474,13 @@ mod tests {
     /// Ids that somebody makes up do not keep a member's from being named.
     #[test]
     fn a_members_key_is_named_whatever_else_comes() {
-        let mut ours = gate(Keys::Sealed(ring(1, 1)));
+        let mut ours = gate(Sealing::Sealed(ring(1, 1)));
         let mut named = Vec::new();
         for n in 0..1_000_u32 {
             for id in [100 + n % 500, if n % 4 == 0 { 77 } else { 5_000 + n }] {
-                let mut frame = sealed_by(&mut gate(Keys::Sealed(ring(id, 1))));
-                if let Err(Refused::UnknownKey { id, due: true }) = ours.open(frame.as_mut_slice())
+                let mut frame = sealed_by(&mut gate(Sealing::Sealed(ring(id, 1))));
+                if let Err(FrameRefused::UnknownKey { id, due: true }) =
+                    ours.open(frame.as_mut_slice())
                 {
                     ours.name_key(id);
                     named.push(id.get());
@@ -485,7 +492,7 @@ mod tests {
 
     #[test]
     fn an_authentic_body_that_is_no_packet_is_malformed() {
-        let mut ours = gate(Keys::Insecure);
+        let mut ours = gate(Sealing::Insecure);
         let mut bytes = sealed_by(&mut ours).as_slice().to_vec();
         // An enum's tag out of range: the checksum is right, the body is not.
         let end = bytes.len() - frame::TAG_BYTES;
@@ -494,14 +501,14 @@ mod tests {
         bytes[end..].copy_from_slice(&tag);
         let mut frame = FrameBuf::copied(&bytes);
         let refused = ours.open(frame.as_mut_slice()).err();
-        assert_eq!(refused, Some(Refused::Malformed));
+        assert_eq!(refused, Some(FrameRefused::Malformed));
     }
 
     #[test]
     fn a_rotation_in_three_steps_never_shuts_a_node_out() {
         let (mut one, mut two) = (
-            gate(Keys::Sealed(ring(1, 1))),
-            gate(Keys::Sealed(ring(1, 1))),
+            gate(Sealing::Sealed(ring(1, 1))),
+            gate(Sealing::Sealed(ring(1, 1))),
         );
         let talk = |one: &mut Gate, two: &mut Gate| {
             let mut there = sealed_by(one);
@@ -519,9 +526,9 @@ mod tests {
         let mut keys = ring(1, 1);
         for step in steps {
             step(&mut keys).expect("the step applies");
-            one.set_keys(Keys::Sealed(keys.clone()));
+            one.set_keys(Sealing::Sealed(keys.clone()));
             talk(&mut one, &mut two);
-            two.set_keys(Keys::Sealed(keys.clone()));
+            two.set_keys(Sealing::Sealed(keys.clone()));
             talk(&mut one, &mut two);
         }
         assert_eq!(one.counters().refused() + two.counters().refused(), 0);

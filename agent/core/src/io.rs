@@ -5,13 +5,13 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::sync::Arc;
 
-use watchfire_wire::message::replica::Sight;
+use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 
-use crate::gate::Keys;
-use crate::look::Said;
+use crate::gate::Sealing;
 use crate::overrides::clock::Wall;
-use crate::overrides::decision::{Decision, Kept};
+use crate::overrides::decision::{Decision, KeptOverrides};
+use crate::query::Said;
 
 /// What the shell tells the node.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub enum Input<'a> {
     /// The configured weight in rendezvous hashing changed.
     Capacity(u16),
     /// Other keys from now on.
-    Keys(Keys),
+    Keys(Sealing),
     /// Hand over all checks and take no new ones, or take part again.
     Drain(bool),
     /// Hand over, say goodbye, and end with [`Output::Left`].
@@ -160,12 +160,12 @@ pub enum ReportKind {
         /// What the probe found.
         answer: Vote,
     },
-    /// The same for a question with [`LOOK`](crate::look::LOOK) in its number.
-    Sight {
+    /// The same for a question with [`QUERY`](crate::query::QUERY) in its number.
+    Summary {
         /// The question's.
         ask: u64,
         /// What the probe found.
-        sight: Sight,
+        summary: ProbeSummary,
     },
 }
 
@@ -223,10 +223,10 @@ pub enum Output {
         check: CheckId,
     },
     /// Every member has looked at a check, or is not waited for any longer; see
-    /// [`Node::look`](crate::node::Node::look).
-    Looked {
-        /// Which look.
-        look: u64,
+    /// [`Node::query`](crate::node::Node::query).
+    Queried {
+        /// Which query.
+        query: u64,
         /// What each said.
         said: Said,
     },
@@ -264,7 +264,7 @@ pub enum Output {
     /// Write these to disk, whole, before any operator who waits is answered;
     /// hand them to the next start in
     /// [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
-    KeepOverrides(Arc<Kept>),
+    KeepOverrides(Arc<KeptOverrides>),
     /// The goodbye is out; the shell may end.
     Left,
     /// Another live process bears this name; the shell ends with this error.
@@ -317,7 +317,7 @@ impl Published {
 pub enum Implausible {
     /// A term far ahead of POP time.
     Term,
-    /// More words on checks that nobody configures here than a name's share.
+    /// More slots on checks that nobody configures here than a name's share.
     Foreign,
 }
 

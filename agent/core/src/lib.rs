@@ -55,7 +55,7 @@
 //! | [`io`] | the whole boundary |
 //! | [`node`] | the three machines below, put together |
 //! | [`swim`] | membership: who is alive |
-//! | [`replica`] | every member's word on every check, on all members |
+//! | [`replica`] | every member's slot on every check, on all members |
 //! | [`ownership`] | who probes what, second opinions, the brake |
 //! | [`holdings`] | who configures what |
 //! | [`overrides`] | what operators decided |
@@ -74,13 +74,13 @@ pub mod gate;
 pub mod holdings;
 pub mod io;
 pub mod limits;
-pub mod look;
 pub mod mutations;
 pub mod node;
 mod node_map;
 pub mod overrides;
 pub mod ownership;
 pub mod prefetch;
+pub mod query;
 mod rate;
 mod replay;
 pub mod replica;

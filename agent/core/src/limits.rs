@@ -17,7 +17,7 @@ pub const LOGS: usize = 4_096;
 /// and counted.
 pub const SLOTS: usize = 4_000_000;
 
-/// Words on checks that nobody configures here, of one name in all its lives, that
+/// Slots on checks that nobody configures here, of one name in all its lives, that
 /// are taken in any case: 15 MB. Servers are configured one after the other.
 pub const FOREIGN_LEAST: usize = 100_000;
 
@@ -131,7 +131,7 @@ pub const OFFERS: usize = 256;
 pub const OFFERS_PER_PEER: usize = PULLS_PER_PEER + 1;
 
 /// How long an offer can be redeemed.
-pub const OFFER_LIFE: Duration = Duration::from_secs(2);
+pub const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Rounds that the news of one head travels.
 pub const HOPS: u8 = 12;
@@ -291,30 +291,30 @@ pub const PULL_WAIT_MAX: Duration = Duration::from_secs(2);
 /// At the limit the oldest is forgotten.
 pub const PULLS_LAPSED: usize = 16;
 
-/// Looks of every member at a check, for people, that one node asks for at once.
+/// Queries of every member about a check, for people, that one node asks for at once.
 /// A further one is refused.
-pub const LOOKS: usize = 8;
+pub const QUERIES: usize = 8;
 
-/// From one question of a look to the next: forty a second, within what a node
+/// From one question of a query to the next: forty a second, within what a node
 /// may send.
-pub const LOOK_GAP: Duration = Duration::from_millis(25);
+pub const QUERY_GAP: Duration = Duration::from_millis(25);
 
-/// From one question of a look to a member to its next, at least: the one that is
+/// From one question of a query to a member to its next, at least: the one that is
 /// silent is not asked all the time, at the cost of second opinions.
-pub const LOOK_AGAIN: Duration = Duration::from_millis(500);
+pub const QUERY_AGAIN: Duration = Duration::from_millis(500);
 
 /// How long an answer may take on its way, and a probe in its line.
-pub const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+pub const QUERY_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Looks of others that a node takes part in and has not forgotten. A further one
+/// Queries of others that a node takes part in and has not forgotten. A further one
 /// is answered as capped.
-pub const LOOKS_ANSWERED: usize = 64;
+pub const QUERIES_ANSWERED: usize = 64;
 
 /// The same in a second.
-pub const LOOKS_PER_S: u32 = 4;
+pub const QUERIES_PER_S: u32 = 4;
 
 /// The same at once.
-pub const LOOKS_BURST: u32 = 16;
+pub const QUERIES_BURST: u32 = 16;
 
 /// Shortest time from one round of questions and answers for second opinions to
 /// the next; longer, the less there is to send with.
@@ -425,12 +425,12 @@ mod tests {
     use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
 
     use super::*;
-    use crate::gate::{Gate, Keys};
+    use crate::gate::{Gate, Sealing};
     use crate::rng::Rng;
 
     #[test]
     fn the_fullest_bodies_fit_their_datagrams() {
-        let mut gate = Gate::new(Keys::Insecure, Rng::from_seed([0; 32]));
+        let mut gate = Gate::new(Sealing::Insecure, Rng::from_seed([0; 32]));
         let from = Actor {
             node: NodeId(1),
             epoch: 2,

@@ -43,8 +43,8 @@ pub enum Mutation {
     /// Who has not said that it configures a check counts as not configuring
     /// it.
     SilenceIsANo,
-    /// A word that says that nobody can measure lets every rank start.
-    WeakWordOpensTheDoor,
+    /// A slot that says that nobody can measure lets every rank start.
+    WeakSlotOpensTheDoor,
     /// Nothing bounds the datagrams that a node sends.
     UnboundedDatagrams,
     /// A pull is given up after 25 ms, and its answer is thrown away when it
@@ -66,11 +66,11 @@ pub enum Mutation {
     OverrideResurrected,
     /// Of two decisions at once each node goes by the one that it heard first.
     OverridesDiverge,
-    /// A name may have any number of words on checks that nobody configures.
+    /// A name may have any number of slots on checks that nobody configures.
     ForeignWithoutShare,
     /// Terms are believed however far ahead of POP time they are.
     AnyTerm,
-    /// The word of the dead counts before the measurement of the living.
+    /// The slot of the dead counts before the measurement of the living.
     DeadOutrankTheLiving,
     /// Epochs are believed however far ahead of POP time they are.
     AnyEpoch,
@@ -102,7 +102,7 @@ impl Mutation {
         Self::EveryRankProbesWithoutEvidence,
         Self::BackupWithoutBudget,
         Self::SilenceIsANo,
-        Self::WeakWordOpensTheDoor,
+        Self::WeakSlotOpensTheDoor,
         Self::UnboundedDatagrams,
         Self::LateAnswersDropped,
         Self::SocketsFirst,
@@ -141,7 +141,7 @@ impl Mutation {
             Self::EveryRankProbesWithoutEvidence => "every-rank-probes-without-evidence",
             Self::BackupWithoutBudget => "backup-without-budget",
             Self::SilenceIsANo => "silence-is-a-no",
-            Self::WeakWordOpensTheDoor => "weak-word-opens-the-door",
+            Self::WeakSlotOpensTheDoor => "weak-slot-opens-the-door",
             Self::UnboundedDatagrams => "unbounded-datagrams",
             Self::LateAnswersDropped => "late-answers-dropped",
             Self::BrakeHidesAThird => "brake-hides-a-third",

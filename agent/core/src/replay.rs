@@ -54,7 +54,7 @@ pub(crate) fn split(nonce: &[u8; NONCE_BYTES]) -> (Lane, u64) {
 
 /// What was seen of all lanes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ReplayFilter {
     /// Those heard of late, and those before them: who is heard again moves up.
     young: HashMap<Lane, Heard>,
     old: HashMap<Lane, Heard>,
@@ -78,7 +78,7 @@ impl Heard {
     }
 }
 
-impl Seen {
+impl ReplayFilter {
     /// Whether a frame is none that came before. Nothing changes: it may be
     /// forged.
     pub(crate) fn is_new(&self, lane: &Lane, number: u64, from: SocketAddr) -> bool {
@@ -176,7 +176,7 @@ mod tests {
         ([192, 0, 2, n], 7_946).into()
     }
 
-    fn take(seen: &mut Seen, number: u64, from: SocketAddr) -> bool {
+    fn take(seen: &mut ReplayFilter, number: u64, from: SocketAddr) -> bool {
         let new = seen.is_new(&LANE, number, from);
         if new {
             seen.note(&LANE, number, from);
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn each_frame_counts_once_and_may_be_late_within_the_window() {
-        let mut seen = Seen::default();
+        let mut seen = ReplayFilter::default();
         for number in [1, 2, 5, 3, 900, 500, 4] {
             assert!(take(&mut seen, number, addr(1)), "{number}");
             assert!(!take(&mut seen, number, addr(1)), "{number} again");
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_copy_from_elsewhere_does_not_keep_the_frame_itself_out() {
-        let mut seen = Seen::default();
+        let mut seen = ReplayFilter::default();
         assert!(take(&mut seen, 1, addr(1)));
         seen.set_home(&LANE, addr(1));
         assert!(!take(&mut seen, 1, addr(1)), "it was seen before");
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn lanes_are_bounded_and_those_in_use_stay() {
-        let mut seen = Seen::default();
+        let mut seen = ReplayFilter::default();
         assert!(take(&mut seen, 5, addr(1)));
         for n in 0..10 * REPLAY_LANES as u128 {
             seen.note(&n.to_le_bytes(), 1, addr(2));
@@ -229,7 +229,7 @@ mod tests {
     proptest! {
         #[test]
         fn nothing_counts_twice(numbers in proptest::collection::vec(0_u64..3_000, 1..400)) {
-            let mut seen = Seen::default();
+            let mut seen = ReplayFilter::default();
             let mut taken = std::collections::BTreeSet::new();
             let mut greatest = 0;
             for number in numbers {

@@ -20,12 +20,12 @@ fn pop(seed: u8, bug: Mutations) -> Pop {
     Pop::with(HOSTS, seed, move |config| config.mutations = bug)
 }
 
-/// Everybody measures, lives, and hears no word: the most that probe one check
+/// Everybody measures, lives, and hears no slot: the most that probe one check
 /// at once, and how many times the wanted probes are made after ten seconds.
 fn deaf(bug: Mutations) -> (usize, f64) {
     let mut pop = pop(40, bug);
     let all = checks(48);
-    pop.words_lost = true;
+    pop.slots_lost = true;
     pop.start_all(&all);
     pop.run(secs(5));
     let most = pop.most_probers(secs(20), &all);
@@ -36,7 +36,7 @@ fn deaf(bug: Mutations) -> (usize, f64) {
 }
 
 #[test]
-fn words_that_do_not_come_start_at_most_three_on_a_budget() {
+fn slots_that_do_not_come_start_at_most_three_on_a_budget() {
     let (most, ratio) = deaf(Mutations::NONE);
     assert!(most <= 3, "{most} probe one check");
     assert!((1.0..1.5).contains(&ratio), "{ratio} times what is wanted");
@@ -47,7 +47,7 @@ fn words_that_do_not_come_start_at_most_three_on_a_budget() {
 fn unlike(bug: Mutations) -> usize {
     let mut pop = pop(41, bug);
     let all = checks(24);
-    pop.words_lost = true;
+    pop.slots_lost = true;
     for host in 0..HOSTS {
         let mut own = all.clone();
         own.push(check(1_000 + host as u32));
@@ -369,8 +369,8 @@ mod without_a_rule {
     }
 
     #[test]
-    fn a_weak_word_lets_everybody_probe() {
-        let most = unmeasurable(Mutations::only(Mutation::WeakWordOpensTheDoor));
+    fn a_weak_slot_lets_everybody_probe() {
+        let most = unmeasurable(Mutations::only(Mutation::WeakSlotOpensTheDoor));
         assert!(most > 3, "{most}");
     }
 }

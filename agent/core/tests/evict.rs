@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pop::{Pop, checks};
 use watchfire_core::io::Event;
-use watchfire_core::overrides::{Op, Refused, Request, member_key};
+use watchfire_core::overrides::{DecisionError, DecisionRequest, Op, member_key};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -60,7 +60,7 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
         assert_eq!(others, 1, "{check}: {probers:?}");
     }
     // What is decided there would reach all when nobody thinks of it any more.
-    let request = Request {
+    let request = DecisionRequest {
         op: Op::Freeze,
         names: vec![watchfire_core::overrides::POP.into()],
         for_ms: None,
@@ -69,7 +69,10 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
     };
     let now = pop.now;
     let node = pop.hosts[4].node.as_mut().expect("it runs");
-    assert_eq!(node.decide(now, request).map(drop), Err(Refused::Evicted));
+    assert_eq!(
+        node.decide(now, request).map(drop),
+        Err(DecisionError::Evicted)
+    );
     let told = pop.node(4).evictions().own().expect("it knows");
     assert_eq!((&*told.who, &*told.why), ("someone@2", "a test"));
     let said = pop.hosts[4].events.iter();
@@ -161,7 +164,7 @@ fn who_lives_is_not_forgotten_and_nobody_puts_itself_out() {
     let mut pop = Pop::settled(3, 5, 4);
     let now = pop.now;
     let ask = |pop: &mut Pop, op, host: usize| {
-        let request = Request {
+        let request = DecisionRequest {
             op,
             names: vec![member_key(&Pop::name(host))],
             for_ms: None,
@@ -172,11 +175,11 @@ fn who_lives_is_not_forgotten_and_nobody_puts_itself_out() {
         node.decide(now, request)
     };
     let lives = ask(&mut pop, Op::Forget, 1);
-    assert_eq!(lives, Err(Refused::Lives("edge-1".into())));
+    assert_eq!(lives, Err(DecisionError::Lives("edge-1".into())));
     let itself = ask(&mut pop, Op::Evict, 0);
-    assert_eq!(itself, Err(Refused::Itself("edge-0".into())));
+    assert_eq!(itself, Err(DecisionError::Itself("edge-0".into())));
     let mut down = |host: usize, for_ms| {
-        let request = Request {
+        let request = DecisionRequest {
             op: Op::Down,
             names: vec!["shop".into()],
             for_ms,
@@ -186,7 +189,7 @@ fn who_lives_is_not_forgotten_and_nobody_puts_itself_out() {
         let node = pop.hosts[host].node.as_mut().expect("it runs");
         node.decide(now, request).map(drop)
     };
-    assert_eq!(down(0, Some(u64::MAX)), Err(Refused::Long));
+    assert_eq!(down(0, Some(u64::MAX)), Err(DecisionError::Long));
     assert!(ask(&mut pop, Op::Down, 1).is_err(), "a member is no origin");
     pop.run(SECOND);
     pop.assert_settled();

@@ -5,19 +5,19 @@ mod pop;
 use std::time::Duration;
 
 use pop::{Pop, checks};
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_core::io::{Event, Input};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 
 /// A key file: the first one seals, all of them open.
-fn keys(ids: &[u32]) -> Keys {
+fn keys(ids: &[u32]) -> Sealing {
     let key = |id: u32| Key::from_bytes(&[u8::try_from(id).unwrap(); 32]);
     let name = |id: u32| KeyId::new(id).unwrap();
     let mut ring = KeyRing::of(name(ids[0]), key(ids[0]));
     for &id in &ids[1..] {
         ring.add(name(id), key(id)).unwrap();
     }
-    Keys::Sealed(ring)
+    Sealing::Sealed(ring)
 }
 
 /// What is in the key file after each step.

@@ -10,7 +10,7 @@ use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::change::{OriginChange, Origins, Refusal};
-use crate::resolve::{Known, News, Remembered, Wanted};
+use crate::resolve::{NameChange, Remembered, Resolution, Wanted};
 
 /// Names that one agent resolves. Checks of names beyond them are not probed by it, and
 /// say so.
@@ -33,7 +33,7 @@ pub type Judge<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
 #[derive(Debug, Default)]
 pub struct Book {
     checks: BTreeMap<HostName, Vec<CheckId>>,
-    known: BTreeMap<HostName, Known>,
+    known: BTreeMap<HostName, Resolution>,
     /// Names beyond the limit.
     left_out: BTreeSet<HostName>,
     /// Those whose last question failed.
@@ -69,7 +69,7 @@ impl Book {
         self.moves_said.retain(|name, _| wanted.contains_key(name));
         for (name, addresses) in core::mem::take(&mut self.remembered) {
             if wanted.contains_key(&name) {
-                let known = Known::remembered(Some(addresses));
+                let known = Resolution::remembered(Some(addresses));
                 self.known.entry(name).or_insert(known);
             }
         }
@@ -117,13 +117,13 @@ impl Book {
     /// said of it.
     pub fn hear(
         &mut self,
-        news: Vec<News>,
+        news: Vec<NameChange>,
         origins: &mut Origins,
         judge: Judge<'_>,
     ) -> (Option<OriginChange>, Vec<String>) {
         let mut lines = Vec::new();
         let mut ids = Vec::new();
-        for News { name, known } in news {
+        for NameChange { name, known } in news {
             let Some(checks) = self.checks.get(&name) else {
                 continue;
             };
@@ -283,7 +283,7 @@ impl Book {
 
     /// What is known of a name.
     #[must_use]
-    pub fn known(&self, name: &HostName) -> Known {
+    pub fn known(&self, name: &HostName) -> Resolution {
         self.known.get(name).cloned().unwrap_or_default()
     }
 
@@ -314,7 +314,7 @@ impl Book {
 /// Why there is none.
 pub fn addresses_of(
     spec: &CheckSpec,
-    known: Option<&Known>,
+    known: Option<&Resolution>,
     judge: Judge<'_>,
 ) -> Result<Vec<SocketAddr>, Refusal> {
     let most = match spec.addresses.several() {
@@ -414,10 +414,10 @@ mod tests {
         SocketAddr::new(text.parse().unwrap(), 0)
     }
 
-    fn known(addresses: &[&str]) -> Known {
-        Known {
+    fn known(addresses: &[&str]) -> Resolution {
+        Resolution {
             addresses: addresses.iter().map(|text| at(text)).collect(),
-            ..Known::default()
+            ..Resolution::default()
         }
     }
 
@@ -512,9 +512,9 @@ mod tests {
         let wanted = book.open(&mut origins, &judge);
         assert_eq!(wanted.len(), 1);
         assert_eq!(origins.refused[&id].reason, Unmeasured::NotYet);
-        let mut hear = |origins: &mut Origins, known: Known| {
+        let mut hear = |origins: &mut Origins, known: Resolution| {
             let name = spec.name.clone().unwrap();
-            book.hear(vec![News { name, known }], origins, &judge)
+            book.hear(vec![NameChange { name, known }], origins, &judge)
         };
         let (change, lines) = hear(&mut origins, known(&["192.0.2.1"]));
         let change = change.unwrap();
@@ -527,7 +527,7 @@ mod tests {
         assert!(change.checks_added.is_empty() && change.checks_removed.is_empty());
         assert_eq!(lines.len(), 1);
         // A resolver that fails changes nothing.
-        let failing = Known {
+        let failing = Resolution {
             failing: Some("timeout".into()),
             ..known(&["192.0.2.2"])
         };
@@ -538,9 +538,9 @@ mod tests {
         assert_eq!(change.unwrap().refused[0].1.reason, Unmeasured::Denied);
         assert!(!origins.checks[&id].has_address());
         // A name that is gone is neither Up nor Down.
-        let gone = Known {
+        let gone = Resolution {
             missing: Some(Time::ZERO),
-            ..Known::default()
+            ..Resolution::default()
         };
         let (change, _) = hear(&mut origins, gone);
         assert_eq!(

@@ -13,12 +13,12 @@ use watchfire_probe_core::check::CheckSpec;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use crate::change::Refusal;
-use crate::combine::{Checks, Several, Together, together};
+use crate::combine::{OriginChecks, Several, Together, together};
 
 /// The names and the checks behind them.
 #[derive(Debug, Default)]
 pub struct Catalogue {
-    names: HashMap<Arc<str>, Checks>,
+    names: HashMap<Arc<str>, OriginChecks>,
     checks: HashMap<CheckId, Watched, BuildHasherDefault<CheckHasher>>,
     /// Names with several checks, and the verdict that was last told of each.
     joint: BTreeMap<Arc<str>, Verdict>,
@@ -76,7 +76,7 @@ impl Watched {
 impl Catalogue {
     /// The checks behind an origin's name.
     #[must_use]
-    pub fn checks_of(&self, name: &str) -> Option<&Checks> {
+    pub fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         self.names.get(name)
     }
 
@@ -193,7 +193,7 @@ impl Catalogue {
     }
 
     /// A name looks at these checks from now on.
-    pub(crate) fn set_name(&mut self, name: &Arc<str>, checks: &Checks) {
+    pub(crate) fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks) {
         let before = self.names.insert(Arc::clone(name), checks.clone());
         if before.as_ref() == Some(checks) {
             return;
@@ -204,21 +204,21 @@ impl Catalogue {
         for id in checks.ids() {
             if let Some(watched) = self.checks.get_mut(id) {
                 let names = match checks {
-                    Checks::One(_) => &mut watched.names,
-                    Checks::Several(_) => &mut watched.joint,
+                    OriginChecks::One(_) => &mut watched.names,
+                    OriginChecks::Several(_) => &mut watched.joint,
                 };
                 names.push(Arc::clone(name));
             }
         }
         match checks {
-            Checks::One(_) => drop(self.joint.remove(name)),
-            Checks::Several(_) => {
+            OriginChecks::One(_) => drop(self.joint.remove(name)),
+            OriginChecks::Several(_) => {
                 self.joint.entry(Arc::clone(name)).or_default();
             }
         }
     }
 
-    fn unlink(&mut self, checks: &Checks, name: &Arc<str>) {
+    fn unlink(&mut self, checks: &OriginChecks, name: &Arc<str>) {
         for id in checks.ids() {
             if let Some(watched) = self.checks.get_mut(id) {
                 watched.names.retain(|known| known != name);
@@ -231,8 +231,8 @@ impl Catalogue {
     pub(crate) fn all_joint(&self) -> impl Iterator<Item = (&Arc<str>, &Several)> {
         let names = self.joint.keys();
         names.filter_map(|name| match self.names.get(name)? {
-            Checks::Several(several) => Some((name, &**several)),
-            Checks::One(_) => None,
+            OriginChecks::Several(several) => Some((name, &**several)),
+            OriginChecks::One(_) => None,
         })
     }
 

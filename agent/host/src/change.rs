@@ -6,13 +6,13 @@ use std::sync::Arc;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_wire::{CheckId, Unmeasured};
 
-use crate::combine::Checks;
+use crate::combine::OriginChecks;
 
 /// Every origin by name, with the checks that watch it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
     /// Name to checks.
-    pub names: BTreeMap<Arc<str>, Checks>,
+    pub names: BTreeMap<Arc<str>, OriginChecks>,
     /// Check to definition.
     pub checks: BTreeMap<CheckId, Arc<CheckSpec>>,
     /// Checks among them that this agent does not take part in.
@@ -51,7 +51,7 @@ pub struct OriginChange {
     /// The first set after the start: what else the table holds is old.
     pub first: bool,
     /// New names, and names with other checks than before.
-    pub names_set: Vec<(Arc<str>, Checks)>,
+    pub names_set: Vec<(Arc<str>, OriginChecks)>,
     /// Names that are gone.
     pub names_removed: Vec<Arc<str>>,
     /// Checks that no origin had before.
@@ -149,7 +149,7 @@ impl OriginChange {
             of: BTreeMap::new(),
         };
         let mut goes: BTreeMap<CheckId, usize> = BTreeMap::new();
-        let leaves = |name: &Arc<str>| old.names.get(name).map_or(&[][..], Checks::ids);
+        let leaves = |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
         for name in self.names_removed {
             let had = leaves(&name);
             let at = steps.take(1 + had.len());

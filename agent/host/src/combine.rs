@@ -47,7 +47,7 @@ impl fmt::Display for Combine {
 
 /// The checks behind an origin's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Checks {
+pub enum OriginChecks {
     /// Its verdict is the origin's.
     One(CheckId),
     /// Several make the verdict together.
@@ -65,7 +65,7 @@ pub struct Several {
     pub called: Box<[Arc<str>]>,
 }
 
-impl Checks {
+impl OriginChecks {
     /// Which they are.
     #[must_use]
     pub fn ids(&self) -> &[CheckId] {
@@ -76,7 +76,7 @@ impl Checks {
     }
 }
 
-impl From<CheckId> for Checks {
+impl From<CheckId> for OriginChecks {
     fn from(id: CheckId) -> Self {
         Self::One(id)
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_probe_core::crowd::{Ask, Crowds, Limits};
+use watchfire_probe_core::crowd::{Crowds, Demand, Limits};
 use watchfire_probe_core::{CheckSpec, Tenant};
 
 use crate::change::{Origins, Refusal};
@@ -27,7 +27,7 @@ impl Origins {
                 *numbers.entry(name).or_insert_with(|| Tenant::of(name))
             });
             let interval = shortest(spec);
-            asks.extend(addresses(spec).map(|addr| Ask {
+            asks.extend(addresses(spec).map(|addr| Demand {
                 addr,
                 tenant,
                 interval,

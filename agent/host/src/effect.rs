@@ -4,8 +4,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::{ConnId, Event, Published};
-use watchfire_core::look::Said;
-use watchfire_core::overrides::Kept;
+use watchfire_core::overrides::KeptOverrides;
+use watchfire_core::query::Said;
 use watchfire_probe_core::Tenant;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_probe_core::engine::Inherited;
@@ -45,11 +45,11 @@ pub enum Effect {
         conn: ConnId,
     },
     /// Tell the probe threads.
-    Probe(Probing),
+    Probe(ProbeEffect),
     /// Every member has looked at a check, or is not waited for any longer.
-    Looked {
-        /// Which look.
-        look: u64,
+    Queried {
+        /// Which query.
+        query: u64,
         /// What each said.
         said: Said,
     },
@@ -62,12 +62,12 @@ pub enum Effect {
         what: Option<Published>,
     },
     /// The verdict of an origin with several checks has changed.
-    Turned(Turned),
+    Turned(JointTransition),
     /// Write this epoch to disk before it matters.
     PersistEpoch(u64),
     /// Write these decisions of operators to disk, whole, before any operator
     /// who waits is answered, and hand them to the next start.
-    KeepOverrides(Arc<Kept>),
+    KeepOverrides(Arc<KeptOverrides>),
     /// The goodbye is out; the shell may end.
     Left,
     /// Another live process bears this name; the shell ends with this error.
@@ -85,7 +85,7 @@ pub enum Effect {
 
 /// A change of what several checks say of an origin together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Turned {
+pub struct JointTransition {
     /// Of which.
     pub origin: Arc<str>,
     /// The check that decides it.
@@ -98,7 +98,7 @@ pub struct Turned {
 
 /// What the probe threads are to do.
 #[derive(Clone, Debug)]
-pub enum Probing {
+pub enum ProbeEffect {
     /// Probe this check from now on.
     Start {
         /// Which.

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::io::{CheckMeta, Event, Input, Output, Report, ReportKind};
-use watchfire_core::look::{LOOK, TooManyLooks};
 use watchfire_core::node::Node;
-use watchfire_core::overrides::{Decided, Decision, Refused, Request};
+use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
 use watchfire_core::prefetch::BATCH;
+use watchfire_core::query::{QUERY, TooManyQueries};
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::Crowds;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_table::{Home, Writer};
-use watchfire_wire::message::replica::Sight;
+use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Reason, Time, Verdict};
 
 use crate::catalogue::{self, Catalogue};
 use crate::change::{OriginChange, Refusal};
-use crate::effect::{Effect, Probing};
+use crate::effect::{Effect, ProbeEffect};
 use crate::probes::Probes;
 use crate::publisher::Publisher;
 
@@ -75,16 +75,16 @@ impl<H: Home> Host<H> {
         }
     }
 
-    /// Every living member looks at a check once; see [`Node::look`].
+    /// Every living member looks at a check once; see [`Node::query`].
     ///
     /// # Errors
     /// Too many are being looked at.
-    pub fn look(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyLooks> {
+    pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
         let spec = self.catalogue().spec(check);
         let timeout = spec.map_or(DEFAULT_TIMEOUT, |spec| spec.timeout);
-        let look = self.node.look(now, check, timeout)?;
+        let query = self.node.query(now, check, timeout)?;
         self.handle(now, Input::Tick);
-        Ok(look)
+        Ok(query)
     }
 
     /// Takes a changed set of origins: first the table, then the core, which
@@ -131,7 +131,7 @@ impl<H: Home> Host<H> {
         // Whoever probes it goes on: nothing of it is the core's business.
         for (id, spec) in &change.retargeted {
             if self.node.is_probing(*id) && spec.has_address() {
-                let retarget = Probing::Retarget {
+                let retarget = ProbeEffect::Retarget {
                     check: *id,
                     spec: Arc::clone(spec),
                     tenant: self.tenant(*id),
@@ -179,7 +179,11 @@ impl<H: Home> Host<H> {
     ///
     /// # Errors
     /// What cannot be decided; then nothing changed.
-    pub fn decide(&mut self, now: Time, request: Request) -> Result<Decided, Refused> {
+    pub fn decide(
+        &mut self,
+        now: Time,
+        request: DecisionRequest,
+    ) -> Result<Decided, DecisionError> {
         let decided = self.node.decide(now, request);
         self.settle(now);
         decided
@@ -273,7 +277,7 @@ impl<H: Home> Host<H> {
                 generation,
                 inherit,
                 first,
-            } => Effect::Probe(Probing::Start {
+            } => Effect::Probe(ProbeEffect::Start {
                 check,
                 spec: self.catalogue().spec(check)?.clone(),
                 tenant: self.tenant(check),
@@ -295,11 +299,11 @@ impl<H: Home> Host<H> {
                 },
                 first,
             }),
-            Output::Stop { check } => Effect::Probe(Probing::Stop(check)),
-            Output::Attend { check } => Effect::Probe(Probing::Attend(check)),
-            Output::Hurry(hurry) => Effect::Probe(Probing::Hurry(hurry)),
-            Output::Looked { look, said } => Effect::Looked { look, said },
-            Output::Ask { check, ask } => Effect::Probe(Probing::Ask {
+            Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
+            Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
+            Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
+            Output::Queried { query, said } => Effect::Queried { query, said },
+            Output::Ask { check, ask } => Effect::Probe(ProbeEffect::Ask {
                 check,
                 spec: self.catalogue().spec(check)?.clone(),
                 tenant: self.tenant(check),
@@ -335,7 +339,7 @@ impl<H: Home> Host<H> {
 
     /// Tells the probe threads. What that changes by itself of a check of several
     /// addresses is given back.
-    fn probe(&mut self, what: Probing) -> Option<engine::Report> {
+    fn probe(&mut self, what: ProbeEffect) -> Option<engine::Report> {
         let out = &mut self.out;
         self.probes
             .tell(what, |what| out.push_back(Effect::Probe(what)))
@@ -397,9 +401,9 @@ fn translate(report: engine::Report) -> Option<Report> {
             outcome,
             phases,
             ..
-        } if ask & LOOK != 0 => ReportKind::Sight {
+        } if ask & QUERY != 0 => ReportKind::Summary {
             ask,
-            sight: Sight {
+            summary: ProbeSummary {
                 cause: outcome.cause(),
                 degraded: phases.degraded,
                 status: phases.status.unwrap_or(0),
@@ -451,7 +455,7 @@ mod tests {
         let mut now = Time::ZERO;
         let generation = loop {
             match host.poll_effect() {
-                Some(Effect::Probe(Probing::Start {
+                Some(Effect::Probe(ProbeEffect::Start {
                     spec: given,
                     generation,
                     ..

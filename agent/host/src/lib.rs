@@ -15,7 +15,7 @@
 //!
 //! use watchfire_core::io::Input;
 //! use watchfire_core::node::{Node, NodeConfig};
-//! use watchfire_host::{Effect, Host, OriginChange, Origins, Probing};
+//! use watchfire_host::{Effect, Host, OriginChange, Origins, ProbeEffect};
 //! use watchfire_probe_core::CheckDraft;
 //! use watchfire_table::{HeapHome, Writer, WriterOptions};
 //! use watchfire_wire::Time;
@@ -33,7 +33,7 @@
 //!
 //! let probed = loop {
 //!     match host.poll_effect() {
-//!         Some(Effect::Probe(Probing::Start { spec, .. })) => break spec,
+//!         Some(Effect::Probe(ProbeEffect::Start { spec, .. })) => break spec,
 //!         Some(_) => {}
 //!         None => {
 //!             now = host.next_timeout().max(now);
@@ -68,8 +68,8 @@ mod written;
 
 pub use catalogue::Catalogue;
 pub use change::{OriginChange, Origins, Refusal};
-pub use combine::{Checks, Combine, Several, Together, together};
-pub use effect::{Effect, Probing, Trouble, Turned};
+pub use combine::{Combine, OriginChecks, Several, Together, together};
+pub use effect::{Effect, JointTransition, ProbeEffect, Trouble};
 pub use host::Host;
 pub use probes::Probes;
 pub use publisher::Publisher;

@@ -11,7 +11,7 @@ use watchfire_wire::{CheckId, Time};
 
 use crate::certificates::Certificates;
 use crate::crowd::interval;
-use crate::effect::Probing;
+use crate::effect::ProbeEffect;
 use crate::spread::Spreads;
 
 /// See the module.
@@ -55,8 +55,12 @@ impl Probes {
 
     /// Tells the probe threads, by `out`. What that changes by itself of a check of several
     /// addresses is given back.
-    pub(crate) fn tell(&mut self, what: Probing, out: impl FnMut(Probing)) -> Option<Report> {
-        if let Probing::Stop(check) = what {
+    pub(crate) fn tell(
+        &mut self,
+        what: ProbeEffect,
+        out: impl FnMut(ProbeEffect),
+    ) -> Option<Report> {
+        if let ProbeEffect::Stop(check) = what {
             self.certificates.forget(check);
         }
         self.spreads.tell(what, out)

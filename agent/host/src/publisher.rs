@@ -18,8 +18,8 @@ use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 
 use crate::catalogue::{Catalogue, Watched};
 use crate::change::{OriginChange, Refusal};
-use crate::combine::{Checks, Together};
-use crate::effect::Turned;
+use crate::combine::{OriginChecks, Together};
+use crate::effect::JointTransition;
 use crate::tally::Tally;
 use crate::written::Written;
 
@@ -29,7 +29,7 @@ pub struct Publisher<H: Home> {
     pub(crate) written: Written<H>,
     catalogue: Catalogue,
     me: NodeId,
-    turned: Vec<Turned>,
+    turned: Vec<JointTransition>,
 }
 
 impl<H: Home> Publisher<H> {
@@ -171,7 +171,7 @@ impl<H: Home> Publisher<H> {
     }
 
     /// Names with several checks whose verdict has changed since the last time.
-    pub(crate) fn take_turned(&mut self) -> impl Iterator<Item = Turned> + '_ {
+    pub(crate) fn take_turned(&mut self) -> impl Iterator<Item = JointTransition> + '_ {
         self.turned.drain(..)
     }
 
@@ -179,14 +179,14 @@ impl<H: Home> Publisher<H> {
     #[must_use]
     pub fn together(&self, name: &str) -> Option<Together> {
         match self.catalogue.checks_of(name)? {
-            Checks::Several(several) => Some(self.catalogue.together(several, self.me)),
-            Checks::One(_) => None,
+            OriginChecks::Several(several) => Some(self.catalogue.together(several, self.me)),
+            OriginChecks::One(_) => None,
         }
     }
 
     /// Writes what the checks of a name say together.
     fn show_together(&mut self, name: &Arc<str>, wall_ms: u64) {
-        let Some(Checks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
+        let Some(OriginChecks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
             return;
         };
         let (place, what) = match self.catalogue.together(&several, self.me) {
@@ -201,7 +201,7 @@ impl<H: Home> Publisher<H> {
         };
         self.written.show(name, entry_of(what, false));
         if let Some(from) = self.catalogue.tell(name, what.verdict) {
-            self.turned.push(Turned {
+            self.turned.push(JointTransition {
                 origin: Arc::clone(name),
                 check: several.checks[place],
                 from,
@@ -210,7 +210,7 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    fn set_name(&mut self, name: &Arc<str>, checks: &Checks, wall_ms: u64) {
+    fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks, wall_ms: u64) {
         let before = self.catalogue.checks_of(name).cloned();
         if before.as_ref() == Some(checks) {
             return;
@@ -219,7 +219,7 @@ impl<H: Home> Publisher<H> {
         // What it shows stays, marked, until its new checks have a verdict; so does what
         // an adopted table holds from before a restart.
         let carried = match before {
-            Some(Checks::One(id)) => {
+            Some(OriginChecks::One(id)) => {
                 let published = self.catalogue.watched(id).and_then(|it| it.published);
                 published.map(|what| entry_of(what, true))
             }
@@ -228,8 +228,8 @@ impl<H: Home> Publisher<H> {
         let carried = carried.or_else(|| self.written.carried(name));
         self.catalogue.set_name(name, checks);
         let watched = match checks {
-            Checks::One(id) => self.catalogue.watched(*id),
-            Checks::Several(_) => None,
+            OriginChecks::One(id) => self.catalogue.watched(*id),
+            OriginChecks::Several(_) => None,
         };
         let waits = |it: &Watched| it.published.is_none() && it.refused.as_ref().is_none_or(waits);
         let carried = carried.filter(|_| watched.is_none_or(waits));
@@ -243,15 +243,15 @@ impl<H: Home> Publisher<H> {
         self.written.show(name, entry);
         // Of one that joins others nobody tells by itself what is known already.
         let known = watched_verdict.filter(|_| is_new);
-        if let (Some(what), Checks::One(check)) = (known, checks) {
-            self.turned.push(Turned {
+        if let (Some(what), OriginChecks::One(check)) = (known, checks) {
+            self.turned.push(JointTransition {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
                 what,
             });
         }
-        if matches!(checks, Checks::Several(_)) {
+        if matches!(checks, OriginChecks::Several(_)) {
             // What was told of it until now is no news.
             let _ = self.catalogue.tell(name, measured_verdict(entry.verdict));
             self.show_together(name, wall_ms);

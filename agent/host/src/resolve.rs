@@ -14,7 +14,7 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 pub use crate::turns::IN_FLIGHT;
-use crate::turns::Turns;
+use crate::turns::QuestionQueue;
 
 /// Names that are to be known, and whose each is.
 pub type Wanted = BTreeMap<HostName, Arc<str>>;
@@ -46,7 +46,7 @@ pub struct ResolveConfig {
 
 /// What a question for the addresses of one family came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Family {
+pub enum FamilyAnswer {
     /// These, for so long. None, if the name has none or does not exist: servers say the
     /// one where they mean the other (RFC 4074), so that the other family's answer counts.
     Answered(Vec<SocketAddr>, Duration),
@@ -54,7 +54,7 @@ pub enum Family {
     Failed(Arc<str>),
 }
 
-impl Family {
+impl FamilyAnswer {
     /// What another host of the same service came to. One that failed leaves nothing that
     /// could be called all.
     pub fn join(&mut self, more: Self) {
@@ -71,7 +71,7 @@ impl Family {
 
 /// What is known of a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct Resolution {
     /// Its addresses, the lowest of IPv4 first and those of IPv6 after them. Those of a
     /// service have its ports, and others none.
     pub addresses: Arc<[SocketAddr]>,
@@ -85,7 +85,7 @@ pub struct Known {
     pub failing: Option<Arc<str>>,
 }
 
-impl Known {
+impl Resolution {
     /// What is known before there is any answer.
     pub(crate) fn remembered(addresses: Option<Arc<[SocketAddr]>>) -> Self {
         Self {
@@ -97,11 +97,11 @@ impl Known {
 
 /// A name whose state has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct NameChange {
     /// Which.
     pub name: HostName,
     /// What is known of it now.
-    pub known: Known,
+    pub known: Resolution,
 }
 
 /// What was asked and answered, since the start.
@@ -119,11 +119,11 @@ pub struct Queries {
 
 /// The names that are wanted.
 #[derive(Debug)]
-pub struct Names {
+pub struct NameCache {
     config: ResolveConfig,
     names: BTreeMap<HostName, State>,
     /// When each is asked for next, unless a question is on its way.
-    turns: Turns,
+    turns: QuestionQueue,
     next_query: Time,
     asked: Queries,
     remembered: Remembered,
@@ -132,21 +132,21 @@ pub struct Names {
 #[derive(Debug)]
 struct State {
     tenant: Arc<str>,
-    known: Known,
+    known: Resolution,
     /// The next question, if it is not on its way.
     due: Option<Time>,
     /// What it is asked again after when that fails.
     ttl: Duration,
 }
 
-impl Names {
+impl NameCache {
     /// No names yet.
     #[must_use]
     pub fn new(config: ResolveConfig) -> Self {
         Self {
             config,
             names: BTreeMap::new(),
-            turns: Turns::default(),
+            turns: QuestionQueue::default(),
             next_query: Time::ZERO,
             asked: Queries::default(),
             remembered: Remembered::new(),
@@ -186,7 +186,7 @@ impl Names {
             if !self.names.contains_key(name) {
                 let state = State {
                     tenant: Arc::clone(tenant),
-                    known: Known::remembered(self.remembered.remove(name)),
+                    known: Resolution::remembered(self.remembered.remove(name)),
                     due: None,
                     ttl: Duration::ZERO,
                 };
@@ -224,7 +224,13 @@ impl Names {
     }
 
     /// Takes what a question came to. Gives what is known now, if that is news.
-    pub fn answered(&mut self, now: Time, name: &HostName, v4: Family, v6: Family) -> Option<News> {
+    pub fn answered(
+        &mut self,
+        now: Time,
+        name: &HostName,
+        v4: FamilyAnswer,
+        v6: FamilyAnswer,
+    ) -> Option<NameChange> {
         self.turns.ended(name);
         // One that is not wanted any more, or was given up and wanted again meanwhile.
         let state = self.names.get_mut(name).filter(|it| it.due.is_none())?;
@@ -266,7 +272,7 @@ impl Names {
         };
         let known = state.known.clone();
         self.arm(name, now + again);
-        (known != before || before == Known::default()).then(|| News {
+        (known != before || before == Resolution::default()).then(|| NameChange {
             name: name.clone(),
             known,
         })
@@ -288,17 +294,17 @@ enum Found {
 
 /// What both families' answers say together. A family that failed keeps the addresses
 /// that it had: half an answer moves nobody.
-fn combine(before: &[SocketAddr], v4: Family, v6: Family) -> (Duration, Found) {
+fn combine(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Duration, Found) {
     let mut addresses = Vec::new();
     let mut ttl = Duration::MAX;
     let mut failed = None;
     for (family, is_v4) in [(v4, true), (v6, false)] {
         match family {
-            Family::Answered(found, lasts) => {
+            FamilyAnswer::Answered(found, lasts) => {
                 ttl = ttl.min(lasts);
                 addresses.extend(found);
             }
-            Family::Failed(why) => {
+            FamilyAnswer::Failed(why) => {
                 addresses.extend(before.iter().filter(|address| address.is_ipv4() == is_v4));
                 failed.get_or_insert(why);
             }
@@ -347,19 +353,19 @@ mod tests {
         Time::from_millis(1_000 * seconds)
     }
 
-    fn is(addresses: &[&str], ttl_s: u64) -> Family {
+    fn is(addresses: &[&str], ttl_s: u64) -> FamilyAnswer {
         let addresses = addresses
             .iter()
             .map(|text| SocketAddr::new(text.parse().unwrap(), 0));
-        Family::Answered(addresses.collect(), Duration::from_secs(ttl_s))
+        FamilyAnswer::Answered(addresses.collect(), Duration::from_secs(ttl_s))
     }
 
-    fn fails() -> Family {
-        Family::Failed("timeout".into())
+    fn fails() -> FamilyAnswer {
+        FamilyAnswer::Failed("timeout".into())
     }
 
-    fn none() -> Family {
-        Family::Answered(Vec::new(), Duration::MAX)
+    fn none() -> FamilyAnswer {
+        FamilyAnswer::Answered(Vec::new(), Duration::MAX)
     }
 
     /// All of one tenant.
@@ -367,14 +373,19 @@ mod tests {
         names.into_iter().map(|name| (name, "a".into())).collect()
     }
 
-    fn one() -> Names {
-        let mut names = Names::new(CONFIG);
+    fn one() -> NameCache {
+        let mut names = NameCache::new(CONFIG);
         names.want(at(0), &wanted([name("a.example")]));
         names
     }
 
     /// Asks at this second, if that is due, and gives what is known then, if it is news.
-    fn step(names: &mut Names, second: u64, v4: Family, v6: Family) -> Option<Vec<String>> {
+    fn step(
+        names: &mut NameCache,
+        second: u64,
+        v4: FamilyAnswer,
+        v6: FamilyAnswer,
+    ) -> Option<Vec<String>> {
         let asked = names.poll_query(at(second)).expect("it is due");
         let news = names.answered(at(second), &asked, v4, v6)?;
         Some(
@@ -475,7 +486,7 @@ mod tests {
             .collect();
         let mut names = one();
         let asked = names.poll_query(at(0)).unwrap();
-        let all = Family::Answered(many.into_iter().rev().collect(), SECOND);
+        let all = FamilyAnswer::Answered(many.into_iter().rev().collect(), SECOND);
         let known = names
             .answered(at(0), &asked, all, is(&[], 1))
             .unwrap()
@@ -488,7 +499,7 @@ mod tests {
     #[test]
     fn questions_are_paced_and_few_at_once_and_one_per_name() {
         let all: BTreeSet<_> = (0..1_000).map(|n| name(&format!("n{n}.example"))).collect();
-        let mut names = Names::new(CONFIG);
+        let mut names = NameCache::new(CONFIG);
         names.want(at(0), &wanted(all.clone()));
         names.want(at(0), &wanted(all.clone()));
         let mut now = at(0);

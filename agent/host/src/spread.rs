@@ -20,7 +20,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use crate::combine::{Combine, Together, together};
-use crate::effect::Probing;
+use crate::effect::ProbeEffect;
 
 /// Questions whose answers are not all in. At the limit the oldest is forgotten, and its
 /// asker hears nothing, which is an answer too.
@@ -77,9 +77,13 @@ struct Joining {
 impl Spreads {
     /// Hands on what the core wants of the probe threads, for each address where there are
     /// several. What that changes of a check's verdict by itself is given back.
-    pub(crate) fn tell(&mut self, what: Probing, mut out: impl FnMut(Probing)) -> Option<Report> {
+    pub(crate) fn tell(
+        &mut self,
+        what: ProbeEffect,
+        mut out: impl FnMut(ProbeEffect),
+    ) -> Option<Report> {
         match what {
-            Probing::Start {
+            ProbeEffect::Start {
                 check,
                 spec,
                 tenant,
@@ -95,7 +99,7 @@ impl Spreads {
                     parts,
                 };
                 self.checks.insert(check, spread);
-                let known = inherited.map(|it| word(it.verdict, Reason::Passed.cause(), 0, 0));
+                let known = inherited.map(|it| published(it.verdict, Reason::Passed.cause(), 0, 0));
                 let joining = Joining {
                     known,
                     first,
@@ -104,7 +108,7 @@ impl Spreads {
                 self.settle(check, &spec, tenant, joining, &mut out);
                 None
             }
-            Probing::Retarget {
+            ProbeEffect::Retarget {
                 check,
                 spec,
                 tenant,
@@ -123,21 +127,21 @@ impl Spreads {
                 let turned = verdict(before) != verdict(says(self));
                 turned.then(|| self.report(check, None)).flatten()
             }
-            Probing::Stop(check) if self.checks.contains_key(&check) => {
+            ProbeEffect::Stop(check) if self.checks.contains_key(&check) => {
                 let spread = self.checks.remove(&check)?;
                 for part in spread.parts {
                     self.whole.remove(&part.id);
-                    out(Probing::Stop(part.id));
+                    out(ProbeEffect::Stop(part.id));
                 }
                 None
             }
-            Probing::Attend(check) if self.checks.contains_key(&check) => {
+            ProbeEffect::Attend(check) if self.checks.contains_key(&check) => {
                 for part in &self.checks[&check].parts {
-                    out(Probing::Attend(part.id));
+                    out(ProbeEffect::Attend(part.id));
                 }
                 None
             }
-            Probing::Ask {
+            ProbeEffect::Ask {
                 check,
                 spec,
                 tenant,
@@ -160,7 +164,7 @@ impl Spreads {
         spec: &CheckSpec,
         tenant: Tenant,
         ask: u64,
-        out: &mut impl FnMut(Probing),
+        out: &mut impl FnMut(ProbeEffect),
     ) {
         if self.asked.len() >= ASKED {
             self.asked.pop_front();
@@ -170,7 +174,7 @@ impl Spreads {
             let check = spec.id();
             parts.push((check, None));
             let spec = Arc::new(spec);
-            out(Probing::Ask {
+            out(ProbeEffect::Ask {
                 check,
                 spec,
                 tenant,
@@ -193,7 +197,7 @@ impl Spreads {
         spec: &CheckSpec,
         tenant: Tenant,
         joining: Joining,
-        out: &mut impl FnMut(Probing),
+        out: &mut impl FnMut(ProbeEffect),
     ) {
         let Some(spread) = self.checks.get_mut(&check) else {
             return;
@@ -205,7 +209,7 @@ impl Spreads {
         spread.parts = parts;
         for part in &left {
             self.whole.remove(&part.id);
-            out(Probing::Stop(part.id));
+            out(ProbeEffect::Stop(part.id));
         }
         let mut left = left.into_iter().peekable();
         for (id, spec) in wanted {
@@ -219,7 +223,7 @@ impl Spreads {
                 self.whole.insert(id, check);
                 spread.parts.push(joins);
             }
-            out(Probing::Start {
+            out(ProbeEffect::Start {
                 check: id,
                 spec: Arc::new(spec),
                 tenant,
@@ -279,7 +283,7 @@ impl Spreads {
                 };
                 let same = part.held.filter(|held| held.verdict == verdict);
                 let since_ms = same.map_or_else(|| now.as_millis(), |held| held.since_ms);
-                part.held = Some(word(verdict, reason.cause(), since_ms, latency_us));
+                part.held = Some(published(verdict, reason.cause(), since_ms, latency_us));
                 part.contrary = contrary;
                 let passing = matches!(reason, Reason::Passed | Reason::Degraded);
                 let (outcomes, were) = part.undecided;
@@ -382,7 +386,12 @@ impl Spreads {
                     Outcome::NotMeasured(_) => Verdict::Unknown,
                 };
                 // Of many that pass the slowest is told of.
-                Some(word(verdict, outcome.cause(), phases.total_us.into(), 0))
+                Some(published(
+                    verdict,
+                    outcome.cause(),
+                    phases.total_us.into(),
+                    0,
+                ))
             })
             .collect();
         let Together::Is(place, _) = together(asked.combine, &held) else {
@@ -456,7 +465,7 @@ impl Spread {
             .iter()
             .map(|part| match part.unmeasured {
                 Some((reason, in_a_row)) if in_a_row >= SILENT_AFTER || part.held.is_none() => {
-                    Some(word(Verdict::Unknown, reason.cause(), 0, 0))
+                    Some(published(Verdict::Unknown, reason.cause(), 0, 0))
                 }
                 _ => part.held,
             })
@@ -475,7 +484,7 @@ fn combine_of(spec: &CheckSpec) -> Combine {
     }
 }
 
-fn word(verdict: Verdict, reason: Cause, since_ms: u64, latency_us: u32) -> Published {
+fn published(verdict: Verdict, reason: Cause, since_ms: u64, latency_us: u32) -> Published {
     Published {
         verdict,
         reason,

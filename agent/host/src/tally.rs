@@ -4,7 +4,7 @@ use watchfire_table::{Home, TableVerdict};
 use watchfire_wire::NodeId;
 
 use crate::catalogue::{Catalogue, Watched};
-use crate::combine::{Checks, Together};
+use crate::combine::{OriginChecks, Together};
 use crate::shown::verdict_of;
 use crate::written::Written;
 
@@ -90,11 +90,11 @@ fn counted<H: Home>(
         return carried.verdict;
     }
     match catalogue.checks_of(name) {
-        Some(Checks::One(check)) => {
+        Some(OriginChecks::One(check)) => {
             let watched = catalogue.watched(*check);
             watched.map(Watched::verdict).unwrap_or_default().into()
         }
-        Some(Checks::Several(several)) => match catalogue.together(several, me) {
+        Some(OriginChecks::Several(several)) => match catalogue.together(several, me) {
             Together::Is(_, what) => what.verdict.into(),
             Together::NotYet => TableVerdict::Unknown,
         },

@@ -17,7 +17,7 @@ const SHARE: usize = 4;
 
 /// Names that are to be asked for, by tenant, and questions on their way.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct QuestionQueue {
     queues: BTreeMap<Arc<str>, Queue>,
     /// Whose they are.
     asking: Vec<(HostName, Arc<str>)>,
@@ -33,7 +33,7 @@ struct Queue {
     last: u64,
 }
 
-impl Turns {
+impl QuestionQueue {
     pub(crate) fn add(&mut self, tenant: &Arc<str>, at: Time, name: HostName) {
         let queue = self.queues.entry(Arc::clone(tenant)).or_default();
         queue.due.insert((at, name));
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn nobodys_names_wait_for_all_of_anothers() {
         let (much, little): (Arc<str>, Arc<str>) = ("much".into(), "little".into());
-        let mut turns = Turns::default();
+        let mut turns = QuestionQueue::default();
         for n in 0..1_000 {
             turns.add(&much, Time::ZERO, name(&format!("a{n}.example")));
         }

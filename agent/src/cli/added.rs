@@ -5,9 +5,9 @@ use serde_json::{Map, Value as Json};
 
 use super::answer::{Failure, print_json};
 use super::ask::order;
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use crate::control::added::{AddedOrigin, NewOrigin};
-use crate::control::api::{Look, Verb};
+use crate::control::api::{AdminCall, OriginQuery};
 
 #[derive(Args)]
 #[command(
@@ -25,7 +25,7 @@ pub(super) struct Add {
     #[arg(value_name = "KEY=VALUE", value_parser = key)]
     keys: Vec<(String, Json)>,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 #[derive(Args)]
@@ -36,7 +36,7 @@ pub(super) struct Remove {
     /// Its name
     name: String,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 pub(super) fn add(options: &Add) -> Result<(), Failure> {
@@ -46,16 +46,16 @@ pub(super) fn add(options: &Add) -> Result<(), Failure> {
         address: options.address.clone(),
         keys,
     };
-    order(&options.asking, &Verb::Add(Box::new(origin)))
+    order(&options.asking, &AdminCall::Add(Box::new(origin)))
 }
 
 pub(super) fn remove(options: &Remove) -> Result<(), Failure> {
     let origin = options.name.clone();
-    order(&options.asking, &Verb::Remove(Look { origin }))
+    order(&options.asking, &AdminCall::Remove(OriginQuery { origin }))
 }
 
-pub(super) fn list(asking: &Asking) -> Result<(), Failure> {
-    let answer = asking.ask(&Verb::Added)?;
+pub(super) fn list(asking: &AgentQuery) -> Result<(), Failure> {
+    let answer = asking.ask(&AdminCall::Added)?;
     if asking.format.json {
         return print_json(&serde_json::json!({ "added": answer }));
     }

@@ -3,8 +3,8 @@
 use clap::Args;
 
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
-use crate::control::api::{Reload, Sentence, Verb};
+use super::asking::AgentQuery;
+use crate::control::api::{AdminCall, Reload, Sentence};
 
 #[derive(Args)]
 #[command(
@@ -18,16 +18,19 @@ pub(super) struct ReloadOptions {
     #[arg(long)]
     allow_removals: bool,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 pub(super) fn reload(options: &ReloadOptions) -> Result<(), Failure> {
     let allow_removals = options.allow_removals;
-    order(&options.asking, &Verb::Reload(Reload { allow_removals }))
+    order(
+        &options.asking,
+        &AdminCall::Reload(Reload { allow_removals }),
+    )
 }
 
 /// A verb whose answer is one sentence.
-pub(super) fn order(asking: &Asking, verb: &Verb) -> Result<(), Failure> {
+pub(super) fn order(asking: &AgentQuery, verb: &AdminCall) -> Result<(), Failure> {
     let answer = asking.ask(verb)?;
     let Sentence { done } = serde_json::from_value(answer)?;
     if asking.format.json {

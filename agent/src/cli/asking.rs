@@ -16,16 +16,16 @@ pub(super) const CONFIG: &str = "/etc/watchfire/agent.toml";
 
 /// Which agent to ask, and how to say what it answers.
 #[derive(Args, Clone)]
-pub(super) struct Asking {
+pub(super) struct AgentQuery {
     #[command(flatten)]
     pub(super) agent: AgentAddress,
     #[command(flatten)]
     pub(super) format: Format,
 }
 
-impl Asking {
+impl AgentQuery {
     /// Asks it.
-    pub(super) fn ask(&self, verb: &api::Verb) -> Result<serde_json::Value, Failure> {
+    pub(super) fn ask(&self, verb: &api::AdminCall) -> Result<serde_json::Value, Failure> {
         Ok(api::ask(&self.agent.socket()?, verb)?)
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use watchfire_origin::{Farm, FarmOptions, Kind as FarmKind};
+use watchfire_origin::{Farm, FarmOptions, OriginKind};
 use watchfire_probe::{BenchOptions, BenchRate, BenchResult, Options as ProbeOptions, bench};
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{CheckDraft, KIND_KEYS};
 
 use super::answer::{Failure, Format, print_json};
@@ -24,7 +24,7 @@ use crate::config::{USER_AGENT, user_agent};
 const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Subcommand)]
-pub(super) enum Verb {
+pub(super) enum BenchVerb {
     /// Measure how fast, how cheaply and how punctually this machine probes.
     Probe(ProbeVerb),
     /// Serve test origins until standard input closes; `bench probe` starts
@@ -100,10 +100,10 @@ enum FarmSpeaks {
     Http,
 }
 
-pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
+pub(super) fn run(verb: &BenchVerb) -> Result<(), Failure> {
     match verb {
-        Verb::Probe(options) => probe(options),
-        Verb::Origins(options) => origins(options),
+        BenchVerb::Probe(options) => probe(options),
+        BenchVerb::Origins(options) => origins(options),
     }
 }
 
@@ -165,7 +165,7 @@ fn spec(
     addr: SocketAddr,
     target: Option<&Target>,
 ) -> Result<CheckDraft, String> {
-    let text = |text: &str| Value::Text(text.to_owned());
+    let text = |text: &str| KeyValue::Text(text.to_owned());
     let host = target.map_or_else(|| addr.to_string(), Target::host_header);
     let path = target.map_or("/", |target| &target.path);
     let connection = if options.reuse { "reuse" } else { "new" };
@@ -326,8 +326,8 @@ fn origins(options: &OriginsVerb) -> Result<(), Failure> {
     let farm = Farm::start(FarmOptions {
         count: options.count,
         kind: match options.kind {
-            FarmSpeaks::Tcp => FarmKind::Tcp,
-            FarmSpeaks::Http => FarmKind::Http,
+            FarmSpeaks::Tcp => OriginKind::Tcp,
+            FarmSpeaks::Http => OriginKind::Http,
         },
         ..FarmOptions::default()
     })?;

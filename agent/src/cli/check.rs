@@ -7,10 +7,10 @@ use clap::{Args, ValueEnum};
 use http::uri::Authority;
 use serde_json::json;
 use watchfire_host::book::addresses_of;
-use watchfire_host::{Checks, Combine, Origins};
+use watchfire_host::{Combine, OriginChecks, Origins};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
 use watchfire_probe_core::check::Addresses;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::tape::Tape;
 use watchfire_probe_core::{CheckDraft, CheckSpec, HealthRule};
 use watchfire_wire::{CheckId, Reason};
@@ -144,7 +144,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
         )
         .into());
     };
-    let Checks::Several(several) = checks else {
+    let OriginChecks::Several(several) = checks else {
         let (answer, outcome) = probe_configured(checks.ids()[0], &set, &config, format)?;
         if format.json {
             print_json(&answer)?;
@@ -155,7 +155,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
     let (mut passed, mut failed) = (0, 0);
     for (id, called) in several.checks.iter().zip(&several.called) {
         if !format.json {
-            say!("{called}:");
+            print!("{called}:");
         }
         let (mut answer, outcome) = probe_configured(*id, &set, &config, format)?;
         answer["called"] = (**called).into();
@@ -163,7 +163,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));
         if !format.json {
-            say!("");
+            print!("");
         }
     }
     let (count, combine) = (several.checks.len(), several.combine);
@@ -175,7 +175,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
             0 => String::new(),
             others => format!(", {others} not measured"),
         };
-        say!("{passed} of {count} checks passed{unmeasured}; {needed} must ({combine})");
+        print!("{passed} of {count} checks passed{unmeasured}; {needed} must ({combine})");
     }
     ends(passed >= needed)
 }
@@ -203,7 +203,7 @@ fn probe_configured(
     }
     let spec = &*spec;
     if !format.json {
-        say!("{spec}");
+        print!("{spec}");
     }
     if let Some(refusal) = refused {
         let words = format!("{}: {}", refusal.reason.words(), refusal.because);
@@ -215,7 +215,7 @@ fn probe_configured(
             tape: Tape::default(),
         };
         if !format.json {
-            say!("not measured: {words}");
+            print!("not measured: {words}");
         }
         let mut answer = as_json(spec, &report);
         answer["because"] = words.into();
@@ -273,7 +273,7 @@ fn tell(spec: &CheckSpec, probe: &ProbeOptions, format: Format) -> Result<(), Fa
 
 fn spec(options: &Options, target: &Target) -> Result<CheckDraft, Failure> {
     let addr = target.resolve()?;
-    let text = |text: &str| Value::Text(text.to_owned());
+    let text = |text: &str| KeyValue::Text(text.to_owned());
     let method = match options.method {
         MethodName::Get => "GET",
         MethodName::Head => "HEAD",
@@ -323,8 +323,8 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
         _ => spec.target.to_string(),
     };
     match &spec.name {
-        Some(name) => say!("{} {address} of {name}", spec.kind_key()),
-        None => say!("{} {address}", spec.kind_key()),
+        Some(name) => print!("{} {address} of {name}", spec.kind_key()),
+        None => print!("{} {address}", spec.kind_key()),
     }
     let phases = [
         ("connect", report.phases.connect_us),
@@ -334,22 +334,22 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
     ];
     for (name, us) in phases {
         if let Some(us) = us {
-            say!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
+            print!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
         }
     }
     if let Some(status) = report.phases.status {
-        say!("  status      {status}");
+        print!("  status      {status}");
     }
     if report.phases.degraded {
-        say!("  degraded    by the signs that the check names");
+        print!("  degraded    by the signs that the check names");
     }
-    shown::say(&report.tape, &spec.kind);
+    shown::print(&report.tape, &spec.kind);
     let verdict = match report.outcome {
         Outcome::Pass => "passed",
         Outcome::Fail(_) => "failed",
         Outcome::NotMeasured(_) => "not measured",
     };
-    say!("{verdict}: {}", words(report));
+    print!("{verdict}: {}", words(report));
 }
 
 /// Why, to follow "because".

@@ -6,15 +6,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::answer::{Failure, Format, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::convert;
 use super::text::columns;
 use crate::config::{ConfigErrors, Cost};
-use crate::control::api::Verb;
+use crate::control::api::AdminCall;
 use crate::control::request::Diff;
 use crate::control::sources::Sources;
 use crate::keys;
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 
 /// The example that `config example` prints; a test reads it back.
 pub(super) const EXAMPLE: &str = include_str!("../../examples/agent.toml");
@@ -39,7 +39,7 @@ pub(super) enum ConfigVerb {
 )]
 pub(super) struct DiffOptions {
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 #[derive(Args)]
@@ -94,7 +94,7 @@ pub(super) fn config(verb: &ConfigVerb) -> Result<(), Failure> {
 fn check(options: &CheckOptions) -> Result<(), Failure> {
     let (_, reading) = Sources::start(&options.config, |_| None)?;
     let config = reading.agent;
-    let sealed = matches!(reading.keys, Some(Keys::Sealed(_)));
+    let sealed = matches!(reading.keys, Some(Sealing::Sealed(_)));
     let read = reading.read.ok_or("the origins files were not read")?;
     if !read.held.is_empty() {
         let errors = read.held.into_iter().flat_map(|held| held.errors).collect();
@@ -137,7 +137,7 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
         );
     }
     say_cost(&cost);
-    origins.say_denied(None, |line| say!("{line}"));
+    origins.log_denied(None, |line| say!("{line}"));
     Ok(())
 }
 
@@ -188,7 +188,7 @@ fn say_cost(cost: &Cost) {
 }
 
 fn diff(options: &DiffOptions) -> Result<(), Failure> {
-    let answer = options.asking.ask(&Verb::Diff)?;
+    let answer = options.asking.ask(&AdminCall::Diff)?;
     let diff: Diff = serde_json::from_value(answer.clone())?;
     let changes = diff.added.len() + diff.changed.len() + diff.removed.len();
     if options.asking.format.json {

@@ -6,8 +6,8 @@ use clap::Args;
 
 use super::answer::{Failure, print_json};
 use super::ask;
-use super::asking::Asking;
-use crate::control::api::Verb;
+use super::asking::AgentQuery;
+use crate::control::api::AdminCall;
 use crate::gossip::status::Status;
 
 /// From one look at the agent to the next.
@@ -33,19 +33,20 @@ pub(super) struct Options {
     )]
     wait: Option<Duration>,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let asking = &options.asking;
     let Some(patience) = options.wait else {
-        return ask::order(asking, &Verb::Drain);
+        return ask::order(asking, &AdminCall::Drain);
     };
-    let status =
-        || -> Result<Status, Failure> { Ok(serde_json::from_value(asking.ask(&Verb::Status)?)?) };
+    let status = || -> Result<Status, Failure> {
+        Ok(serde_json::from_value(asking.ask(&AdminCall::Status)?)?)
+    };
     let began = Instant::now();
     let first = status()?.checks_probed;
-    asking.ask(&Verb::Drain)?;
+    asking.ask(&AdminCall::Drain)?;
     let mut told = usize::MAX;
     loop {
         let now = status()?;
@@ -67,7 +68,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     }
 }
 
-fn done(asking: &Asking, checks: usize, took: Duration) -> Result<(), Failure> {
+fn done(asking: &AgentQuery, checks: usize, took: Duration) -> Result<(), Failure> {
     if asking.format.json {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         return print_json(&serde_json::json!({

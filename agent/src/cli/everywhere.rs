@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::config::AgentConfig;
-use crate::control::api::{Look, Verb, ask};
+use crate::control::api::{AdminCall, OriginQuery, ask};
 use crate::gossip::Seen;
 
 use super::answer::{Failure, Format, print_json};
@@ -16,7 +16,7 @@ pub(super) fn run(name: &str, config: Option<&Path>, format: Format) -> Result<(
         Some(file) => AgentConfig::load(file)?.admin_socket,
         None => PathBuf::from(ADMIN_SOCKET),
     };
-    let verb = Verb::Look(Look {
+    let verb = AdminCall::Query(OriginQuery {
         origin: name.to_owned(),
     });
     let answer = ask(&socket, &verb)?;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::text::columns;
 use crate::clock;
-use crate::control::api::{Events, EventsAnswer, Flapping, FlappingAnswer, Verb};
+use crate::control::api::{AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnswer};
 use crate::recorder::Record;
 
 /// From one question to the next while following.
@@ -33,7 +33,7 @@ pub(super) struct EventsOptions {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 #[derive(Args)]
@@ -42,7 +42,7 @@ pub(super) struct FlappingOptions {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = moment)]
     since: u64,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
     let mut newest_ms = clock::wall_ms();
     let (mut is_following, mut is_there) = (false, true);
     loop {
-        let verb = Verb::Events(Events {
+        let verb = AdminCall::Events(EventsQuery {
             after,
             since_ms,
             name: options.name.clone(),
@@ -99,7 +99,9 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
 
 pub(super) fn flapping(options: &FlappingOptions) -> Result<(), Failure> {
     let since_ms = options.since;
-    let answer = options.asking.ask(&Verb::Flapping(Flapping { since_ms }))?;
+    let answer = options
+        .asking
+        .ask(&AdminCall::Flapping(Flapping { since_ms }))?;
     if options.asking.format.json {
         return print_json(&answer);
     }

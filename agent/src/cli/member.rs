@@ -7,17 +7,17 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
-use super::origin::{Words, until, warn, when, wish};
+use super::asking::AgentQuery;
+use super::origin::{Attribution, until, warn, when, wish};
 use super::text::{ago, columns};
-use crate::control::api::Verb as Ask;
+use crate::control::api::AdminCall;
 use crate::gossip::overrides::OverrideStatus;
 use crate::gossip::status::Status;
 
 #[derive(Subcommand)]
-pub(super) enum Verb {
+pub(super) enum MemberVerb {
     /// List members, and who was put out.
-    List(List),
+    List(ListEvictions),
     /// Put a member out of the POP: no agent hears it, and its words are forgotten.
     Evict(Evict),
     /// Take an evicted member back, or forget a name that is gone.
@@ -25,9 +25,9 @@ pub(super) enum Verb {
 }
 
 #[derive(Args)]
-pub(super) struct List {
+pub(super) struct ListEvictions {
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 #[derive(Args)]
@@ -46,7 +46,7 @@ pub(super) struct Evict {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    words: Words,
+    words: Attribution,
 }
 
 #[derive(Args)]
@@ -60,20 +60,20 @@ pub(super) struct Forget {
     /// The member, by its node's name
     name: String,
     #[command(flatten)]
-    words: Words,
+    words: Attribution,
 }
 
-pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
+pub(super) fn run(verb: &MemberVerb) -> Result<(), Failure> {
     match verb {
-        Verb::List(options) => list(options),
-        Verb::Evict(options) => evict(options),
-        Verb::Forget(options) => forget(options),
+        MemberVerb::List(options) => list(options),
+        MemberVerb::Evict(options) => evict(options),
+        MemberVerb::Forget(options) => forget(options),
     }
 }
 
-fn list(options: &List) -> Result<(), Failure> {
-    let status: Status = serde_json::from_value(options.asking.ask(&Ask::Status)?)?;
-    let evictions = options.asking.ask(&Ask::Evictions)?;
+fn list(options: &ListEvictions) -> Result<(), Failure> {
+    let status: Status = serde_json::from_value(options.asking.ask(&AdminCall::Status)?)?;
+    let evictions = options.asking.ask(&AdminCall::Evictions)?;
     if options.asking.format.json {
         let members = serde_json::to_value(&status.members)?;
         return print_json(&json!({ "members": members, "evictions": evictions }));
@@ -114,7 +114,7 @@ fn list(options: &List) -> Result<(), Failure> {
 fn evict(options: &Evict) -> Result<(), Failure> {
     let names = [options.name.clone()];
     let asking = &options.words.asking;
-    let status: Status = serde_json::from_value(asking.ask(&Ask::Status)?)?;
+    let status: Status = serde_json::from_value(asking.ask(&AdminCall::Status)?)?;
     let known: BTreeSet<String> = status.members.into_iter().map(|it| it.name).collect();
     let done = wish(&options.words, "evict", &names, options.lasts)?;
     if options.words.asking.format.json {
@@ -131,8 +131,9 @@ fn evict(options: &Evict) -> Result<(), Failure> {
 fn forget(options: &Forget) -> Result<(), Failure> {
     let names = [options.name.clone()];
     let asking = &options.words.asking;
-    let status: Status = serde_json::from_value(asking.ask(&Ask::Status)?)?;
-    let evictions: Vec<OverrideStatus> = serde_json::from_value(asking.ask(&Ask::Evictions)?)?;
+    let status: Status = serde_json::from_value(asking.ask(&AdminCall::Status)?)?;
+    let evictions: Vec<OverrideStatus> =
+        serde_json::from_value(asking.ask(&AdminCall::Evictions)?)?;
     let members = status.members.into_iter().map(|it| it.name);
     let known: BTreeSet<String> = members
         .chain(evictions.into_iter().map(|it| it.name))

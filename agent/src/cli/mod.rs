@@ -37,7 +37,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 use self::answer::Failure;
-use self::asking::Asking;
+use self::asking::AgentQuery;
 use crate::control::api;
 
 #[cfg(feature = "demo")]
@@ -72,7 +72,7 @@ enum Verb {
     /// Probe one target once and tell what happened.
     Check(check::Options),
     /// Show members, checks and counters of the running agent.
-    Status(Asking),
+    Status(AgentQuery),
     /// Tell why an origin has its verdict, who probes it and who would next.
     Why(why::WhyOptions),
     /// Watch members, failing origins and transitions on this terminal.
@@ -85,10 +85,10 @@ enum Verb {
     Flapping(history::FlappingOptions),
     /// Take origins out on all servers of the POP, or call them up, whatever the probes find.
     #[command(subcommand)]
-    Origin(origin::Verb),
+    Origin(origin::OriginVerb),
     /// Show the POP's members, put one out, or forget one that is gone.
     #[command(subcommand)]
-    Member(member::Verb),
+    Member(member::MemberVerb),
     /// Let no verdict of the POP change until this is ended.
     Freeze(origin::Freeze),
     /// Let verdicts of the POP change again.
@@ -100,10 +100,10 @@ enum Verb {
     /// Let the running agent hand over all its checks.
     Drain(drain::Options),
     /// Let a drained agent take part again.
-    Undrain(Asking),
+    Undrain(AgentQuery),
     /// Read a table file directly, with no agent's help.
     #[command(subcommand)]
-    Table(table::Verb),
+    Table(table::TableVerb),
     /// Check a configuration, or print an example of one.
     #[command(subcommand)]
     Config(configure::ConfigVerb),
@@ -113,7 +113,7 @@ enum Verb {
     /// Measure this machine.
     #[cfg(feature = "demo")]
     #[command(subcommand)]
-    Bench(bench::Verb),
+    Bench(bench::BenchVerb),
     /// Write man pages and shell completions into a folder, for packages.
     #[command(hide = true)]
     Generate(generate::Options),
@@ -139,7 +139,7 @@ pub(crate) fn main() -> ExitCode {
         Verb::Doctor(options) => doctor::run(&options),
         Verb::Reload(options) => ask::reload(&options),
         Verb::Drain(options) => drain::run(&options),
-        Verb::Undrain(options) => ask::order(&options, &api::Verb::Undrain),
+        Verb::Undrain(options) => ask::order(&options, &api::AdminCall::Undrain),
         Verb::Table(verb) => table::run(&verb),
         Verb::Config(verb) => configure::config(&verb),
         Verb::Key(verb) => configure::key(&verb),

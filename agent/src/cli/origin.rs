@@ -12,15 +12,15 @@ use watchfire_core::limits::NAMES_PER_DECISION;
 
 use super::added;
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::text::{ago, columns};
 use crate::clock;
-use crate::control::api::{Ended, Verb as Ask};
-use crate::control::overrides::{Ask as Wish, Done};
+use crate::control::api::{AdminCall, OverridesQuery};
+use crate::control::overrides::{Done, OverrideRequest};
 use crate::gossip::overrides::OverrideStatus;
 
 #[derive(Subcommand)]
-pub(super) enum Verb {
+pub(super) enum OriginVerb {
     /// Take origins out on all servers, whatever the probes find.
     Down(Decide),
     /// Call origins up on all servers, whatever the probes find.
@@ -30,28 +30,28 @@ pub(super) enum Verb {
     /// Let the probes decide again.
     Auto(Auto),
     /// List what operators decided and is in force.
-    List(List),
+    List(ListOverrides),
     /// Add an origin to this agent, or change one that was added.
     Add(added::Add),
     /// Remove an origin that was added to this agent.
     Remove(added::Remove),
     /// List the origins that were added to this agent.
-    Added(Asking),
+    Added(AgentQuery),
 }
 
 /// What is said with a decision, and to whom.
 #[derive(Args)]
-pub(super) struct Words {
+pub(super) struct Attribution {
     /// Why: shown by `why`, `status` and the log
     #[arg(long, value_name = "TEXT", default_value = "")]
     why: String,
     #[command(flatten)]
-    pub(super) asking: Asking,
+    pub(super) asking: AgentQuery,
 }
 
 /// How a decision is made.
 #[derive(Args)]
-pub(super) struct Manner {
+pub(super) struct DecisionOptions {
     /// Say what would be decided, and decide nothing
     #[arg(long)]
     dry_run: bool,
@@ -59,7 +59,7 @@ pub(super) struct Manner {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    words: Words,
+    words: Attribution,
 }
 
 #[derive(Args)]
@@ -77,7 +77,7 @@ pub(super) struct Decide {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    manner: Manner,
+    manner: DecisionOptions,
 }
 
 #[derive(Args)]
@@ -86,16 +86,16 @@ pub(super) struct Auto {
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    manner: Manner,
+    manner: DecisionOptions,
 }
 
 #[derive(Args)]
-pub(super) struct List {
+pub(super) struct ListOverrides {
     /// Show the last decision about each name, ended ones too
     #[arg(long)]
     ended: bool,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 #[derive(Args)]
@@ -109,28 +109,30 @@ pub(super) struct Freeze {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    words: Words,
+    words: Attribution,
 }
 
 #[derive(Args)]
 pub(super) struct Unfreeze {
     #[command(flatten)]
-    words: Words,
+    words: Attribution,
 }
 
 /// Names that are shown before an operator is asked.
 const SHOWN: usize = 100;
 
-pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
+pub(super) fn run(verb: &OriginVerb) -> Result<(), Failure> {
     match verb {
-        Verb::Down(options) => decide("down", &options.names, options.lasts, &options.manner),
-        Verb::Up(options) => decide("up", &options.names, options.lasts, &options.manner),
-        Verb::Drain(options) => decide("drain", &options.names, options.lasts, &options.manner),
-        Verb::Auto(options) => decide("auto", &options.names, None, &options.manner),
-        Verb::List(options) => list(options),
-        Verb::Add(options) => added::add(options),
-        Verb::Remove(options) => added::remove(options),
-        Verb::Added(asking) => added::list(asking),
+        OriginVerb::Down(options) => decide("down", &options.names, options.lasts, &options.manner),
+        OriginVerb::Up(options) => decide("up", &options.names, options.lasts, &options.manner),
+        OriginVerb::Drain(options) => {
+            decide("drain", &options.names, options.lasts, &options.manner)
+        }
+        OriginVerb::Auto(options) => decide("auto", &options.names, None, &options.manner),
+        OriginVerb::List(options) => list(options),
+        OriginVerb::Add(options) => added::add(options),
+        OriginVerb::Remove(options) => added::remove(options),
+        OriginVerb::Added(asking) => added::list(asking),
     }
 }
 
@@ -158,7 +160,7 @@ fn decide(
     op: &str,
     asked: &[String],
     lasts: Option<Duration>,
-    manner: &Manner,
+    manner: &DecisionOptions,
 ) -> Result<(), Failure> {
     let names = expand(op, asked, &manner.words.asking)?;
     let what = match lasts {
@@ -209,9 +211,11 @@ fn after(error: Failure, decided: usize) -> Failure {
     }
 }
 
-fn list(options: &List) -> Result<(), Failure> {
+fn list(options: &ListOverrides) -> Result<(), Failure> {
     let ended = options.ended;
-    let answer = options.asking.ask(&Ask::Overrides(Ended { ended }))?;
+    let answer = options
+        .asking
+        .ask(&AdminCall::Overrides(OverridesQuery { ended }))?;
     if options.asking.format.json {
         return print_json(&json!({ "overrides": answer }));
     }
@@ -242,15 +246,15 @@ fn list(options: &List) -> Result<(), Failure> {
 
 /// The names that are meant. A pattern is expanded here and now; what is added
 /// to the configuration later is not part of the decision.
-fn expand(op: &str, asked: &[String], asking: &Asking) -> Result<Vec<String>, Failure> {
+fn expand(op: &str, asked: &[String], asking: &AgentQuery) -> Result<Vec<String>, Failure> {
     let is_pattern = |name: &&String| name.contains(['*', '?', '[']);
     let mut known: Vec<String> = Vec::new();
     if asked.iter().any(|name| is_pattern(&name)) {
         let mut names = Vec::new();
         if op != "auto" {
-            names = serde_json::from_value(asking.ask(&Ask::Origins)?)?;
+            names = serde_json::from_value(asking.ask(&AdminCall::Origins)?)?;
         }
-        let overrides = asking.ask(&Ask::Overrides(Ended { ended: false }))?;
+        let overrides = asking.ask(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
         let overrides: Vec<OverrideStatus> = serde_json::from_value(overrides)?;
         names.extend(overrides.into_iter().map(|it| it.name));
         known = names;
@@ -287,7 +291,7 @@ fn expand(op: &str, asked: &[String], asking: &Asking) -> Result<Vec<String>, Fa
 }
 
 pub(super) fn wish(
-    words: &Words,
+    words: &Attribution,
     op: &str,
     names: &[String],
     lasts: Option<Duration>,
@@ -296,7 +300,7 @@ pub(super) fn wish(
     if for_ms == Some(0) {
         return Err(Failure::Error("--for has to be longer than nothing".into()));
     }
-    let verb = Ask::Decide(Wish {
+    let verb = AdminCall::Decide(OverrideRequest {
         op: op.to_owned(),
         names: names.to_vec(),
         for_ms,

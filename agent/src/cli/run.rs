@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_table::{Writer as TableWriter, WriterOptions};
 use watchfire_wire::Actor;
@@ -16,7 +16,7 @@ use crate::config::AgentConfig;
 use crate::control::DecisionsFile;
 use crate::control::reload::Configuration;
 use crate::control::sources::Sources;
-use crate::files::{Kept, OwnFiles};
+use crate::files::{LastGood, OwnFiles};
 use crate::gossip::{Ending, Gossip};
 use crate::log::{self, LogFormat};
 use crate::names::Names;
@@ -65,7 +65,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     let (_log, lines_lost) = log::start(options.log, &options.journal);
     control::let_through(&[Signal::SIGTERM, Signal::SIGINT])?;
-    let kept = |agent: &AgentConfig| Some(Kept::new(&agent.state_dir, &agent.name));
+    let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));
     let (sources, reading) = Sources::start(&options.config, kept)?;
     let config = reading.agent.clone();
     let keys = reading.keys.clone().expect("a start reads them");
@@ -85,7 +85,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let gossip = Gossip::start(&config, node, &first, recorder.clone(), || {
         open_table(&config, actor)
     })?;
-    let parts = control::Parts {
+    let parts = control::Services {
         configuration,
         gossip,
         listeners,
@@ -107,7 +107,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 /// The POP core, with what earlier starts of this node left on disk.
-fn node(config: &AgentConfig, keys: Keys) -> Result<Node, Failure> {
+fn node(config: &AgentConfig, keys: Sealing) -> Result<Node, Failure> {
     let (_, known) = control::peers::Peers::load(&config.state_dir, &config.name);
     let persisted_epoch = control::epoch::load(&config.state_dir, &config.name);
     control::epoch::compare(persisted_epoch, clock::wall_ms());

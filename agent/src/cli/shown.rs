@@ -76,28 +76,28 @@ pub(super) fn as_json(tape: &Tape, kind: &Kind) -> Value {
 }
 
 /// The same for people.
-pub(super) fn say(tape: &Tape, kind: &Kind) {
+pub(super) fn print(tape: &Tape, kind: &Kind) {
     if tape.connections > 1 {
         let again = "the probe began again on another connection; this is the last one";
-        say!("  connections {} ({again})", tape.connections);
+        print!("  connections {} ({again})", tape.connections);
     }
     if let Some(told) = &tape.tls {
         let known = [&told.version, &told.cipher, &told.alpn];
         let known: Vec<&str> = known.into_iter().flatten().map(String::as_str).collect();
-        say!("  tls         {} by {}", known.join(", "), told.library);
+        print!("  tls         {} by {}", known.join(", "), told.library);
         for (place, it) in told.chain.iter().enumerate() {
             let ends = it.not_after_s.map_or_else(
                 || "at an unknown time".to_owned(),
                 |end_s| super::why::ends(end_s.saturating_mul(1_000)),
             );
-            say!(
+            print!(
                 "  certificate {place}: {}",
                 printable(it.subject.as_bytes())
             );
-            say!("    issuer    {}", printable(it.issuer.as_bytes()));
-            say!("    {ends}");
+            print!("    issuer    {}", printable(it.issuer.as_bytes()));
+            print!("    {ends}");
             if !it.names.is_empty() {
-                say!(
+                print!(
                     "    names     {}",
                     printable(it.names.join(", ").as_bytes())
                 );
@@ -109,9 +109,9 @@ pub(super) fn say(tape: &Tape, kind: &Kind) {
         ("received", &tape.received, Way::Received),
     ] {
         if cut.bytes > 0 {
-            say!("  {what}, {} bytes:", cut.bytes);
+            print!("  {what}, {} bytes:", cut.bytes);
             for line in all_lines(cut, kind, way) {
-                say!("    | {line}");
+                print!("    | {line}");
             }
         }
     }

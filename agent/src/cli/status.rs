@@ -1,21 +1,21 @@
 //! `watchfire status`: what the running agent says of itself and of its POP.
 
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::history::time;
 use super::text::{ago, because, columns, until};
 use super::why::ends;
-use crate::control::api::Verb;
+use crate::control::api::AdminCall;
 use crate::gossip::status::Status;
 
-pub(super) fn status(asking: &Asking) -> Result<(), Failure> {
-    let answer = asking.ask(&Verb::Status)?;
+pub(super) fn status(asking: &AgentQuery) -> Result<(), Failure> {
+    let answer = asking.ask(&AdminCall::Status)?;
     if asking.format.json {
         return print_json(&answer);
     }
     let status: Status = serde_json::from_value(answer)?;
     say_agent(&status);
-    say_held_back(&status);
+    log_held_back(&status);
     say_overrides(&status);
     say!("state {}, table {}", status.digest, status.table);
     say_origins(&status);
@@ -55,7 +55,7 @@ fn say_agent(status: &Status) {
 }
 
 /// What keeps verdicts from changing, or members from being heard.
-fn say_held_back(status: &Status) {
+fn log_held_back(status: &Status) {
     if let Some(braked) = status.braked {
         say!(
             "BRAKED for {}: so much fails at once, or no reference answers, that the POP's own \

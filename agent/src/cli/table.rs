@@ -17,7 +17,7 @@ use crate::config::{AgentConfig, TABLE};
 use crate::pattern::fits;
 
 #[derive(Subcommand)]
-pub(super) enum Verb {
+pub(super) enum TableVerb {
     /// Look up one origin; exit status 1 says that it is not in the table.
     Get(GetOptions),
     /// Show every origin, or those of a verdict or name.
@@ -80,13 +80,13 @@ impl DumpOptions {
     }
 }
 
-pub(super) fn run(verb: &Verb) -> Result<(), Failure> {
+pub(super) fn run(verb: &TableVerb) -> Result<(), Failure> {
     match verb {
-        Verb::Get(options) => get(options),
-        Verb::Dump(options) => dump(options),
-        Verb::Watch(options) => watch(options),
-        Verb::Stat(options) => stat(options),
-        Verb::Verify(options) => verify(options),
+        TableVerb::Get(options) => get(options),
+        TableVerb::Dump(options) => dump(options),
+        TableVerb::Watch(options) => watch(options),
+        TableVerb::Stat(options) => stat(options),
+        TableVerb::Verify(options) => verify(options),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use clap::Args;
-use watchfire_probe_core::keys::{KeyError, Keys, Value};
+use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{KIND_KEYS, Kind, TlsSpec};
@@ -23,10 +23,10 @@ pub(super) struct Target {
 }
 
 /// Keys of a check, as a command line gives them: each kind takes its own.
-pub(super) struct Given(pub(super) Vec<(&'static str, Value)>);
+pub(super) struct Given(pub(super) Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
@@ -36,7 +36,7 @@ impl Keys for Given {
 /// unless they say otherwise.
 pub(super) fn read_kind(
     name: &str,
-    keys: Vec<(&'static str, Value)>,
+    keys: Vec<(&'static str, KeyValue)>,
     target: &SocketAddr,
     server: Option<&str>,
 ) -> Result<(Kind, Option<TlsSpec>), String> {
@@ -60,13 +60,13 @@ pub(super) struct KindKeys {
 
 impl KindKeys {
     /// Those that are written, which come before any others.
-    pub(super) fn of(&self, kind: &str) -> Result<Vec<(&'static str, Value)>, String> {
+    pub(super) fn of(&self, kind: &str) -> Result<Vec<(&'static str, KeyValue)>, String> {
         self.keys.iter().map(|key| key_of(kind, key)).collect()
     }
 }
 
 /// A key of this kind with its value, which is one of TOML or else a text.
-fn key_of(kind: &str, text: &str) -> Result<(&'static str, Value), String> {
+fn key_of(kind: &str, text: &str) -> Result<(&'static str, KeyValue), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     let about = KINDS.iter().find(|about| about.names.contains(&kind));
     let mut known: Vec<&str> = about.map_or_else(Vec::new, |about| about.keys.concat());
@@ -84,12 +84,12 @@ fn key_of(kind: &str, text: &str) -> Result<(&'static str, Value), String> {
         })?;
     let value = match format!("it = {value}").parse::<toml::Table>() {
         Ok(read) => key_value(&read["it"]),
-        Err(_) => Value::Text(value.to_owned()),
+        Err(_) => KeyValue::Text(value.to_owned()),
     };
     let value = match value {
-        Value::Text(path) if FILE_KEYS.contains(key) => {
+        KeyValue::Text(path) if FILE_KEYS.contains(key) => {
             let read = std::fs::read_to_string(&path);
-            Value::Text(read.map_err(|error| format!("{key}: cannot read {path}: {error}"))?)
+            KeyValue::Text(read.map_err(|error| format!("{key}: cannot read {path}: {error}"))?)
         }
         value => value,
     };
@@ -217,14 +217,14 @@ mod tests {
 
     #[test]
     fn keys_are_those_of_the_kind_with_values_of_toml() {
-        let text = |text: &str| Value::Text(text.to_owned());
+        let text = |text: &str| KeyValue::Text(text.to_owned());
         for (written, key, value) in [
             ("query_type=\"NS\"", "query_type", text("NS")),
             ("query_type=NS", "query_type", text("NS")),
             (
                 "expect_answer = [\"a\"]",
                 "expect_answer",
-                Value::List(vec![text("a")]),
+                KeyValue::List(vec![text("a")]),
             ),
         ] {
             assert_eq!(key_of("dns", written), Ok((key, value)));

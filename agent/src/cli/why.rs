@@ -3,12 +3,12 @@
 use clap::Args;
 
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::history::{line, moment, time};
 use super::probes;
 use super::text::{ago, because, columns, until};
 use crate::clock;
-use crate::control::api::{Verb, WhyAsked};
+use crate::control::api::{AdminCall, WhyAsked};
 use crate::gossip::why::Why;
 use crate::names::{AddressStatus, NameStatus};
 use crate::recorder::Record;
@@ -22,7 +22,7 @@ pub(super) struct WhyOptions {
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<u64>,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 /// How much of what is kept is told, the newest of it.
@@ -53,7 +53,7 @@ pub(super) fn why(options: &WhyOptions) -> Result<(), Failure> {
             "{what}\n  help: leave --at out for what is known now"
         )));
     }
-    let verb = Verb::Why(WhyAsked {
+    let verb = AdminCall::Why(WhyAsked {
         origin: options.origin.clone(),
         at_ms: options.at,
     });

@@ -14,8 +14,8 @@ use watchfire_wire::limits::NODE_NAME_BYTES;
 
 use super::admin::{AdminTcp, RawAdmin};
 use super::brake::{RawBrake, brake};
-use super::events::{Events, RawEvents, events};
-use super::gossip::{Gossip, RawGossip, gossip};
+use super::events::{EventsConfig, RawEvents, events};
+use super::gossip::{GossipConfig, RawGossip, gossip};
 use super::observe::{Chosen, RawMetrics, chosen};
 use super::origins::{OriginDefaults, refusal};
 use super::probe::{RawProbe, policy, probe_options};
@@ -41,7 +41,7 @@ pub(crate) struct AgentConfig {
     /// Where the epoch is kept between starts.
     pub(crate) state_dir: PathBuf,
     /// Membership and replication.
-    pub(crate) gossip: Gossip,
+    pub(crate) gossip: GossipConfig,
     /// The probe threads.
     pub(crate) probe: probe::Options,
     /// Which addresses may be probed.
@@ -65,7 +65,7 @@ pub(crate) struct AgentConfig {
     /// Origins that have metrics of their own though they are Up.
     pub(crate) metrics_origins: Chosen,
     /// Where transitions go for others to know.
-    pub(crate) events: Events,
+    pub(crate) events: EventsConfig,
     /// Where HAProxy's agent checks are answered, if anywhere.
     pub(crate) agent_check_listen: Option<SocketAddr>,
     /// Origins files or patterns, relative to [`AgentConfig::base`].

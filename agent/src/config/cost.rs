@@ -30,12 +30,12 @@ pub(crate) struct Cost {
     /// Names among the targets, which are resolved at run time.
     pub(crate) names: usize,
     /// Checks of one kind and timing, the slowest to tell first.
-    pub(crate) classes: Vec<Class>,
+    pub(crate) classes: Vec<CostClass>,
 }
 
 /// Checks of one kind and timing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Class {
+pub(crate) struct CostClass {
     /// From a fault, just after a good probe, to Down in every table, at worst,
     /// without loss on our side.
     pub(crate) fault_to_table_ms: u64,
@@ -57,7 +57,7 @@ impl Cost {
         let (mut checks, mut probes_per_s) = (0, 0.0);
         let mut networks = BTreeSet::new();
         let mut names = BTreeSet::new();
-        let mut classes: BTreeMap<Class, usize> = BTreeMap::new();
+        let mut classes: BTreeMap<CostClass, usize> = BTreeMap::new();
         for (_, spec) in probed {
             checks += 1;
             probes_per_s += 1.0 / spec.interval.as_secs_f64();
@@ -76,7 +76,7 @@ impl Cost {
         }
         let mut classes: Vec<_> = classes
             .into_iter()
-            .map(|(class, checks)| Class { checks, ..class })
+            .map(|(class, checks)| CostClass { checks, ..class })
             .collect();
         classes.reverse();
         Self {
@@ -89,7 +89,7 @@ impl Cost {
     }
 }
 
-fn class(spec: &CheckSpec, period: Duration) -> Class {
+fn class(spec: &CheckSpec, period: Duration) -> CostClass {
     let fails = match spec.rule {
         HealthRule::RiseFall { fall, .. } => fall,
         HealthRule::Window {
@@ -97,7 +97,7 @@ fn class(spec: &CheckSpec, period: Duration) -> Class {
         } => window - threshold + 1,
     };
     let ms = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    Class {
+    CostClass {
         fault_to_table_ms: ms(fault_to_table(spec, fails, period)),
         kind: spec.kind_key(),
         interval_ms: ms(spec.interval),

@@ -11,7 +11,7 @@ use super::source::{ConfigError, Source};
 
 /// Where events go.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Events {
+pub(crate) struct EventsConfig {
     /// A file that only grows.
     pub(crate) file: Option<EventsFile>,
     /// Those that take them over the network.
@@ -33,14 +33,14 @@ pub(crate) struct EventsFile {
 /// Who takes events over the network.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Destination {
-    Webhook(Webhook),
+    Webhook(WebhookConfig),
     #[cfg(feature = "nats")]
-    Nats(Nats),
+    Nats(NatsConfig),
 }
 
 /// Who is told by requests of HTTP.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Webhook {
+pub(crate) struct WebhookConfig {
     /// With a scheme, http or https, and a host.
     pub(crate) url: Uri,
     /// What each request says beside, secrets among it.
@@ -53,7 +53,7 @@ pub(crate) struct Webhook {
 /// Servers of NATS with a stream that keeps events.
 #[cfg(feature = "nats")]
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Nats {
+pub(crate) struct NatsConfig {
     pub(crate) servers: Vec<String>,
     pub(crate) subject: String,
     /// Who the agent is there.
@@ -101,7 +101,7 @@ impl Destination {
     }
 }
 
-impl Webhook {
+impl WebhookConfig {
     pub(crate) fn is_tls(&self) -> bool {
         self.url.scheme_str() == Some("https")
     }
@@ -116,7 +116,7 @@ impl Webhook {
 }
 
 #[cfg(feature = "nats")]
-impl Nats {
+impl NatsConfig {
     /// Whether nothing may be said in the clear.
     pub(crate) fn is_tls(&self) -> bool {
         self.ca_file.is_some() || self.servers.iter().any(|it| it.starts_with("tls:"))
@@ -174,7 +174,11 @@ struct RawNats {
 }
 
 /// Where events go.
-pub(super) fn events(source: &Source, base: &Path, raw: &RawEvents) -> Result<Events, ConfigError> {
+pub(super) fn events(
+    source: &Source,
+    base: &Path,
+    raw: &RawEvents,
+) -> Result<EventsConfig, ConfigError> {
     let file = match &raw.file {
         None => None,
         Some(path) => Some(EventsFile {
@@ -191,10 +195,10 @@ pub(super) fn events(source: &Source, base: &Path, raw: &RawEvents) -> Result<Ev
     if let Some(raw) = &raw.nats {
         to.push(nats(source, base, raw)?);
     }
-    Ok(Events { file, to })
+    Ok(EventsConfig { file, to })
 }
 
-fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<Webhook, ConfigError> {
+fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<WebhookConfig, ConfigError> {
     let url = raw.url.get_ref().parse::<Uri>().ok().filter(|url| {
         let is_web = matches!(url.scheme_str(), Some("http" | "https"));
         is_web && url.host().is_some_and(|host| !host.is_empty())
@@ -221,7 +225,7 @@ fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<Webhook, Co
             headers.append(name, value);
         }
     }
-    Ok(Webhook {
+    Ok(WebhookConfig {
         url,
         headers,
         ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
@@ -250,7 +254,7 @@ fn nats(source: &Source, base: &Path, raw: &Spanned<RawNats>) -> Result<Destinat
             "write words with dots between them, like \"watchfire.events\"",
         ));
     }
-    Ok(Destination::Nats(Nats {
+    Ok(Destination::Nats(NatsConfig {
         servers: servers.clone(),
         subject: subject.clone(),
         credentials_file: raw.credentials_file.as_ref().map(|path| base.join(path)),
@@ -292,7 +296,7 @@ mod tests {
 
     use super::*;
 
-    fn read(dir: &Path, text: &str) -> Result<Events, String> {
+    fn read(dir: &Path, text: &str) -> Result<EventsConfig, String> {
         let source = Source::from_text(&dir.join("a.toml"), text.to_owned()).unwrap();
         let raw: RawEvents = source.parse().map_err(|error| error.to_string())?;
         events(&source, dir, &raw).map_err(|error| error.to_string())
@@ -316,7 +320,7 @@ mod tests {
             !format!("{events:?}").contains("Bearer"),
             "secrets are not shown"
         );
-        assert_eq!(read("").unwrap(), Events::default());
+        assert_eq!(read("").unwrap(), EventsConfig::default());
         for (text, line, what) in [
             (
                 "[webhook]\nurl = \"ftp://key@x/\"\n",

@@ -16,7 +16,7 @@ const DATAGRAM_BYTES_LEAST: usize = 576;
 
 /// Membership and replication.
 #[derive(Clone, Debug)]
-pub(crate) struct Gossip {
+pub(crate) struct GossipConfig {
     /// Address and port, UDP and TCP.
     pub(crate) bind: SocketAddr,
     /// What the others are told; `bind` unless said otherwise.
@@ -46,7 +46,11 @@ pub(super) struct RawGossip {
 }
 
 /// Membership and replication, as the file wants them.
-pub(super) fn gossip(source: &Source, base: &Path, raw: &RawGossip) -> Result<Gossip, ConfigError> {
+pub(super) fn gossip(
+    source: &Source,
+    base: &Path,
+    raw: &RawGossip,
+) -> Result<GossipConfig, ConfigError> {
     let bind = member_address(source, &raw.bind)?;
     if bind.port() == 0 {
         return Err(source.error(
@@ -62,6 +66,51 @@ pub(super) fn gossip(source: &Source, base: &Path, raw: &RawGossip) -> Result<Go
             "write key_file = \"...\" (`watchfire key new` makes one), or insecure = true",
         ));
     }
+    let advertise = advertised(source, raw, bind)?;
+    let datagram_bytes = match &raw.datagram_bytes {
+        None => DATAGRAM_BYTES,
+        Some(bytes) if (DATAGRAM_BYTES_LEAST..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
+            *bytes.get_ref()
+        }
+        Some(bytes) => {
+            return Err(source.error(
+                bytes.span(),
+                format!("datagram_bytes = {} is out of range", bytes.get_ref()),
+                format!("choose {DATAGRAM_BYTES_LEAST} to {DATAGRAM_READ_BYTES}"),
+            ));
+        }
+    };
+    let period = match &raw.period {
+        None => Duration::from_millis(200),
+        Some(span) if span.get_ref().0 >= Duration::from_millis(50) => span.get_ref().0,
+        Some(span) => {
+            return Err(source.error(
+                span.span(),
+                "a period under 50 ms costs more than it finds",
+                "choose 50ms or more; 200ms is the default",
+            ));
+        }
+    };
+    Ok(GossipConfig {
+        bind,
+        advertise,
+        join: raw
+            .join
+            .iter()
+            .map(|text| join_address(source, bind, text))
+            .collect::<Result<_, _>>()?,
+        key_file: raw.key_file.as_ref().map(|path| base.join(path)),
+        period,
+        datagram_bytes,
+    })
+}
+
+/// Where other members are to send to.
+fn advertised(
+    source: &Source,
+    raw: &RawGossip,
+    bind: SocketAddr,
+) -> Result<SocketAddr, ConfigError> {
     let advertise = match &raw.advertise {
         Some(text) => match member_address(source, text)? {
             addr if addr.ip().is_unspecified() || addr.port() == 0 => {
@@ -89,42 +138,7 @@ pub(super) fn gossip(source: &Source, base: &Path, raw: &RawGossip) -> Result<Go
         }
         None => bind,
     };
-    let datagram_bytes = match &raw.datagram_bytes {
-        None => DATAGRAM_BYTES,
-        Some(bytes) if (DATAGRAM_BYTES_LEAST..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
-            *bytes.get_ref()
-        }
-        Some(bytes) => {
-            return Err(source.error(
-                bytes.span(),
-                format!("datagram_bytes = {} is out of range", bytes.get_ref()),
-                format!("choose {DATAGRAM_BYTES_LEAST} to {DATAGRAM_READ_BYTES}"),
-            ));
-        }
-    };
-    let period = match &raw.period {
-        None => Duration::from_millis(200),
-        Some(span) if span.get_ref().0 >= Duration::from_millis(50) => span.get_ref().0,
-        Some(span) => {
-            return Err(source.error(
-                span.span(),
-                "a period under 50 ms costs more than it finds",
-                "choose 50ms or more; 200ms is the default",
-            ));
-        }
-    };
-    Ok(Gossip {
-        bind,
-        advertise,
-        join: raw
-            .join
-            .iter()
-            .map(|text| join_address(source, bind, text))
-            .collect::<Result<_, _>>()?,
-        key_file: raw.key_file.as_ref().map(|path| base.join(path)),
-        period,
-        datagram_bytes,
-    })
+    Ok(advertise)
 }
 
 /// Whether a socket on `bind` can send to `addr`: each to its own family, and

@@ -12,9 +12,9 @@ use toml::{Spanned, Value};
 /// Keys and values in the order of the file. Its reader refuses a key that stands
 /// twice.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Table(Vec<(Spanned<String>, Spanned<Value>)>);
+pub(super) struct KeyTable(Vec<(Spanned<String>, Spanned<Value>)>);
 
-impl Table {
+impl KeyTable {
     /// A table without keys.
     pub(super) const fn new() -> Self {
         Self(Vec::new())
@@ -63,7 +63,7 @@ impl Taken {
     }
 }
 
-impl<'de> Deserialize<'de> for Table {
+impl<'de> Deserialize<'de> for KeyTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(TableVisitor)
     }
@@ -72,18 +72,18 @@ impl<'de> Deserialize<'de> for Table {
 struct TableVisitor;
 
 impl<'de> Visitor<'de> for TableVisitor {
-    type Value = Table;
+    type Value = KeyTable;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // In the words of serde's own maps.
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Table, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<KeyTable, A::Error> {
         let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(32));
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
         }
-        Ok(Table(entries))
+        Ok(KeyTable(entries))
     }
 }

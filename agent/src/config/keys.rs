@@ -15,12 +15,12 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use toml::{Spanned, Value as Toml};
 
-use watchfire_probe_core::keys::{KeyError, Keys, Value};
+use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::KINDS;
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 
-pub(super) use super::keyed::{Table, Taken};
+pub(super) use super::keyed::{KeyTable, Taken};
 use super::named_files::{HEADERS_FILE, file_of};
 use super::source::{ConfigError, Source, author_of, is_operator};
 
@@ -45,7 +45,7 @@ const COMMON: &[&str] = &[
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(transparent)]
 pub(crate) struct OriginDefaults {
-    keys: Table,
+    keys: KeyTable,
     /// The agent's own file, if they stand there: relative paths start from its folder.
     #[serde(skip)]
     by: Option<PathBuf>,
@@ -54,7 +54,7 @@ pub(crate) struct OriginDefaults {
 impl OriginDefaults {
     /// No key.
     const NONE: Self = Self {
-        keys: Table::new(),
+        keys: KeyTable::new(),
         by: None,
     };
 
@@ -87,8 +87,8 @@ pub(super) fn kind_names() -> Vec<String> {
 /// An `[[origin]]` as it is written: its keys, and those of each `[[origin.check]]`.
 #[derive(Debug, Default)]
 pub(super) struct RawOrigin {
-    pub(super) keys: Table,
-    pub(super) checks: Vec<Spanned<Table>>,
+    pub(super) keys: KeyTable,
+    pub(super) checks: Vec<Spanned<KeyTable>>,
 }
 
 impl<'de> Deserialize<'de> for RawOrigin {
@@ -122,12 +122,12 @@ impl<'de> Deserialize<'de> for RawOrigin {
 /// Checks that origins of the file name instead of repeating them: `[check.NAME]`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
-pub(super) struct NamedChecks(BTreeMap<Spanned<String>, Table>);
+pub(super) struct NamedChecks(BTreeMap<Spanned<String>, KeyTable>);
 
 impl NamedChecks {
     /// Whether somebody knows every key, also of one that nobody uses.
     pub(super) fn check(&self, source: &Source) -> Result<(), ConfigError> {
-        let keys = self.0.values().flat_map(Table::keys);
+        let keys = self.0.values().flat_map(KeyTable::keys);
         match keys.into_iter().find(|key| {
             let key = key.get_ref().as_str();
             !is_known(key) && key != "address" || key == "tenant"
@@ -141,8 +141,8 @@ impl NamedChecks {
     fn used<'a>(
         &'a self,
         source: &Source,
-        by: &Table,
-    ) -> Result<Option<(&'a str, &'a Table)>, ConfigError> {
+        by: &KeyTable,
+    ) -> Result<Option<(&'a str, &'a KeyTable)>, ConfigError> {
         let Some(value) = by.get(USE) else {
             return Ok(None);
         };
@@ -197,7 +197,7 @@ pub(super) struct Beside<'a> {
 pub(super) struct Layers<'a> {
     source: &'a Source,
     origin: &'a Spanned<RawOrigin>,
-    tables: Vec<(Whose, &'a Table)>,
+    tables: Vec<(Whose, &'a KeyTable)>,
     /// Where the agent's defaults stand, if they stand in a file.
     agent_file: Option<&'a Path>,
     /// Where the check stands.
@@ -206,7 +206,7 @@ pub(super) struct Layers<'a> {
     called: Option<&'a str>,
     taken: Taken,
     /// What a key is where no layer has it.
-    otherwise: fn(&str) -> Option<Value>,
+    otherwise: fn(&str) -> Option<KeyValue>,
     /// What is wrong with a file that a key names.
     failed: Option<KeyError>,
     held: &'a Cell<usize>,
@@ -217,7 +217,7 @@ impl<'a> Layers<'a> {
     pub(super) fn new(
         source: &'a Source,
         origin: &'a Spanned<RawOrigin>,
-        check: Option<&'a Spanned<Table>>,
+        check: Option<&'a Spanned<KeyTable>>,
         beside: Beside<'a>,
     ) -> Result<Self, ConfigError> {
         let own = &origin.get_ref().keys;
@@ -309,7 +309,7 @@ impl<'a> Layers<'a> {
 
     /// The nearest layer that has one of these keys: the lower, the nearer.
     pub(super) fn nearest(&self, keys: &[&str]) -> Option<usize> {
-        let has = |table: &Table| keys.iter().any(|key| table.has(key));
+        let has = |table: &KeyTable| keys.iter().any(|key| table.has(key));
         self.tables.iter().position(|(_, table)| has(table))
     }
 
@@ -437,13 +437,13 @@ pub(super) fn name(
 }
 
 impl Keys for Layers<'_> {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         self.taken.take(key);
         let Some((whose, written)) = self.written(key) else {
             return (self.otherwise)(key);
         };
         let found = match value(written.get_ref()) {
-            Value::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
+            KeyValue::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
                 let agents = self.agent_file.filter(|_| whose == Whose::Agent);
                 let by = agents.unwrap_or(self.source.path());
                 let path = by.parent().unwrap_or(Path::new(".")).join(path);
@@ -464,47 +464,47 @@ impl Keys for Layers<'_> {
 }
 
 /// How long the texts of a value are, in all.
-fn bytes_of(value: &Value) -> usize {
+fn bytes_of(value: &KeyValue) -> usize {
     match value {
-        Value::Text(text) => text.len(),
-        Value::List(list) => list.iter().map(bytes_of).sum(),
-        Value::Table(table) => table
+        KeyValue::Text(text) => text.len(),
+        KeyValue::List(list) => list.iter().map(bytes_of).sum(),
+        KeyValue::Table(table) => table
             .iter()
             .map(|(name, it)| name.len() + bytes_of(it))
             .sum(),
-        Value::Flag(_) | Value::Number(_) | Value::Other(_) => 0,
+        KeyValue::Flag(_) | KeyValue::Number(_) | KeyValue::Other(_) => 0,
     }
 }
 
 /// A reference says soon whether the POP reaches the world: by a connection each
 /// second, Down after two failures and Up after one pass.
-fn reference_default(key: &str) -> Option<Value> {
-    let text = |text: &str| Some(Value::Text(text.to_owned()));
+fn reference_default(key: &str) -> Option<KeyValue> {
+    let text = |text: &str| Some(KeyValue::Text(text.to_owned()));
     match key {
         "kind" => text("tcp"),
         "interval" => text("1s"),
         "timeout" => text("800ms"),
-        "rise" => Some(Value::Number(1)),
-        "fall" => Some(Value::Number(2)),
+        "rise" => Some(KeyValue::Number(1)),
+        "fall" => Some(KeyValue::Number(2)),
         _ => None,
     }
 }
 
 /// A value of TOML as checks are given it.
-pub(crate) fn value(toml: &Toml) -> Value {
+pub(crate) fn value(toml: &Toml) -> KeyValue {
     match toml {
-        Toml::String(text) => Value::Text(text.clone()),
-        Toml::Boolean(flag) => Value::Flag(*flag),
-        Toml::Integer(number) => Value::Number(*number),
-        Toml::Array(list) => Value::List(list.iter().map(value).collect()),
-        Toml::Table(table) => Value::Table(
+        Toml::String(text) => KeyValue::Text(text.clone()),
+        Toml::Boolean(flag) => KeyValue::Flag(*flag),
+        Toml::Integer(number) => KeyValue::Number(*number),
+        Toml::Array(list) => KeyValue::List(list.iter().map(value).collect()),
+        Toml::Table(table) => KeyValue::Table(
             table
                 .iter()
                 .map(|(name, part)| (name.clone(), value(part)))
                 .collect(),
         ),
-        Toml::Float(_) => Value::Other("a fraction"),
-        Toml::Datetime(_) => Value::Other("a date"),
+        Toml::Float(_) => KeyValue::Other("a fraction"),
+        Toml::Datetime(_) => KeyValue::Other("a date"),
     }
 }
 
@@ -532,7 +532,7 @@ fn is_known(key: &str) -> bool {
 }
 
 /// The first key that no origin and no check can have.
-fn misspelt(source: &Source, table: &Table) -> Option<ConfigError> {
+fn misspelt(source: &Source, table: &KeyTable) -> Option<ConfigError> {
     let is_one = |key: &str| is_known(key) || key == "address" || OF_ORIGIN.contains(&key);
     let mut keys = table.keys();
     let key = keys.find(|key| !is_one(key.get_ref()))?;

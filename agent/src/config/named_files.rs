@@ -3,7 +3,7 @@
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use watchfire_probe_core::keys::{KeyError, Value};
+use watchfire_probe_core::keys::{KeyError, KeyValue};
 use watchfire_probe_core::stream::tls::CLIENT_KEY;
 
 use super::source::{Unread, author_of, is_operator, read_regular};
@@ -18,14 +18,14 @@ const HEADERS_FILE_BYTES: u64 = 64 * 1_024;
 const PEM_FILE_BYTES: u64 = 256 * 1_024;
 
 /// What a key is that names a file: its headers, or its text.
-pub(super) fn file_of(key: &'static str, path: &Path, by: &Path) -> Result<Value, KeyError> {
+pub(super) fn file_of(key: &'static str, path: &Path, by: &Path) -> Result<KeyValue, KeyError> {
     match key {
         HEADERS_FILE => {
-            let text = |(name, value)| (name, Value::Text(value));
+            let text = |(name, value)| (name, KeyValue::Text(value));
             let headers = headers_in(path, &text_of(key, path, by)?)?;
-            Ok(Value::Table(headers.into_iter().map(text).collect()))
+            Ok(KeyValue::Table(headers.into_iter().map(text).collect()))
         }
-        _ => text_of(key, path, by).map(Value::Text),
+        _ => text_of(key, path, by).map(KeyValue::Text),
     }
 }
 

@@ -19,10 +19,10 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use toml::Spanned;
-use watchfire_host::{Checks, Origins, Refusal};
+use watchfire_host::{OriginChecks, Origins, Refusal};
 use watchfire_probe::Ability;
 use watchfire_probe_core::CheckSpec;
-use watchfire_probe_core::engine::Manner;
+use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::keys::{self, KeyError};
 use watchfire_probe_core::policy::Policy;
 use watchfire_wire::{CheckId, Unmeasured};
@@ -125,7 +125,7 @@ impl OriginSet {
     }
 
     /// Says, for people, which origins are not probed and were not so before.
-    pub(crate) fn say_denied(&self, before: Option<&Self>, mut say: impl FnMut(String)) {
+    pub(crate) fn log_denied(&self, before: Option<&Self>, mut say: impl FnMut(String)) {
         let known = |denied: &&Denied| {
             let before = before.and_then(|set| set.origins.refused.get(&denied.check));
             before != self.origins.refused.get(&denied.check)
@@ -163,15 +163,15 @@ struct File {
 #[derive(Debug, PartialEq)]
 pub(crate) struct FileOrigins {
     pub(crate) path: PathBuf,
-    pub(crate) origins: Vec<Entry>,
+    pub(crate) origins: Vec<FileOrigin>,
 }
 
 /// One origin of a file.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Entry {
+pub(crate) struct FileOrigin {
     pub(crate) name: Arc<str>,
     line: usize,
-    checks: Checks,
+    checks: OriginChecks,
     /// The definition of each, in the same order.
     specs: Box<[Arc<CheckSpec>]>,
     is_reference: bool,
@@ -179,7 +179,7 @@ pub(crate) struct Entry {
     pub(crate) tenant: Arc<str>,
 }
 
-impl Entry {
+impl FileOrigin {
     /// What is checked and how.
     pub(crate) const fn specs(&self) -> &[Arc<CheckSpec>] {
         &self.specs
@@ -224,7 +224,7 @@ pub(crate) fn parse(
         held: &held,
     };
     let own: Arc<str> = source.path().display().to_string().into();
-    let mut lines: HashMap<Arc<str>, (usize, Checks)> = HashMap::new();
+    let mut lines: HashMap<Arc<str>, (usize, OriginChecks)> = HashMap::new();
     let mut origins = Vec::new();
     let references = file.reference.iter().map(|table| (table, true));
     let all = file.origin.iter().map(|table| (table, false));
@@ -258,7 +258,7 @@ pub(crate) fn parse(
                 return Err(twice(source.path(), line, &text, source.path(), *first));
             }
             lines.insert(Arc::clone(&text), (line, checks.clone()));
-            Ok(Some(Entry {
+            Ok(Some(FileOrigin {
                 name: text,
                 line,
                 checks,
@@ -386,7 +386,8 @@ pub(crate) fn merge(
         (files[file].path.clone(), line)
     };
     let checks = set.origins.checks.iter();
-    let has_way = |spec: &CheckSpec| spec.egress.is_some() || spec.manner() == Manner::Echo;
+    let has_way =
+        |spec: &CheckSpec| spec.egress.is_some() || spec.socket_mode() == SocketMode::Echo;
     let ways = checks.filter(|(_, spec)| has_way(spec) && spec.name.is_none());
     set.ways = ways.map(|(id, _)| *id).collect();
     deny(&mut set, judge, places);

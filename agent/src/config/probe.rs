@@ -11,7 +11,7 @@ use watchfire_probe_core::limits::{POLICY_NETWORKS, USER_AGENT_BYTES};
 use watchfire_probe_core::policy::{Network, NetworkError, Policy};
 
 use super::duration::Span;
-use super::gossip::Gossip;
+use super::gossip::GossipConfig;
 use super::source::{ConfigError, Source, within};
 
 #[derive(Default, Deserialize)]
@@ -104,7 +104,7 @@ pub(super) fn probe_options(
 pub(super) fn policy(
     source: &Source,
     raw: &RawProbe,
-    gossip: Option<&Gossip>,
+    gossip: Option<&GossipConfig>,
 ) -> Result<Policy, ConfigError> {
     let networks = |texts: &[Spanned<String>]| -> Result<Vec<Network>, ConfigError> {
         if let Some(beyond) = texts.get(POLICY_NETWORKS) {

@@ -14,7 +14,7 @@ use watchfire_probe_core::limits::{
 };
 
 use super::duration::Span;
-use super::origins::Entry;
+use super::origins::FileOrigin;
 use super::source::{ConfigError, Source, within};
 
 /// The name of the quota of whoever has none of their own.
@@ -111,7 +111,7 @@ pub(super) fn quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigE
 
 /// What tenants have so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Usage(BTreeMap<Arc<str>, Used>);
+pub(crate) struct QuotaUsage(BTreeMap<Arc<str>, Used>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Used {
@@ -127,14 +127,14 @@ impl Quotas {
 
     /// Counts one more origin. Names what is over its tenant's quota, if
     /// something is; it is counted all the same.
-    pub(crate) fn count(&self, usage: &mut Usage, entry: &Entry) -> Option<String> {
+    pub(crate) fn count(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
         let specs = entry.specs().iter();
         let over = specs.map(|spec| self.count_check(usage, &entry.tenant, spec));
         over.fold(None, Option::or)
     }
 
     /// Counts one origin less.
-    pub(crate) fn discount(usage: &mut Usage, entry: &Entry) {
+    pub(crate) fn discount(usage: &mut QuotaUsage, entry: &FileOrigin) {
         for spec in entry.specs() {
             let used = usage.0.entry(entry.tenant.clone()).or_default();
             used.checks = used.checks.saturating_sub(1);
@@ -144,7 +144,7 @@ impl Quotas {
 
     fn count_check(
         &self,
-        usage: &mut Usage,
+        usage: &mut QuotaUsage,
         tenant: &Arc<str>,
         spec: &CheckSpec,
     ) -> Option<String> {

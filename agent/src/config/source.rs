@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::Uid;
 use serde::de::DeserializeOwned;
 
-use super::look::Named;
+use super::stamp::Named;
 
 /// Largest configuration file that is read, bytes. 200,000 origins fit; a
 /// larger file is refused, for it is more likely a mistake than a POP.

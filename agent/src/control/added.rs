@@ -11,10 +11,10 @@ use tokio::sync::Mutex;
 use toml::{Table, Value as Toml};
 use utoipa::ToSchema;
 
-use super::request::{For, Request, Requests};
+use super::request::{ControlRequest, ReloadScope, Requests};
 use crate::config::told;
 use crate::disk::write_whole;
-use crate::files::Kept;
+use crate::files::LastGood;
 
 /// An origin to be added: the keys of an `[[origin]]`.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -42,13 +42,13 @@ pub(crate) struct AddedOrigin {
 pub(crate) struct Added {
     file: PathBuf,
     /// Where its last good content is, should somebody else have damaged it.
-    kept: Kept,
+    kept: LastGood,
     requests: Requests,
     turn: Mutex<()>,
 }
 
 impl Added {
-    pub(super) fn new(file: PathBuf, kept: Kept, requests: Requests) -> Self {
+    pub(super) fn new(file: PathBuf, kept: LastGood, requests: Requests) -> Self {
         Self {
             file,
             kept,
@@ -178,7 +178,7 @@ impl Added {
 
     /// Lets the file be read, whatever others hold.
     async fn read(&self) -> Result<(), String> {
-        let read = |reply| Request::Read(For::File(self.file.clone()), reply);
+        let read = |reply| ControlRequest::Read(ReloadScope::File(self.file.clone()), reply);
         let answer = self.requests.ask(read).await;
         answer.ok_or("the agent is ending")?.map(drop)
     }

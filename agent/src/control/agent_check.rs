@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use watchfire_table::agentcheck::{BAD_ANSWER, LINE_BYTES, Question, Told, question};
+use watchfire_table::agentcheck::{
+    AgentCheckRequest, BAD_ANSWER, LINE_BYTES, SentStates, question,
+};
 use watchfire_table::{Lookup, Reader, WhenStale};
 
-use super::doors::Lines;
+use super::doors::LineSessions;
 use super::error::ControlError;
 use crate::clock;
 use crate::disk::write_whole;
@@ -35,7 +37,7 @@ pub(super) fn serve(
 /// What HAProxy was told to drain, and still holds when this agent starts
 /// again: a file of names, one a line.
 struct Drains {
-    told: Told,
+    told: SentStates,
     path: PathBuf,
     complained: bool,
 }
@@ -46,7 +48,7 @@ impl Drains {
         let names = names.split(|byte| *byte == b'\n');
         let names = names.filter(|name| !name.is_empty()).map(<[u8]>::to_vec);
         Self {
-            told: Told::again(names),
+            told: SentStates::again(names),
             path,
             complained: false,
         }
@@ -77,7 +79,7 @@ impl Drains {
 }
 
 async fn accept(listener: TcpListener, reader: Arc<Reader>, drains: Drains) {
-    let mut lines = Lines::new(AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS);
+    let mut lines = LineSessions::new(AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS);
     let told = Arc::new(Mutex::new(drains));
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
@@ -104,13 +106,13 @@ async fn converse(
     let mut length = 0;
     let reply = loop {
         match question(&received[..length]) {
-            Question::Name(name) => {
+            AgentCheckRequest::Name(name) => {
                 let found = reader.get(name, clock::now_ns());
                 let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
                 break told.answer(name, &found);
             }
-            Question::Bad => break BAD_ANSWER.to_owned(),
-            Question::Incomplete => {}
+            AgentCheckRequest::Bad => break BAD_ANSWER.to_owned(),
+            AgentCheckRequest::Incomplete => {}
         }
         let count = stream.read(&mut received[length..]).await?;
         if count == 0 {

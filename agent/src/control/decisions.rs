@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use watchfire_core::overrides::{Decision, DecisionId, Kept, Op};
+use watchfire_core::overrides::{Decision, DecisionId, KeptOverrides, Op};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
@@ -64,14 +64,16 @@ impl DecisionsFile {
 
     /// What an earlier start kept. A file that cannot be read is set aside and
     /// said: the other members know what it held.
-    pub(crate) fn load(&self) -> Kept {
+    pub(crate) fn load(&self) -> KeptOverrides {
         let text = match fs::read(&self.path) {
             // What is no text is no JSON either.
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Kept::default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return KeptOverrides::default();
+            }
             Err(error) => {
                 self.complain(&error.to_string());
-                return Kept::default();
+                return KeptOverrides::default();
             }
         };
         match parse(&text) {
@@ -81,13 +83,13 @@ impl DecisionsFile {
                 // If it stays where it is the next write replaces it.
                 let _ = fs::rename(&self.path, &aside);
                 self.complain(&format!("{error}; it is now {}", aside.display()));
-                Kept::default()
+                KeptOverrides::default()
             }
         }
     }
 
     /// Writes all of them, whole or not at all.
-    pub(crate) fn store(&mut self, kept: &Kept) -> OnDisk {
+    pub(crate) fn store(&mut self, kept: &KeptOverrides) -> OnDisk {
         let error = self.try_store(kept).err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| !self.told) {
             tracing::error!(
@@ -102,7 +104,7 @@ impl DecisionsFile {
         }
     }
 
-    fn try_store(&self, kept: &Kept) -> io::Result<()> {
+    fn try_store(&self, kept: &KeptOverrides) -> io::Result<()> {
         write_whole(&self.path, serde_json::to_vec(&content(kept))?)?;
         // The rename itself has to last.
         fs::File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
@@ -117,7 +119,7 @@ impl DecisionsFile {
     }
 }
 
-fn content(kept: &Kept) -> Content {
+fn content(kept: &KeptOverrides) -> Content {
     let row = |(decision, names): &(Arc<Decision>, Vec<Arc<str>>)| Row {
         counter: decision.id.counter,
         node: decision.id.by.node.0,
@@ -137,7 +139,7 @@ fn content(kept: &Kept) -> Content {
     }
 }
 
-fn parse(text: &str) -> Result<Kept, String> {
+fn parse(text: &str) -> Result<KeptOverrides, String> {
     let content: Content = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if content.version != VERSION {
         return Err(format!(
@@ -145,9 +147,9 @@ fn parse(text: &str) -> Result<Kept, String> {
             content.version
         ));
     }
-    let mut kept = Kept {
+    let mut kept = KeptOverrides {
         counter: content.counter,
-        ..Kept::default()
+        ..KeptOverrides::default()
     };
     for row in content.decisions {
         let said = wire::Decision {
@@ -183,7 +185,7 @@ fn parse(text: &str) -> Result<Kept, String> {
 mod tests {
     use super::*;
 
-    fn kept() -> Kept {
+    fn kept() -> KeptOverrides {
         let decision = Decision {
             id: DecisionId {
                 counter: 7,
@@ -199,7 +201,7 @@ mod tests {
             who: "root@a".into(),
             why: "a \"reason\"".into(),
         };
-        Kept {
+        KeptOverrides {
             version: 1,
             counter: 9,
             decisions: vec![(Arc::new(decision), vec!["".into(), "shöp".into()])],
@@ -210,7 +212,7 @@ mod tests {
     fn what_was_kept_is_there_after_a_start() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = DecisionsFile::new(&dir.path().join("state"), "a");
-        assert_eq!(file.load(), Kept::default());
+        assert_eq!(file.load(), KeptOverrides::default());
         let stored = file.store(&kept());
         assert_eq!((stored.version, stored.error), (1, None));
         let loaded = file.load();
@@ -224,7 +226,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = DecisionsFile::new(dir.path(), "a");
             fs::write(dir.path().join("a.overrides"), broken).unwrap();
-            assert_eq!(file.load(), Kept::default());
+            assert_eq!(file.load(), KeptOverrides::default());
             assert!(dir.path().join("a.overrides.bad").exists());
         }
     }

@@ -24,13 +24,13 @@ use crate::limits::{METRICS_IDLE, METRICS_REQUEST};
 /// Conversations of one line each. Above a limit the oldest goes: whoever means
 /// it has had its answer long since.
 #[derive(Debug)]
-pub(super) struct Lines {
+pub(super) struct LineSessions {
     most: usize,
     per_address: usize,
     running: VecDeque<(IpAddr, AbortHandle)>,
 }
 
-impl Lines {
+impl LineSessions {
     pub(super) const fn new(most: usize, per_address: usize) -> Self {
         Self {
             most,
@@ -57,12 +57,12 @@ impl Lines {
 
 /// Who is connected: an address, or a user of this host.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Peer {
+pub(super) enum Caller {
     Address(SocketAddr),
     User(u32),
 }
 
-impl Peer {
+impl Caller {
     /// What its places are counted by.
     fn who(self) -> Who {
         match self {
@@ -92,29 +92,29 @@ enum Who {
 }
 
 /// What people and programs come through.
-pub(super) trait Door: Send + 'static {
+pub(super) trait Acceptor: Send + 'static {
     type Stream: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static;
 
     /// The next who comes.
-    fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Peer)>> + Send;
+    fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 }
 
-impl Door for TcpListener {
+impl Acceptor for TcpListener {
     type Stream = TcpStream;
 
-    async fn next(&mut self) -> io::Result<(TcpStream, Peer)> {
+    async fn next(&mut self) -> io::Result<(TcpStream, Caller)> {
         let (stream, peer) = self.accept().await?;
-        Ok((stream, Peer::Address(peer)))
+        Ok((stream, Caller::Address(peer)))
     }
 }
 
-impl Door for UnixListener {
+impl Acceptor for UnixListener {
     type Stream = UnixStream;
 
-    async fn next(&mut self) -> io::Result<(UnixStream, Peer)> {
+    async fn next(&mut self) -> io::Result<(UnixStream, Caller)> {
         let (stream, _) = self.accept().await?;
         let uid = stream.peer_cred()?.uid();
-        Ok((stream, Peer::User(uid)))
+        Ok((stream, Caller::User(uid)))
     }
 }
 
@@ -155,11 +155,11 @@ impl<D> Few<D> {
     }
 }
 
-impl<D: Door> axum::serve::Listener for Few<D> {
-    type Io = Held<D::Stream>;
-    type Addr = Peer;
+impl<D: Acceptor> axum::serve::Listener for Few<D> {
+    type Io = TimedStream<D::Stream>;
+    type Addr = Caller;
 
-    async fn accept(&mut self) -> (Held<D::Stream>, Peer) {
+    async fn accept(&mut self) -> (TimedStream<D::Stream>, Caller) {
         loop {
             let Ok((stream, peer)) = self.listener.next().await else {
                 // Out of descriptors: give others time to close theirs.
@@ -168,18 +168,18 @@ impl<D: Door> axum::serve::Listener for Few<D> {
             };
             let socket = stream.as_raw_fd();
             if let Some(place) = Place::take(&self.places, self.most, peer.who(), socket) {
-                return (Held::new(stream, place, self.patience), peer);
+                return (TimedStream::new(stream, place, self.patience), peer);
             }
         }
     }
 
-    fn local_addr(&self) -> io::Result<Peer> {
+    fn local_addr(&self) -> io::Result<Caller> {
         // Nobody asks.
         Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-impl<D: Door> Connected<IncomingStream<'_, Few<D>>> for Peer {
+impl<D: Acceptor> Connected<IncomingStream<'_, Few<D>>> for Caller {
     fn connect_info(stream: IncomingStream<'_, Few<D>>) -> Self {
         *stream.remote_addr()
     }
@@ -239,7 +239,7 @@ impl Drop for Place {
 }
 
 /// A connection that ends when nothing moves, or a request takes too long.
-pub(super) struct Held<S> {
+pub(super) struct TimedStream<S> {
     // It goes first: nobody shuts a socket down by a number that is another's by now.
     place: Place,
     stream: S,
@@ -250,7 +250,7 @@ pub(super) struct Held<S> {
     end: Pin<Box<Sleep>>,
 }
 
-impl<S> Held<S> {
+impl<S> TimedStream<S> {
     fn new(stream: S, place: Place, patience: Patience) -> Self {
         let now = Instant::now();
         Self {
@@ -280,7 +280,7 @@ impl<S> Held<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Held<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -298,7 +298,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Held<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Held<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -339,7 +339,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_line_gives_way_to_who_comes_now() {
-        let mut lines = Lines::new(4, 2);
+        let mut lines = LineSessions::new(4, 2);
         let silent = || tokio::spawn(std::future::pending::<()>());
         let mut add = |peer| {
             let task = silent();

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::added::Added;
-use super::overrides::Overrides;
+use super::inspector::Inspector;
+use super::overrides::OverridesHandle;
 use super::reload::ConfigState;
 use super::request::Requests;
 use super::screen::Screens;
-use super::sights::Sights;
 use crate::files;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{HeldStatus, RemoteStatus, Status, of_probes};
@@ -21,8 +21,8 @@ pub(crate) struct Handles {
     pub(crate) gossip: CommandSender,
     pub(crate) requests: Requests,
     pub(crate) config: watch::Receiver<ConfigState>,
-    pub(crate) overrides: Overrides,
-    pub(crate) sights: Arc<Sights>,
+    pub(crate) overrides: OverridesHandle,
+    pub(crate) inspector: Arc<Inspector>,
     pub(crate) screens: Arc<Screens>,
     /// Origins that were added at run time.
     pub(crate) added: Arc<Added>,
@@ -43,10 +43,10 @@ impl Handles {
     /// What the agent says of itself, with what only this thread knows.
     pub(crate) async fn status(&self) -> Option<Box<Status>> {
         let mut status = self.gossip.ask(Command::Status).await?;
-        let (counters, latencies) = of_probes(&self.sights.statistics.sum());
+        let (counters, latencies) = of_probes(&self.inspector.statistics.sum());
         status.counters.extend(counters);
         status.latencies = latencies;
-        self.sights.name(&mut status);
+        self.inspector.name(&mut status);
         let config = self.config.borrow();
         status.table.clone_from(&config.table);
         status.config_loaded_ms = config.loaded_ms;

@@ -9,12 +9,12 @@ use super::handles::Handles;
 use super::{agent_check, api, metrics};
 use crate::config::AgentConfig;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
-use crate::token::Token;
+use crate::token::AdminToken;
 
 /// They are bound before anything is made that a failed start would leave behind.
 pub(crate) struct Listeners {
     admin: AdminSocket,
-    admin_tcp: Option<(TcpListener, Token)>,
+    admin_tcp: Option<(TcpListener, AdminToken)>,
     metrics: Option<TcpListener>,
     agent_check: Option<TcpListener>,
 }
@@ -38,7 +38,7 @@ impl Listeners {
             admin_tcp: match &config.admin_tcp {
                 None => None,
                 Some(tcp) => {
-                    let token = Token::read(&tcp.token_file)?;
+                    let token = AdminToken::read(&tcp.token_file)?;
                     listen(Some(tcp.listen), "the admin API")?.map(|listener| (listener, token))
                 }
             },

@@ -16,6 +16,7 @@ mod doors;
 pub(crate) mod epoch;
 mod error;
 mod handles;
+mod inspector;
 mod listeners;
 mod metrics;
 pub(crate) mod overrides;
@@ -25,7 +26,6 @@ pub(crate) mod reload;
 pub(crate) mod request;
 mod restart;
 pub(crate) mod screen;
-mod sights;
 mod signals;
 pub(crate) mod sources;
 mod supervisor;
@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing_appender::non_blocking::ErrorCounter;
-use watchfire_host::resolve::News;
+use watchfire_host::resolve::NameChange;
 use watchfire_table::{Reader, TableError};
 use watchfire_wire::NodeId;
 
@@ -45,36 +45,36 @@ pub(crate) use self::decisions::DecisionsFile;
 use self::decisions::OnDisk;
 pub(crate) use self::error::ControlError;
 use self::handles::Handles;
+use self::inspector::Inspector;
 pub(crate) use self::listeners::Listeners;
-use self::overrides::Overrides;
+use self::overrides::OverridesHandle;
 use self::reload::Configuration;
-use self::request::{For, Request, Requests};
+use self::request::{ControlRequest, ReloadScope, Requests};
 use self::screen::Screens;
-use self::sights::Sights;
-use self::signals::{Asked, Signals};
+use self::signals::{Signalled, Signals};
 pub(crate) use self::signals::{hold_back, let_through};
 use self::supervisor::Supervisor;
 use crate::config::AgentConfig;
-use crate::files::{Kept, OwnFiles};
+use crate::files::{LastGood, OwnFiles};
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{Ending, Gossip};
 use crate::limits::{COMMANDS, LEAVE_PATIENCE, NEWS_AT_ONCE, ORIGINS_WATCH, WAYS_WATCH};
 use crate::recorder::Recorder;
 
 /// What was started before the control loop, and is its own from then on.
-pub(crate) struct Parts {
+pub(crate) struct Services {
     pub(crate) configuration: Configuration,
     pub(crate) gossip: Gossip,
     pub(crate) listeners: Listeners,
     pub(crate) recorder: Recorder,
     /// What becomes known of names.
-    pub(crate) news: mpsc::Receiver<Vec<News>>,
+    pub(crate) news: mpsc::Receiver<Vec<NameChange>>,
     /// Log lines that found no room.
     pub(crate) lines_lost: ErrorCounter,
 }
 
 /// Runs the control loop on this thread until the gossip thread ends.
-pub(crate) fn run(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlError> {
+pub(crate) fn run(parts: Services, config: &AgentConfig) -> Result<Ending, ControlError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -85,11 +85,11 @@ pub(crate) fn run(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlE
     ending
 }
 
-async fn control(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlError> {
+async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, ControlError> {
     let (requests, mut inbox) = mpsc::channel(COMMANDS);
     let (disk, on_disk) = watch::channel(OnDisk::default());
     let handles = handles(&parts, config, Requests::new(requests), on_disk)?;
-    let Parts {
+    let Services {
         mut configuration,
         mut gossip,
         listeners,
@@ -124,8 +124,8 @@ async fn control(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlEr
                 }));
             }
             Some(request) = inbox.recv() => match request {
-                Request::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
-                Request::Diff(reply) => configuration.diff(reply),
+                ControlRequest::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
+                ControlRequest::Diff(reply) => configuration.diff(reply),
             },
             _ = look.tick() => {
                 socket.mend();
@@ -154,8 +154,8 @@ async fn control(parts: Parts, config: &AgentConfig) -> Result<Ending, ControlEr
             () = &mut watched_over => {}
             asked = signals.next() => match asked {
                 // Success and refusal are both logged where they happen.
-                Asked::Reload => configuration.ask(None, For::All { allow_removals: false }),
-                Asked::Leave => leave(&mut leaving, &gossip, supervisor.as_ref()).await,
+                Signalled::Reload => configuration.ask(None, ReloadScope::All { allow_removals: false }),
+                Signalled::Leave => leave(&mut leaving, &gossip, supervisor.as_ref()).await,
             },
             () = until(leaving) => {
                 tracing::warn!("stopping at once, without handing over; other agents will take over");
@@ -190,13 +190,13 @@ async fn watch_over(
 
 /// What connections get.
 fn handles(
-    parts: &Parts,
+    parts: &Services,
     config: &AgentConfig,
     requests: Requests,
     on_disk: watch::Receiver<OnDisk>,
 ) -> Result<Handles, TableError> {
     let (configuration, gossip) = (&parts.configuration, &parts.gossip);
-    let sights = Arc::new(Sights {
+    let inspector = Arc::new(Inspector {
         me: NodeId::of_name(&config.name),
         statistics: gossip.statistics.clone(),
         timings: gossip.timings.clone(),
@@ -213,14 +213,14 @@ fn handles(
     Ok(Handles {
         config: configuration.state(),
         asker: configuration.asker(),
-        overrides: Overrides::new(&config.name, commands.clone(), on_disk),
+        overrides: OverridesHandle::new(&config.name, commands.clone(), on_disk),
         added: Arc::new(Added::new(
             OwnFiles::of(config).added,
-            Kept::new(&config.state_dir, &config.name),
+            LastGood::new(&config.state_dir, &config.name),
             requests.clone(),
         )),
-        screens: Arc::new(Screens::new(life, commands.clone(), Arc::clone(&sights))),
-        sights,
+        screens: Arc::new(Screens::new(life, commands.clone(), Arc::clone(&inspector))),
+        inspector,
         requests,
         gossip: commands,
     })

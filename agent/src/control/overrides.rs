@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use utoipa::ToSchema;
-use watchfire_core::overrides::{Decided, Op, POP, Request, member_key};
+use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
 
 use super::decisions::OnDisk;
 use crate::gossip::command::{Command, CommandSender};
@@ -17,7 +17,7 @@ const DISK_PATIENCE: Duration = Duration::from_secs(5);
 /// What an operator asks for, as the admin socket takes it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Ask {
+pub(crate) struct OverrideRequest {
     /// auto, up, down, drain or freeze; of members, evict or forget.
     pub(crate) op: String,
     /// Origins, or members; none for the POP itself.
@@ -47,14 +47,14 @@ pub(crate) struct Done {
 
 /// Where decisions are taken.
 #[derive(Clone)]
-pub(crate) struct Overrides {
+pub(crate) struct OverridesHandle {
     /// This node's name.
     node: Arc<str>,
     gossip: CommandSender,
     on_disk: watch::Receiver<OnDisk>,
 }
 
-impl Overrides {
+impl OverridesHandle {
     pub(super) fn new(node: &str, gossip: CommandSender, on_disk: watch::Receiver<OnDisk>) -> Self {
         Self {
             node: node.into(),
@@ -64,7 +64,7 @@ impl Overrides {
     }
 
     /// Hands a decision to the gossip thread, and waits for the disk.
-    pub(super) async fn decide(&self, ask: Ask, user: &str) -> Result<Done, String> {
+    pub(super) async fn decide(&self, ask: OverrideRequest, user: &str) -> Result<Done, String> {
         let op = Op::from_word(&ask.op).ok_or_else(|| format!("\"{}\" is no decision", ask.op))?;
         if ask.for_ms == Some(0) {
             return Err(
@@ -78,7 +78,7 @@ impl Overrides {
             }
             names => names.iter().map(|name| name.as_str().into()).collect(),
         };
-        let request = Request {
+        let request = DecisionRequest {
             op,
             names,
             for_ms: ask.for_ms,

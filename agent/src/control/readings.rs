@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::request::{DiffReply, For, Reply};
+use super::request::{DiffReply, ReloadScope, Reply};
 use super::sources::{Reading, Sources};
 use crate::config::{AgentConfig, ConfigErrors};
 use crate::files::How;
@@ -29,7 +29,11 @@ pub(crate) enum Ended {
     /// They only want to know what it would change.
     Planned(Result<Reading, ConfigErrors>, Vec<DiffReply>),
     /// It is to be in force.
-    Read(Result<Reading, ConfigErrors>, How, Vec<(For, Reply)>),
+    Read(
+        Result<Reading, ConfigErrors>,
+        How,
+        Vec<(ReloadScope, Reply)>,
+    ),
 }
 
 struct Running {
@@ -41,7 +45,7 @@ struct Running {
 struct Asked {
     /// Nothing once it was answered, or if nobody waits.
     reply: Option<Reply>,
-    for_what: For,
+    for_what: ReloadScope,
     since: Instant,
 }
 
@@ -56,7 +60,7 @@ impl Readings {
     }
 
     /// Somebody wants what is written to be read and in force.
-    pub(super) fn ask(&mut self, reply: Option<Reply>, for_what: For, agent: &AgentConfig) {
+    pub(super) fn ask(&mut self, reply: Option<Reply>, for_what: ReloadScope, agent: &AgentConfig) {
         self.waiting.push(Asked {
             reply,
             for_what,
@@ -148,14 +152,14 @@ fn how_for(asked: &[Asked]) -> How {
     let mut how = How::Told;
     for it in asked {
         how = match (how, &it.for_what) {
-            (how, For::File(_)) => how,
+            (how, ReloadScope::File(_)) => how,
             (
                 How::Reload {
                     allow_removals: true,
                 },
                 _,
             ) => how,
-            (_, &For::All { allow_removals }) => How::Reload { allow_removals },
+            (_, &ReloadScope::All { allow_removals }) => How::Reload { allow_removals },
         };
     }
     how

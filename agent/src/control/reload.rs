@@ -5,17 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use watchfire_core::gate::Keys;
-use watchfire_host::resolve::News;
+use watchfire_core::gate::Sealing;
+use watchfire_host::resolve::NameChange;
 use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Crowds, Trust};
 
 use super::readings::{Ended, Readings};
-use super::request::{Diff, DiffReply, For, Reply};
+use super::request::{Diff, DiffReply, ReloadScope, Reply};
 use super::sources::{Reading, Sources};
 use super::{crowds, restart};
 use crate::config::{AgentConfig, ConfigErrors, OriginSet};
-use crate::files::{Held, How, Told};
+use crate::files::{HeldFile, How, OwnOrigins};
 use crate::gossip::command::{Command, CommandSender};
 use crate::limits::CHANGES_PER_TURN;
 use crate::names::{Names, NamesView};
@@ -25,14 +25,14 @@ use crate::remote::Asker;
 pub(crate) struct Configuration {
     agent: AgentConfig,
     origins: OriginSet,
-    keys: Option<Keys>,
+    keys: Option<Sealing>,
     trust: Option<Trust>,
     state: watch::Sender<ConfigState>,
     readings: Readings,
     /// Why the last reading was refused as a whole.
     refused: Option<String>,
     /// Origins files that do not count as they are.
-    held_origins: Vec<Held>,
+    held_origins: Vec<HeldFile>,
     names: Names,
     /// Who asks the control plane.
     asker: Asker,
@@ -50,11 +50,11 @@ pub(crate) struct ConfigState {
     /// Why the last attempt to read another was refused, in whole or in part.
     pub(crate) error: Option<String>,
     /// Files that do not count as they are.
-    pub(crate) held: Vec<Held>,
+    pub(crate) held: Vec<HeldFile>,
     /// The table's file.
     pub(crate) table: String,
     /// What is in force of the agent's own origins files.
-    pub(crate) told: Told,
+    pub(crate) told: OwnOrigins,
 }
 
 impl Configuration {
@@ -100,7 +100,7 @@ impl Configuration {
     }
 
     /// Takes what became known of names.
-    pub(crate) async fn hear(&mut self, news: Vec<News>, gossip: &CommandSender) {
+    pub(crate) async fn hear(&mut self, news: Vec<NameChange>, gossip: &CommandSender) {
         let origins = &mut self.origins.origins;
         let change = self.names.hear(news, origins, &self.agent.judge());
         self.move_names(change, gossip).await;
@@ -147,12 +147,12 @@ impl Configuration {
     /// All there is at the start.
     pub(crate) fn first(&self) -> OriginChange {
         self.origins
-            .say_denied(None, |line| tracing::warn!("{line}"));
+            .log_denied(None, |line| tracing::warn!("{line}"));
         OriginChange::between(None, &self.origins.origins)
     }
 
     /// Somebody wants what is written to be read and in force.
-    pub(crate) fn ask(&mut self, reply: Option<Reply>, for_what: For) {
+    pub(crate) fn ask(&mut self, reply: Option<Reply>, for_what: ReloadScope) {
         self.readings.ask(reply, for_what, &self.agent);
     }
 
@@ -214,8 +214,8 @@ impl Configuration {
                 };
                 for (for_what, reply) in asked {
                     let answer = match for_what {
-                        For::All { .. } => answer.clone(),
-                        For::File(file) => self.answer_of(&file),
+                        ReloadScope::All { .. } => answer.clone(),
+                        ReloadScope::File(file) => self.answer_of(&file),
                     };
                     // Whoever asked may be gone; the log has the answer too.
                     let _ = reply.send(answer);
@@ -328,7 +328,7 @@ impl Configuration {
         if refused > 0 {
             summary.push_str(&format!(", {refused} not to be probed"));
         }
-        origins.say_denied(Some(&self.origins), |line| tracing::warn!("{line}"));
+        origins.log_denied(Some(&self.origins), |line| tracing::warn!("{line}"));
         if origins.origins.names.is_empty() && !self.origins.origins.names.is_empty() {
             tracing::warn!("no origin is left");
         }
@@ -340,7 +340,7 @@ impl Configuration {
         summary
     }
 
-    async fn take_keys(&mut self, keys: Option<Keys>, gossip: &CommandSender) {
+    async fn take_keys(&mut self, keys: Option<Sealing>, gossip: &CommandSender) {
         let Some(keys) = keys else { return };
         let words = key_words(&keys);
         let old = self.keys.as_ref().map(key_words);
@@ -415,16 +415,16 @@ async fn tell(change: OriginChange, old: &Origins, gossip: &CommandSender) {
 }
 
 /// What is wrong with files, if anything is.
-fn in_words(held: &[Held]) -> Option<String> {
+fn in_words(held: &[HeldFile]) -> Option<String> {
     let errors: Vec<_> = held.iter().flat_map(|held| held.errors.clone()).collect();
     (!errors.is_empty()).then(|| ConfigErrors(errors).to_string())
 }
 
 /// Which keys there are, by number and by nothing else.
-fn key_words(keys: &Keys) -> String {
+fn key_words(keys: &Sealing) -> String {
     match keys {
-        Keys::Insecure => "frames are not sealed".into(),
-        Keys::Sealed(ring) => {
+        Sealing::Insecure => "frames are not sealed".into(),
+        Sealing::Sealed(ring) => {
             let ids = ring.ids().map(|id| id.to_string());
             format!(
                 "{} seals, {} open",

@@ -7,17 +7,17 @@ use tokio::sync::{mpsc, oneshot};
 use utoipa::ToSchema;
 
 /// One thing asked.
-pub(crate) enum Request {
+pub(crate) enum ControlRequest {
     /// Read what is written again; the answer says what changed or why it was
     /// refused.
-    Read(For, Reply),
+    Read(ReloadScope, Reply),
     /// What a reload would do, as JSON; nothing is done.
     Diff(DiffReply),
 }
 
 /// What somebody who asked wants to be in force.
 #[derive(Debug)]
-pub(crate) enum For {
+pub(crate) enum ReloadScope {
     /// All that there is.
     All {
         /// Origins may leave, however many.
@@ -51,17 +51,17 @@ pub(crate) struct Diff {
 
 /// The way to the control loop.
 #[derive(Clone)]
-pub(crate) struct Requests(mpsc::Sender<Request>);
+pub(crate) struct Requests(mpsc::Sender<ControlRequest>);
 
 impl Requests {
-    pub(super) fn new(sender: mpsc::Sender<Request>) -> Self {
+    pub(super) fn new(sender: mpsc::Sender<ControlRequest>) -> Self {
         Self(sender)
     }
 
     /// Asks, and waits for the answer; nothing if the agent is ending.
     pub(crate) async fn ask<T>(
         &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> Request,
+        request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
     ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.0.send(request(reply)).await.ok()?;

@@ -1,7 +1,7 @@
 //! What of the agent's own file a running agent takes when it has changed, and what waits
 //! for a restart.
 
-use crate::config::{AgentConfig, Gossip};
+use crate::config::{AgentConfig, GossipConfig};
 
 /// Takes what it can.
 pub(super) fn take(old: &mut AgentConfig, new: AgentConfig) {
@@ -46,7 +46,7 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         removals_max_percent: _,
         defaults: _,
     } = new;
-    let Gossip {
+    let GossipConfig {
         bind,
         advertise,
         join,

@@ -14,7 +14,7 @@ pub(super) struct Signals {
 
 /// What one of them asks for.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asked {
+pub(super) enum Signalled {
     Reload,
     Leave,
 }
@@ -32,11 +32,11 @@ impl Signals {
     }
 
     /// The next one.
-    pub(super) async fn next(&mut self) -> Asked {
+    pub(super) async fn next(&mut self) -> Signalled {
         tokio::select! {
-            _ = self.hangup.recv() => Asked::Reload,
-            _ = self.terminate.recv() => Asked::Leave,
-            _ = self.interrupt.recv() => Asked::Leave,
+            _ = self.hangup.recv() => Signalled::Reload,
+            _ = self.terminate.recv() => Signalled::Leave,
+            _ = self.interrupt.recv() => Signalled::Leave,
         }
     }
 }

@@ -4,11 +4,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_probe::Trust;
 
-use crate::config::{AgentConfig, ConfigError, ConfigErrors, Look};
-use crate::files::{Files, Held, How, Kept, Read};
+use crate::config::{AgentConfig, ConfigError, ConfigErrors, FileStamp};
+use crate::files::{Files, HeldFile, How, LastGood, Read};
 use crate::keys;
 
 /// One reading of what has changed.
@@ -18,11 +18,11 @@ pub(crate) struct Reading {
     /// The origins files, if any was taken.
     pub(crate) read: Option<Read>,
     /// The keys, if their file was read.
-    pub(crate) keys: Option<Keys>,
+    pub(crate) keys: Option<Sealing>,
     /// The trusted certificates, if their file was read.
     pub(crate) trust: Option<Trust>,
     /// Files beside the origins files that do not count as they are.
-    pub(crate) held: Vec<Held>,
+    pub(crate) held: Vec<HeldFile>,
 }
 
 /// The files, and what they looked like.
@@ -41,7 +41,7 @@ impl Sources {
     /// All that keeps an agent from starting.
     pub(crate) fn start(
         file: &Path,
-        kept: impl FnOnce(&AgentConfig) -> Option<Kept>,
+        kept: impl FnOnce(&AgentConfig) -> Option<LastGood>,
     ) -> Result<(Self, Reading), ConfigErrors> {
         let agent = AgentConfig::load(file)?;
         let mut sources = Self {
@@ -105,10 +105,10 @@ impl Sources {
     pub(crate) fn read(&mut self, old: &AgentConfig, how: How) -> Result<Reading, ConfigErrors> {
         let asked = !matches!(how, How::Look | How::Told);
         let agent = if asked {
-            let before = Look::of(&old.file);
+            let before = FileStamp::of(&old.file);
             let agent = AgentConfig::load(&old.file)?;
             let read = self.files.read(&agent, how)?;
-            if before != Look::of(&old.file) {
+            if before != FileStamp::of(&old.file) {
                 return Err(being_written(&old.file).into());
             }
             (agent, read)
@@ -122,7 +122,7 @@ impl Sources {
             let keys = keys::load(key_file).map(drop).err();
             let trust = trust(&agent).map(drop).err();
             let errors = keys.into_iter().chain(trust);
-            held.extend(errors.map(|error| Held {
+            held.extend(errors.map(|error| HeldFile {
                 file: error.file.clone(),
                 errors: vec![error],
                 since_ms: crate::clock::wall_ms(),
@@ -173,16 +173,16 @@ fn trust(agent: &AgentConfig) -> Result<Trust, ConfigError> {
 #[derive(Debug, Default)]
 struct Single {
     path: Option<PathBuf>,
-    seen: Option<Look>,
-    fresh: Option<Look>,
-    held: Option<Held>,
+    seen: Option<FileStamp>,
+    fresh: Option<FileStamp>,
+    held: Option<HeldFile>,
 }
 
 impl Single {
     /// What it looks like now is what was read.
     fn take(&mut self, path: Option<&Path>) {
         self.path = path.map(Path::to_owned);
-        self.seen = path.map(Look::of);
+        self.seen = path.map(FileStamp::of);
         self.fresh = None;
     }
 
@@ -194,7 +194,7 @@ impl Single {
         asked: bool,
         load: impl FnOnce() -> Result<T, ConfigError>,
     ) -> Option<T> {
-        let look = path.map(Look::of);
+        let look = path.map(FileStamp::of);
         let same = self.seen == look && self.path.as_deref() == path;
         if !asked && same {
             self.fresh = None;
@@ -215,7 +215,7 @@ impl Single {
                 if self.held.as_ref().is_none_or(|held| held.errors != errors) {
                     let error = ConfigErrors(errors.clone());
                     tracing::error!("what was read before stays in force: {error}");
-                    self.held = Some(Held {
+                    self.held = Some(HeldFile {
                         file: path.map(Path::to_owned).unwrap_or_default(),
                         since_ms: crate::clock::wall_ms(),
                         has_last_good: true,

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::keys::Keys;
-use super::remark::{Broken, Remark};
+use super::keys::KeyValues;
+use super::remark::{ConvertError, Remark};
 
 /// Origins that one configuration may become: as many as an agent takes.
 const ORIGINS: usize = 500_000;
@@ -33,22 +33,22 @@ impl Program {
 /// What a configuration became.
 #[derive(Debug, Default)]
 pub(crate) struct Converted {
-    pub(crate) origins: Vec<Origin>,
+    pub(crate) origins: Vec<ConvertedOrigin>,
     /// In the order of their lines.
     pub(crate) remarks: Vec<Remark>,
 }
 
 /// One server of the other program.
 #[derive(Debug, Serialize)]
-pub(crate) struct Origin {
+pub(crate) struct ConvertedOrigin {
     /// What the proxy looks up.
     pub(crate) name: String,
     /// Where it stands in the other configuration.
     pub(crate) line: usize,
-    pub(crate) keys: Keys,
+    pub(crate) keys: KeyValues,
     /// Its checks, if there are several; `keys` has what they have in common.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) checks: Vec<Keys>,
+    pub(crate) checks: Vec<KeyValues>,
     /// Why it is written as comments, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) off: Option<String>,
@@ -71,9 +71,9 @@ impl Converted {
     /// # Errors
     ///
     /// There are more than an agent takes.
-    pub(super) fn add(&mut self, origin: Origin) -> Result<(), Broken> {
+    pub(super) fn add(&mut self, origin: ConvertedOrigin) -> Result<(), ConvertError> {
         if self.origins.len() >= ORIGINS {
-            return Err(Broken::new(
+            return Err(ConvertError::new(
                 origin.line,
                 format!("here the configuration has more than {ORIGINS} servers"),
                 "convert it in parts: one agent watches at most that many",

@@ -15,9 +15,9 @@ use super::remark::Remark;
 /// Keys and values, in the order in which they are written. Copies share them: one line
 /// may stand for thousands of servers.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Keys(Rc<Vec<(&'static str, Toml)>>);
+pub(crate) struct KeyValues(Rc<Vec<(&'static str, Toml)>>);
 
-impl Serialize for Keys {
+impl Serialize for KeyValues {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.iter())
     }
@@ -41,7 +41,7 @@ pub(super) fn add_header(headers: &mut Table, name: String, value: String) {
     before.push_str(&value);
 }
 
-impl Keys {
+impl KeyValues {
     /// Writes a key; what it was before is forgotten.
     pub(super) fn set(&mut self, key: &'static str, value: impl Into<Toml>) {
         let value = value.into();
@@ -85,7 +85,7 @@ impl Keys {
     }
 
     /// Writes how often is probed, and how long a probe may take.
-    pub(super) fn set_pace(&mut self, pace: &Pace, line: usize, said: &mut Vec<Remark>) {
+    pub(super) fn set_pace(&mut self, pace: &Timing, line: usize, said: &mut Vec<Remark>) {
         let timeout = pace.timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         if timeout != pace.timeout {
             said.push(Remark::new(
@@ -160,7 +160,7 @@ impl Keys {
 }
 
 #[cfg(test)]
-impl Keys {
+impl KeyValues {
     /// Some of them as an origins file has them, and those that are missing.
     pub(super) fn shown(&self, names: &[&str]) -> String {
         let shown = names.iter().map(|name| match self.get(name) {
@@ -173,7 +173,7 @@ impl Keys {
 
 /// How often is probed, and how long a probe may take.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Timing {
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
     pub(super) fast: Option<Duration>,

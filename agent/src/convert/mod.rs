@@ -19,7 +19,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 pub(crate) use self::converted::{Converted, Program};
-use self::keys::Keys;
+use self::keys::KeyValues;
 pub(crate) use self::remark::Remark;
 pub(crate) use self::write::file;
 use crate::config::{self, ConfigError, OriginDefaults, Source};
@@ -99,7 +99,7 @@ fn try_out(converted: &mut Converted, program: Program, path: &Path) {
         if origin.off.is_some() {
             continue;
         }
-        let Err(errors) = read(write::origin(origin, &Keys::default())) else {
+        let Err(errors) = read(write::origin(origin, &KeyValues::default())) else {
             continue;
         };
         let (what, help) = errors

@@ -25,13 +25,13 @@ impl Remark {
 
 /// A configuration that the program itself would refuse, or that cannot be read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Broken {
+pub(super) struct ConvertError {
     pub(super) line: usize,
     pub(super) what: String,
     pub(super) hint: String,
 }
 
-impl Broken {
+impl ConvertError {
     pub(super) fn new(line: usize, what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             line,

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::converted::{Converted, Origin, Program};
-use super::keys::Keys;
+use super::converted::{Converted, ConvertedOrigin, Program};
+use super::keys::KeyValues;
 use super::value::value;
 
 /// The whole file. What all origins have in common stands once, in `[defaults]`.
@@ -19,7 +19,7 @@ pub(crate) fn file(converted: &Converted, program: Program, from: &Path) -> Stri
     let common = common(&converted.origins);
     if common.iter().next().is_some() {
         text.push_str("\n[defaults]\n");
-        keys(&common, &Keys::default(), &mut text);
+        keys(&common, &KeyValues::default(), &mut text);
     }
     for origin in &converted.origins {
         text.push('\n');
@@ -43,7 +43,7 @@ pub(crate) fn file(converted: &Converted, program: Program, from: &Path) -> Stri
 }
 
 /// One origin's table, without what `[defaults]` says.
-pub(super) fn origin(origin: &Origin, common: &Keys) -> String {
+pub(super) fn origin(origin: &ConvertedOrigin, common: &KeyValues) -> String {
     let mut text = format!(
         "[[origin]]\nname = {}\n",
         value(&origin.name.clone().into())
@@ -57,7 +57,7 @@ pub(super) fn origin(origin: &Origin, common: &Keys) -> String {
 }
 
 /// Writes keys, but for those that are said already.
-fn keys(keys: &Keys, said_already: &Keys, text: &mut String) {
+fn keys(keys: &KeyValues, said_already: &KeyValues, text: &mut String) {
     for (key, said) in keys.iter() {
         if said_already.get(key) != Some(said) {
             let _ = writeln!(text, "{key} = {}", value(said));
@@ -67,12 +67,12 @@ fn keys(keys: &Keys, said_already: &Keys, text: &mut String) {
 
 /// What every origin says, if there are several. What is commented out counts too: it
 /// is to be right when the signs are taken away.
-fn common(origins: &[Origin]) -> Keys {
+fn common(origins: &[ConvertedOrigin]) -> KeyValues {
     let [first, rest @ ..] = origins else {
-        return Keys::default();
+        return KeyValues::default();
     };
     let mut common = match rest {
-        [] => Keys::default(),
+        [] => KeyValues::default(),
         _ => first.keys.clone(),
     };
     common.remove("address");

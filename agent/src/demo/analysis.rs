@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// One request at one origin, by the farm's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct FarmHit {
     /// Which origin.
     pub(crate) origin: u32,
     /// When it arrived, microseconds.
@@ -35,8 +35,8 @@ impl Window {
 
 /// All probes of a run, by origin and then by time.
 #[derive(Debug)]
-pub(crate) struct Log {
-    by_origin: Vec<Vec<Probe>>,
+pub(crate) struct FarmLog {
+    by_origin: Vec<Vec<FarmHit>>,
 }
 
 /// Two agents at one origin within one interval.
@@ -60,9 +60,9 @@ pub(crate) struct Takeover {
     pub(crate) detected_us: Option<u64>,
 }
 
-impl Log {
+impl FarmLog {
     /// Sorts what the farm saw.
-    pub(crate) fn new(origins: u32, probes: &[Probe]) -> Self {
+    pub(crate) fn new(origins: u32, probes: &[FarmHit]) -> Self {
         let mut by_origin = vec![Vec::new(); origins as usize];
         for probe in probes {
             if let Some(list) = by_origin.get_mut(probe.origin as usize) {
@@ -81,7 +81,7 @@ impl Log {
     }
 
     /// The probes of one origin, in order of time.
-    pub(crate) fn of(&self, origin: u32) -> &[Probe] {
+    pub(crate) fn of(&self, origin: u32) -> &[FarmHit] {
         &self.by_origin[origin as usize]
     }
 
@@ -142,7 +142,7 @@ impl Log {
     /// Origins that went unprobed for longer than `bound_us` at any time in
     /// the window, its end included.
     pub(crate) fn uncovered(&self, window: Window, bound_us: u64) -> u64 {
-        let gap_too_long = |list: &Vec<Probe>| {
+        let gap_too_long = |list: &Vec<FarmHit>| {
             let mut last = window.from_us;
             for probe in list.iter().filter(|probe| window.holds(probe.at_us)) {
                 if probe.at_us - last > bound_us {
@@ -182,11 +182,11 @@ impl Log {
     /// Origins whose last prober before `from_us` is another than their last
     /// before `to_us`.
     pub(crate) fn moved(&self, from_us: u64, to_us: u64) -> u64 {
-        let prober = |list: &[Probe], at_us: u64| {
+        let prober = |list: &[FarmHit], at_us: u64| {
             let cut = list.partition_point(|probe| probe.at_us < at_us);
             list[..cut].last().map(|probe| probe.who)
         };
-        let moved = |list: &&Vec<Probe>| prober(list, from_us) != prober(list, to_us);
+        let moved = |list: &&Vec<FarmHit>| prober(list, from_us) != prober(list, to_us);
         self.by_origin.iter().filter(moved).count() as u64
     }
 
@@ -220,17 +220,17 @@ mod tests {
 
     const S: u64 = 1_000_000;
 
-    fn log(probes: &[(u32, u64, u32)]) -> Log {
+    fn log(probes: &[(u32, u64, u32)]) -> FarmLog {
         let probes: Vec<_> = probes
             .iter()
-            .map(|&(origin, at_us, who)| Probe {
+            .map(|&(origin, at_us, who)| FarmHit {
                 origin,
                 at_us,
                 ended_us: at_us + 100,
                 who,
             })
             .collect();
-        Log::new(
+        FarmLog::new(
             1 + probes.iter().map(|probe| probe.origin).max().unwrap(),
             &probes,
         )
@@ -265,7 +265,7 @@ mod tests {
         let uncovered = |from_us, to_us| log.uncovered(Window { from_us, to_us }, 2 * S);
         assert_eq!(uncovered(S, 4 * S), 0);
         assert_eq!(uncovered(S, 6 * S), 1, "silent at the end");
-        let late = Log::new(1, &log.of(0)[1..]);
+        let late = FarmLog::new(1, &log.of(0)[1..]);
         assert_eq!(
             late.uncovered(
                 Window {

@@ -19,14 +19,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict;
 
-use self::analysis::{Log, Probe, Window, percentile};
-use self::pop::{Pop, USER_AGENT_OF_NODE};
-use self::progress::Progress;
-pub(crate) use self::report::Report;
-use self::tables::{Flip, Truth, Watcher};
+use self::analysis::{FarmHit, FarmLog, Window, percentile};
+use self::pop::{DemoPop, USER_AGENT_OF_NODE};
+use self::progress::TimeBar;
+pub(crate) use self::report::DemoReport;
+use self::tables::{FarmState, WatchedFlip, Watcher};
 use crate::clock;
 use crate::config::user_agent;
 
@@ -92,7 +92,7 @@ pub(crate) enum DemoError {
 }
 
 /// Plays the whole story.
-pub(crate) fn play(options: Options) -> Result<Report, DemoError> {
+pub(crate) fn play(options: Options) -> Result<DemoReport, DemoError> {
     let stage = Stage::build(options)?;
     stage.play()
 }
@@ -101,10 +101,10 @@ pub(crate) fn play(options: Options) -> Result<Report, DemoError> {
 struct Stage {
     options: Options,
     farm: Farm,
-    pop: Pop,
+    pop: DemoPop,
     watcher: Watcher,
     names: Vec<String>,
-    progress: Progress,
+    progress: TimeBar,
     interrupted: Arc<AtomicBool>,
     quiet: Duration,
     /// Removed when the story is over; declared last, so after the agents.
@@ -115,7 +115,7 @@ struct Stage {
 impl Stage {
     fn build(options: Options) -> Result<Self, DemoError> {
         let interrupted = watch_for_interrupts()?;
-        let progress = Progress::new(options.seconds);
+        let progress = TimeBar::new(options.seconds);
         progress.phase("starting the origins and the agents");
         // Every connection of the farm, and each agent's table.
         watchfire_origin::raise_open_files()?;
@@ -132,7 +132,7 @@ impl Stage {
             .tempdir()?;
         let tables = tmpfs_folder()?;
         let origins = origins_file(&farm, &names);
-        let mut pop = Pop::prepare(home.path(), tables.path(), options.nodes, &origins)?;
+        let mut pop = DemoPop::prepare(home.path(), tables.path(), options.nodes, &origins)?;
         for index in 0..options.nodes {
             pop.start(index)?;
         }
@@ -156,13 +156,13 @@ impl Stage {
         })
     }
 
-    fn play(mut self) -> Result<Report, DemoError> {
+    fn play(mut self) -> Result<DemoReport, DemoError> {
         self.progress
             .phase("waiting until every table knows every origin");
         self.settle()?;
         let settled_us = now_us();
         self.watcher
-            .board(|board| board.truth.fill(Some(Truth::Good)));
+            .board(|board| board.truth.fill(Some(FarmState::Good)));
         self.progress
             .phase("steady state: one probe per origin per second");
         self.wait(Duration::from_secs(2) + self.quiet)?;
@@ -275,14 +275,16 @@ impl Stage {
         let pause = Duration::from_secs(1) / u32::try_from(origins.len()).unwrap_or(1).max(1);
         for (index, &origin) in origins.iter().enumerate() {
             self.watcher
-                .board(|board| board.truth[origin as usize] = Some(Truth::Changing));
+                .board(|board| board.truth[origin as usize] = Some(FarmState::Changing));
             let range = origin..origin + 1;
             match to {
                 TableVerdict::Up => self.farm.clear_fault(range)?,
-                _ if index % 2 == 0 => self.farm.set_fault(range, Fault::Status(503))?,
-                _ => self.farm.set_fault(range, Fault::Reset(Phase::Request))?,
+                _ if index % 2 == 0 => self.farm.set_fault(range, OriginFault::Status(503))?,
+                _ => self
+                    .farm
+                    .set_fault(range, OriginFault::Reset(ExchangeStage::Request))?,
             }
-            let flip = Flip {
+            let flip = WatchedFlip {
                 origin,
                 set_us: now_us(),
                 to,
@@ -296,8 +298,8 @@ impl Stage {
             self.wait(Duration::from_millis(20))?;
         }
         let truth = match to {
-            TableVerdict::Up => Truth::Good,
-            _ => Truth::Bad,
+            TableVerdict::Up => FarmState::Good,
+            _ => FarmState::Bad,
         };
         self.watcher.board(|board| {
             for &origin in origins {
@@ -316,9 +318,9 @@ impl Stage {
             let Ok(shown) = shown else { continue };
             for (origin, (truth, shown)) in truth.iter().zip(shown).enumerate() {
                 let expected = match truth {
-                    Some(Truth::Good) => TableVerdict::Up,
-                    Some(Truth::Bad) => TableVerdict::Down,
-                    Some(Truth::Changing) | None => continue,
+                    Some(FarmState::Good) => TableVerdict::Up,
+                    Some(FarmState::Bad) => TableVerdict::Down,
+                    Some(FarmState::Changing) | None => continue,
                 };
                 if shown != expected {
                     let what = format!("the table of {} says {shown}", agent.name);
@@ -337,23 +339,23 @@ impl Stage {
         Ok(all.windows(2).all(|pair| pair[0] == pair[1]))
     }
 
-    fn log(&self) -> Log {
+    fn log(&self) -> FarmLog {
         let mut hits = Vec::new();
         self.farm.take_hits(&mut hits);
         let probes: Vec<_> = hits
             .iter()
-            .map(|hit| Probe {
+            .map(|hit| FarmHit {
                 origin: hit.origin,
                 at_us: hit.at_us,
                 ended_us: hit.ended_us,
                 who: hit.who,
             })
             .collect();
-        Log::new(self.options.origins, &probes)
+        FarmLog::new(self.options.origins, &probes)
     }
 
     /// Every probe by origin and time, in seconds from the kill.
-    fn write_trace(&self, file: &Path, log: &Log, killed_us: u64) -> std::io::Result<()> {
+    fn write_trace(&self, file: &Path, log: &FarmLog, killed_us: u64) -> std::io::Result<()> {
         let mut out = std::io::BufWriter::new(std::fs::File::create(file)?);
         writeln!(out, "origin,at_s,took_ms,agent")?;
         for (origin, name) in self.names.iter().enumerate() {
@@ -370,7 +372,7 @@ impl Stage {
         out.flush()
     }
 
-    fn judge(&self, log: &Log, times: &Times, killed: &str, tables_agree: bool) -> Report {
+    fn judge(&self, log: &FarmLog, times: &Times, killed: &str, tables_agree: bool) -> DemoReport {
         let interval_us = micros(INTERVAL);
         let near = |from_us| Window {
             from_us,
@@ -405,7 +407,7 @@ impl Stage {
             self.progress
                 .note(&format!("{}: {what}", self.names[*origin as usize]));
         }
-        Report {
+        DemoReport {
             nodes: self.options.nodes,
             origins: self.options.origins,
             probes: log.count(),
@@ -430,7 +432,7 @@ impl Stage {
 
     /// From the answer that completed fall or rise to the last table, for
     /// every flip that all tables showed.
-    fn flip_delays(&self, log: &Log) -> (u64, Vec<u64>) {
+    fn flip_delays(&self, log: &FarmLog) -> (u64, Vec<u64>) {
         let (seen, waiting) = self
             .watcher
             .board(|board| (board.seen.clone(), board.waiting.len()));
@@ -450,7 +452,7 @@ impl Stage {
     }
 
     /// The farm's number for an agent.
-    fn who(&self, log: &Log, node: &str) -> Option<u32> {
+    fn who(&self, log: &FarmLog, node: &str) -> Option<u32> {
         let agent = user_agent(USER_AGENT_OF_NODE, node);
         log.agents()
             .into_iter()

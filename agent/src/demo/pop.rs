@@ -22,12 +22,12 @@ const PORT_TRIES: usize = 16;
 const TABLE_NAMES: usize = 1_024;
 
 /// Agents on loopback, each with its folder.
-pub(crate) struct Pop {
-    agents: Vec<Agent>,
+pub(crate) struct DemoPop {
+    agents: Vec<DemoAgent>,
 }
 
 /// One agent.
-pub(crate) struct Agent {
+pub(crate) struct DemoAgent {
     /// Its node name.
     pub(crate) name: String,
     /// Its table's file.
@@ -37,7 +37,7 @@ pub(crate) struct Agent {
     process: Option<Child>,
 }
 
-impl Pop {
+impl DemoPop {
     /// Writes the files of so many agents into the folder; starts none.
     /// `tables` is a folder on a tmpfs.
     pub(crate) fn prepare(
@@ -75,7 +75,7 @@ impl Pop {
                 table = table.display(),
                 origins = origins_file.display(),
             )?;
-            agents.push(Agent {
+            agents.push(DemoAgent {
                 name,
                 table,
                 config,
@@ -86,7 +86,7 @@ impl Pop {
         Ok(Self { agents })
     }
 
-    pub(crate) fn agents(&self) -> &[Agent] {
+    pub(crate) fn agents(&self) -> &[DemoAgent] {
         &self.agents
     }
 
@@ -158,7 +158,7 @@ impl Pop {
     }
 }
 
-impl Drop for Pop {
+impl Drop for DemoPop {
     fn drop(&mut self) {
         for index in 0..self.agents.len() {
             // On the way out there is nobody left to tell.

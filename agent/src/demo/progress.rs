@@ -6,11 +6,11 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// A bar that fills with the time that was promised.
-pub(crate) struct Progress {
+pub(crate) struct TimeBar {
     bar: ProgressBar,
 }
 
-impl Progress {
+impl TimeBar {
     pub(crate) fn new(seconds: u64) -> Self {
         let bar = ProgressBar::new(seconds * 10);
         let style = ProgressStyle::with_template("{elapsed:>4} [{bar:24}] {prefix}  {msg}")

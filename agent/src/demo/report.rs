@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// The demo's result: the last line of `watchfire demo --json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct DemoReport {
     /// Agents, each a process.
     pub(crate) nodes: usize,
     /// Origins in the farm.
@@ -48,14 +48,14 @@ pub(crate) struct Report {
     pub(crate) tables_agree: bool,
 }
 
-impl Report {
+impl DemoReport {
     /// Whether the run was as it should be.
     pub(crate) fn is_good(&self) -> bool {
         self.wrong_verdicts == 0 && self.uncovered_checks == 0 && self.tables_agree
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for DemoReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let yes_no = |good: bool| if good { "yes" } else { "NO" };
         writeln!(f, "What the origins saw ({} probes)", self.probes)?;

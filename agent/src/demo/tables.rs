@@ -20,7 +20,7 @@ const SWEEP_EVERY: u32 = 50;
 
 /// What the farm does to an origin now, and so what a table may say of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Truth {
+pub(crate) enum FarmState {
     /// It answers: Down is wrong.
     Good,
     /// It fails: Up is wrong once the flip was seen.
@@ -31,7 +31,7 @@ pub(crate) enum Truth {
 
 /// One change of one origin, and when each table showed it.
 #[derive(Clone, Debug)]
-pub(crate) struct Flip {
+pub(crate) struct WatchedFlip {
     /// Which origin.
     pub(crate) origin: u32,
     /// When the farm changed it, microseconds.
@@ -42,7 +42,7 @@ pub(crate) struct Flip {
     pub(crate) seen_us: Vec<Option<u64>>,
 }
 
-impl Flip {
+impl WatchedFlip {
     /// When the last table showed it.
     pub(crate) fn seen_by_all_us(&self) -> Option<u64> {
         self.seen_us
@@ -56,13 +56,13 @@ impl Flip {
 
 /// What the watcher and the demo share.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
+pub(crate) struct DemoBoard {
     /// Truth by origin; the farm's doing.
-    pub(crate) truth: Vec<Option<Truth>>,
+    pub(crate) truth: Vec<Option<FarmState>>,
     /// Flips that are waited for.
-    pub(crate) waiting: Vec<Flip>,
+    pub(crate) waiting: Vec<WatchedFlip>,
     /// Flips that every table has shown.
-    pub(crate) seen: Vec<Flip>,
+    pub(crate) seen: Vec<WatchedFlip>,
     /// Origins that a table showed against the truth, with the last table
     /// and verdict.
     pub(crate) wrong: BTreeMap<u32, String>,
@@ -74,7 +74,7 @@ pub(crate) struct Board {
 
 /// A thread that reads all tables all the time.
 pub(crate) struct Watcher {
-    board: Arc<Mutex<Board>>,
+    board: Arc<Mutex<DemoBoard>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -82,10 +82,10 @@ pub(crate) struct Watcher {
 impl Watcher {
     /// Starts to watch these tables for these names.
     pub(crate) fn start(paths: Vec<PathBuf>, names: Vec<String>) -> Self {
-        let board = Arc::new(Mutex::new(Board {
+        let board = Arc::new(Mutex::new(DemoBoard {
             truth: vec![None; names.len()],
             skip: vec![false; paths.len()],
-            ..Board::default()
+            ..DemoBoard::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
@@ -100,7 +100,7 @@ impl Watcher {
     }
 
     /// Looks at or changes the board.
-    pub(crate) fn board<T>(&self, with: impl FnOnce(&mut Board) -> T) -> T {
+    pub(crate) fn board<T>(&self, with: impl FnOnce(&mut DemoBoard) -> T) -> T {
         with(
             &mut self
                 .board
@@ -137,7 +137,7 @@ fn look_up(reader: &Reader, name: &str) -> Option<TableVerdict> {
     Some(found.entry()?.verdict)
 }
 
-fn watch(paths: &[PathBuf], names: &[String], board: &Mutex<Board>, stop: &AtomicBool) {
+fn watch(paths: &[PathBuf], names: &[String], board: &Mutex<DemoBoard>, stop: &AtomicBool) {
     let mut readers: Vec<Option<Reader>> = paths.iter().map(|_| None).collect();
     let mut round = 0u32;
     while !stop.load(Ordering::Relaxed) {
@@ -158,7 +158,7 @@ fn watch(paths: &[PathBuf], names: &[String], board: &Mutex<Board>, stop: &Atomi
     }
 }
 
-fn look_for_flips(board: &mut Board, readers: &[Option<Reader>], names: &[String]) {
+fn look_for_flips(board: &mut DemoBoard, readers: &[Option<Reader>], names: &[String]) {
     let skip = board.skip.clone();
     for flip in &mut board.waiting {
         let name = &names[flip.origin as usize];
@@ -174,13 +174,13 @@ fn look_for_flips(board: &mut Board, readers: &[Option<Reader>], names: &[String
     }
     let (seen, waiting) = std::mem::take(&mut board.waiting)
         .into_iter()
-        .partition(|flip: &Flip| flip.seen_by_all_us().is_some());
+        .partition(|flip: &WatchedFlip| flip.seen_by_all_us().is_some());
     board.waiting = waiting;
-    board.seen.extend::<Vec<Flip>>(seen);
+    board.seen.extend::<Vec<WatchedFlip>>(seen);
 }
 
 /// Looks up every origin in every table for verdicts that cannot be right.
-fn sweep(board: &mut Board, readers: &[Option<Reader>], names: &[String]) {
+fn sweep(board: &mut DemoBoard, readers: &[Option<Reader>], names: &[String]) {
     let mut counted = false;
     let mut tally = [0; 3];
     for (table, reader) in readers.iter().enumerate() {
@@ -191,7 +191,8 @@ fn sweep(board: &mut Board, readers: &[Option<Reader>], names: &[String]) {
             let verdict = look_up(reader, name).unwrap_or_default();
             let wrong = matches!(
                 (board.truth[origin], verdict),
-                (Some(Truth::Good), TableVerdict::Down) | (Some(Truth::Bad), TableVerdict::Up)
+                (Some(FarmState::Good), TableVerdict::Down)
+                    | (Some(FarmState::Bad), TableVerdict::Up)
             );
             if wrong {
                 let what = format!("table {} says {verdict}", table + 1);

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 
 use self::carrier::Carrier;
 use self::spool::Spool;
-use crate::config::{Destination, Events};
+use crate::config::{Destination, EventsConfig};
 use crate::limits::{DELIVERY_GOODBYE, DELIVERY_RETRY, DELIVERY_RETRY_MOST};
 
 /// One destination, for who has events.
@@ -70,7 +70,7 @@ impl Drop for Posting {
 pub(crate) fn start(
     node: &str,
     state_dir: &Path,
-    events: &Events,
+    events: &EventsConfig,
     arrived: &(impl Fn(BTreeSet<String>) + Clone + Send + 'static),
 ) -> std::io::Result<(Vec<Post>, Vec<Posting>)> {
     let begin = |to: &Destination| {

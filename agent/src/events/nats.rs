@@ -15,7 +15,7 @@ use crate::limits::DELIVERY_ANSWER;
 
 /// See the module.
 pub(super) struct Nats {
-    config: config::Nats,
+    config: config::NatsConfig,
     /// While all goes well. After a failure it is made anew: an old one would still
     /// send what it had not, behind what comes next.
     stream: Option<Context>,
@@ -29,7 +29,7 @@ struct Named {
 }
 
 impl Nats {
-    pub(super) const fn new(config: config::Nats) -> Self {
+    pub(super) const fn new(config: config::NatsConfig) -> Self {
         Self {
             config,
             stream: None,

@@ -20,7 +20,7 @@ use crate::limits::{DELIVERY_ANSWER, DELIVERY_ASKED_MOST};
 
 /// See the module.
 pub(super) struct Webhook {
-    config: config::Webhook,
+    config: config::WebhookConfig,
     /// It asked to be left alone until then.
     not_before: Option<Instant>,
 }
@@ -35,7 +35,7 @@ impl From<String> for Refused {
 }
 
 impl Webhook {
-    pub(super) const fn new(config: config::Webhook) -> Self {
+    pub(super) const fn new(config: config::WebhookConfig) -> Self {
         Self {
             config,
             not_before: None,

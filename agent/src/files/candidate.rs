@@ -4,14 +4,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::content::{Good, Held};
-use crate::config::{ConfigError, Look, Named};
+use super::content::{Good, HeldFile};
+use crate::config::{ConfigError, FileStamp, Named};
 
 /// What may be in force of one file.
 pub(super) struct Candidate {
     pub(super) path: PathBuf,
     /// What it looked like, if it was looked at anew.
-    pub(super) seen: Option<Look>,
+    pub(super) seen: Option<FileStamp>,
     /// What it names, if it was read anew.
     pub(super) named: Option<Named>,
     /// Its content now, if it has changed and is good.
@@ -23,15 +23,15 @@ pub(super) struct Candidate {
     /// What leaves it was removed by name, and is meant.
     pub(super) by_name: bool,
     /// Why it does not count as it is.
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<HeldFile>,
     /// Why it did not count until now.
-    before: Option<Held>,
+    before: Option<HeldFile>,
     /// Not even its last good content counts.
     pub(super) out: bool,
 }
 
 impl Candidate {
-    pub(super) fn unchanged(path: PathBuf, old: Option<Good>, held: Option<Held>) -> Self {
+    pub(super) fn unchanged(path: PathBuf, old: Option<Good>, held: Option<HeldFile>) -> Self {
         Self {
             path,
             seen: None,
@@ -81,7 +81,7 @@ impl Candidate {
     /// It goes on with its last good content, if it has one.
     pub(super) fn hold(&mut self, errors: Vec<ConfigError>) {
         let same = self.before.as_ref().filter(|held| held.errors == errors);
-        self.held = Some(Held {
+        self.held = Some(HeldFile {
             file: self.path.clone(),
             since_ms: same.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
             has_last_good: self.old.is_some() && !self.out,

@@ -47,7 +47,7 @@ impl Good {
 
 /// A file that does not count as it is.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Held {
+pub(crate) struct HeldFile {
     pub(crate) file: PathBuf,
     pub(crate) errors: Vec<ConfigError>,
     /// Since when, milliseconds since 1970.

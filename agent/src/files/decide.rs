@@ -13,7 +13,7 @@ use super::quota;
 use crate::config::{AgentConfig, ConfigError, OriginSet, merge};
 
 /// The set, and what became of each file.
-pub(super) struct Decided {
+pub(super) struct Selection {
     pub(super) set: OriginSet,
     pub(super) candidates: Vec<Candidate>,
 }
@@ -25,13 +25,13 @@ pub(super) fn decide(
     agent: &AgentConfig,
     allow_removals: bool,
     judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
-) -> Decided {
+) -> Selection {
     quota::hold(&mut candidates, &agent.quotas);
     let mut set = settle_conflicts(&mut candidates, judge);
     if !allow_removals && guard(&mut candidates, &set, agent) {
         set = settle_conflicts(&mut candidates, judge);
     }
-    Decided { set, candidates }
+    Selection { set, candidates }
 }
 
 /// Puts the files together. Of two that contradict each other the one that had the

@@ -18,13 +18,13 @@ const HEAD: &str = "# last good content of ";
 
 /// A folder of last good contents.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct LastGood {
     folder: PathBuf,
     /// A failure was told.
     told: bool,
 }
 
-impl Kept {
+impl LastGood {
     /// Those of one node.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn what_was_kept_is_there_after_a_start_and_what_is_broken_is_not() {
         let dir = tempfile::tempdir().unwrap();
-        let mut kept = Kept::new(dir.path(), "a");
+        let mut kept = LastGood::new(dir.path(), "a");
         assert!(kept.load().is_empty());
         let (one, two) = (Path::new("/etc/one.toml"), Path::new("/etc/two.toml"));
         kept.store(one, "x = 1\n");
@@ -111,7 +111,7 @@ mod tests {
             (two.to_owned(), String::new()),
         ]);
         assert_eq!(kept.load(), expected);
-        assert!(Kept::new(dir.path(), "b").load().is_empty());
+        assert!(LastGood::new(dir.path(), "b").load().is_empty());
         kept.remove(two);
         kept.remove(two);
         fs::write(dir.path().join("a.origins/strange"), "x").unwrap();

@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 
 use self::candidate::Candidate;
 use self::content::Good;
-pub(crate) use self::content::Held;
-use self::decide::Decided;
-pub(crate) use self::kept::Kept;
-pub(crate) use self::own::{OwnFiles, Told, has};
+pub(crate) use self::content::HeldFile;
+use self::decide::Selection;
+pub(crate) use self::kept::LastGood;
+pub(crate) use self::own::{OwnFiles, OwnOrigins, has};
 use self::writers::Writers;
 use crate::config::{
-    AgentConfig, ConfigError, ConfigErrors, Look, Named, OriginDefaults, OriginSet, Skipped,
+    AgentConfig, ConfigError, ConfigErrors, FileStamp, Named, OriginDefaults, OriginSet, Skipped,
     Source, expand, skipped_line,
 };
 
@@ -67,22 +67,22 @@ pub(crate) enum How {
 /// What was read.
 pub(crate) struct Read {
     pub(crate) origins: OriginSet,
-    pub(crate) held: Vec<Held>,
+    pub(crate) held: Vec<HeldFile>,
     /// Files that somebody is writing: they are read when they are at rest.
     pub(crate) waiting: Vec<PathBuf>,
     /// What is in force of the agent's own files.
-    pub(crate) told: Told,
+    pub(crate) told: OwnOrigins,
 }
 
 /// What is remembered of a file.
 #[derive(Debug, Default)]
 struct Known {
     /// What it looked like when it was last taken or refused.
-    seen: Option<Look>,
+    seen: Option<FileStamp>,
     /// What it names, as that looked when it was last read.
     named: Named,
     good: Option<Good>,
-    held: Option<Held>,
+    held: Option<HeldFile>,
 }
 
 impl Known {
@@ -92,14 +92,14 @@ impl Known {
         self.held.is_some() || !self.named.is_empty()
     }
 
-    fn is_as_seen(&self, look: Look, named: &Named) -> bool {
+    fn is_as_seen(&self, look: FileStamp, named: &Named) -> bool {
         self.seen == Some(look) && self.named == *named
     }
 }
 
 /// A change that was seen and may not be at its end.
 struct Fresh {
-    look: Look,
+    look: FileStamp,
     /// What it named when it was last read, as that looks now.
     named: Named,
     /// Nothing for a file that no pattern names any more.
@@ -123,7 +123,7 @@ impl Fresh {
 
 /// Reads origins files, and remembers them.
 pub(crate) struct Files {
-    kept: Option<Kept>,
+    kept: Option<LastGood>,
     own: OwnFiles,
     known: BTreeMap<PathBuf, Known>,
     fresh: BTreeMap<PathBuf, Fresh>,
@@ -137,9 +137,9 @@ pub(crate) struct Files {
 
 impl Files {
     /// Knows no file yet but those that are kept.
-    pub(crate) fn new(agent: &AgentConfig, kept: Option<Kept>) -> Self {
+    pub(crate) fn new(agent: &AgentConfig, kept: Option<LastGood>) -> Self {
         let mut known = BTreeMap::new();
-        for (path, text) in kept.as_ref().map(Kept::load).unwrap_or_default() {
+        for (path, text) in kept.as_ref().map(LastGood::load).unwrap_or_default() {
             // One that no longer reads as it did is no help.
             if let Ok(good) = Good::of_text(&path, text.into(), &agent.defaults) {
                 known.insert(
@@ -310,9 +310,9 @@ impl Files {
         let all = named.chain(gone.iter().map(|path| (path, false)));
         for (path, is_named) in all {
             let look = if is_named {
-                Look::of(path)
+                FileStamp::of(path)
             } else {
-                Look::Missing
+                FileStamp::Missing
             };
             let known = self.known.get(path);
             let named = known.map(|known| known.named.now()).unwrap_or_default();
@@ -351,7 +351,7 @@ impl Files {
             let may_return = is_gone && how == How::Look && fresh.since.elapsed() < GONE_PATIENCE;
             // At the start what is not there is not waited for: there is
             // nothing to go on with meanwhile.
-            let never_was = how == How::Start && fresh.look == Look::Missing;
+            let never_was = how == How::Start && fresh.look == FileStamp::Missing;
             let mut all = std::iter::once(path.as_path()).chain(fresh.named.paths());
             let is_written = all.any(|path| self.writers.is_writing(path));
             if never_was || looked_twice && !may_return && !is_written {
@@ -433,12 +433,12 @@ impl Files {
     }
 
     /// Remembers what was decided, keeps what is good, and says what is not.
-    fn take(&mut self, decided: Decided, waiting: Vec<PathBuf>) -> Read {
+    fn take(&mut self, decided: Selection, waiting: Vec<PathBuf>) -> Read {
         let mut held = Vec::new();
         for candidate in decided.candidates {
             let path = candidate.path.clone();
             let before = self.known.remove(&path).unwrap_or_default();
-            say(&candidate, before.held.as_ref());
+            log(&candidate, before.held.as_ref());
             let in_force = candidate.in_force().cloned();
             let text = |good: &Option<Good>| good.as_ref().map(|good| Arc::clone(&good.text));
             if let Some(kept) = &mut self.kept {
@@ -474,12 +474,12 @@ impl Files {
     }
 
     /// What is in force of the agent's own files.
-    fn told(&self) -> Told {
+    fn told(&self) -> OwnOrigins {
         let in_force = |path: &Path| {
             let good = self.known.get(path)?.good.as_ref()?;
             Some(Arc::clone(&good.origins))
         };
-        Told {
+        OwnOrigins {
             added: in_force(&self.own.added),
             remote: in_force(&self.own.remote),
         }
@@ -493,7 +493,7 @@ fn folder_of(path: &Path) -> PathBuf {
 }
 
 /// A start has nothing to go on with if no file is any good.
-fn refuse_without_any_good(decided: &Decided) -> Result<(), ConfigErrors> {
+fn refuse_without_any_good(decided: &Selection) -> Result<(), ConfigErrors> {
     let candidates = &decided.candidates;
     if candidates.iter().any(|one| one.in_force().is_some()) {
         return Ok(());
@@ -507,7 +507,7 @@ fn refuse_without_any_good(decided: &Decided) -> Result<(), ConfigErrors> {
 }
 
 /// Says what is news about a file.
-fn say(candidate: &Candidate, before: Option<&Held>) {
+fn log(candidate: &Candidate, before: Option<&HeldFile>) {
     match (&candidate.held, before) {
         (Some(held), before) => {
             if before.is_some_and(|before| before.errors == held.errors) {

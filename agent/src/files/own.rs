@@ -35,14 +35,14 @@ impl OwnFiles {
 
 /// What is in force of them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct OwnOrigins {
     /// What was added at run time.
     pub(crate) added: Option<Arc<FileOrigins>>,
     /// What a control plane answered.
     pub(crate) remote: Option<Arc<FileOrigins>>,
 }
 
-impl Told {
+impl OwnOrigins {
     /// How many origins were added at run time, and how many a control plane told.
     pub(crate) fn counts(&self) -> [usize; 2] {
         [&self.added, &self.remote].map(|file| file.as_ref().map_or(0, |it| it.origins.len()))

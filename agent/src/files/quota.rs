@@ -4,13 +4,13 @@
 
 use super::candidate::Candidate;
 use super::content::Good;
-use crate::config::{ConfigError, Quotas, Usage};
+use crate::config::{ConfigError, QuotaUsage, Quotas};
 
 /// Holds files whose new content is over a tenant's quota.
 pub(super) fn hold(candidates: &mut [Candidate], quotas: &Quotas) {
     // All that counts now, by which each new content is judged: who asks for more
     // waits until there is room, and nobody who is within the quota waits for them.
-    let mut usage = Usage::default();
+    let mut usage = QuotaUsage::default();
     for candidate in candidates.iter() {
         count(&mut usage, candidate.counts_now(), quotas);
     }
@@ -30,14 +30,14 @@ pub(super) fn hold(candidates: &mut [Candidate], quotas: &Quotas) {
     }
 }
 
-fn discount(usage: &mut Usage, content: Option<&Good>) {
+fn discount(usage: &mut QuotaUsage, content: Option<&Good>) {
     for entry in content.iter().flat_map(|it| &it.origins.origins) {
         Quotas::discount(usage, entry);
     }
 }
 
 /// Counts a content. Gives what of it is over a quota.
-fn count(usage: &mut Usage, content: Option<&Good>, quotas: &Quotas) -> Option<ConfigError> {
+fn count(usage: &mut QuotaUsage, content: Option<&Good>, quotas: &Quotas) -> Option<ConfigError> {
     let origins = &content?.origins;
     let mut over = None;
     for entry in &origins.origins {

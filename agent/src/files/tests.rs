@@ -34,7 +34,7 @@ impl Bed {
                     [table]\npath = \"t\"\n[origins]\nfiles = [\"d/*.toml\"]\n";
         fs::write(&file, text).unwrap();
         let agent = AgentConfig::load(&file).unwrap();
-        let files = Files::new(&agent, Some(Kept::new(dir.path(), "a")));
+        let files = Files::new(&agent, Some(LastGood::new(dir.path(), "a")));
         Self { dir, agent, files }
     }
 
@@ -60,7 +60,7 @@ impl Bed {
 
     /// The agent ends and starts again.
     fn restart(&mut self) {
-        let kept = Kept::new(self.dir.path(), "a");
+        let kept = LastGood::new(self.dir.path(), "a");
         self.files = Files::new(&self.agent, Some(kept));
     }
 }

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use mio::Registry;
 use watchfire_core::io::{Event, Input, Published};
-use watchfire_host::{Effect, Probing};
+use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
 use super::glance;
 use super::log;
-use super::looks::Looking;
 use super::members::name_of;
-use super::observer::News;
+use super::observer::TableChange;
 use super::overrides;
+use super::queries::OpenQueries;
 use super::shell::{Ending, Flow, Shell};
 use super::status::Status;
 use super::upkeep::Upkeep;
@@ -23,15 +23,15 @@ use crate::clock;
 use crate::recorder::{self, Happening, Said};
 
 /// The hands of the loop.
-pub(super) struct Act {
-    looking: Looking,
+pub(super) struct Executor {
+    queries: OpenQueries,
     pub(super) upkeep: Upkeep,
 }
 
-impl Act {
+impl Executor {
     pub(super) fn new() -> Self {
         Self {
-            looking: Looking::default(),
+            queries: OpenQueries::default(),
             upkeep: Upkeep::new(),
         }
     }
@@ -52,19 +52,19 @@ impl Act {
                 Effect::BulkSend { conn, bytes } => shell.streams.send(conn, &bytes, registry),
                 Effect::BulkClose { conn } => shell.streams.close(conn, registry),
                 Effect::Probe(what) => probe(&mut shell.prober, what),
-                Effect::Looked { look, said } => {
-                    self.looking.over(look, &said, shell);
+                Effect::Queried { query, said } => {
+                    self.queries.over(query, &said, shell);
                 }
                 Effect::Published { check, what } => {
                     let now = clock::now();
                     let wall_ms = clock::wall_ms();
                     let catalogue = shell.host.catalogue();
                     match shell.observer.published(now, wall_ms, check, what) {
-                        Some(News::Turned { from, what }) => {
+                        Some(TableChange::Turned { from, what }) => {
                             let origins = catalogue.names_of(check).to_vec();
                             record(shell, wall_ms, check, origins, from, what);
                         }
-                        Some(News::TookOver) => {
+                        Some(TableChange::TookOver) => {
                             let origins = catalogue.all_names_of(check).cloned().collect();
                             shell.recorder.tell(Happening::TookOver(origins));
                         }
@@ -160,7 +160,7 @@ impl Act {
                 let names = shell.host.catalogue().all_names();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
-            Command::Look(name, reply) => self.looking.begin(&name, reply, shell),
+            Command::Query(name, reply) => self.queries.begin(&name, reply, shell),
             Command::Leave => shell.host.handle(now, Input::Leave),
             Command::Beat(reply) => drop(reply.send(shell.prober.statistics().oldest_beat())),
             // Whoever asked may be gone by now; then nobody reads the answer.
@@ -221,9 +221,9 @@ fn record_opinions(shell: &Shell, check: CheckId, said: Vec<(NodeId, Option<Vote
 }
 
 /// Tells the probe threads.
-fn probe(prober: &mut Prober, what: Probing) {
+fn probe(prober: &mut Prober, what: ProbeEffect) {
     match what {
-        Probing::Start {
+        ProbeEffect::Start {
             check: _,
             spec,
             tenant,
@@ -238,15 +238,15 @@ fn probe(prober: &mut Prober, what: Probing) {
             };
             prober.start_check(tenant, spec, start);
         }
-        Probing::Retarget {
+        ProbeEffect::Retarget {
             check: _,
             spec,
             tenant,
         } => prober.retarget(tenant, spec),
-        Probing::Stop(check) => prober.stop_check(check),
-        Probing::Attend(check) => prober.attend(check),
-        Probing::Hurry(hurry) => prober.set_hurry(hurry),
-        Probing::Ask {
+        ProbeEffect::Stop(check) => prober.stop_check(check),
+        ProbeEffect::Attend(check) => prober.attend(check),
+        ProbeEffect::Hurry(hurry) => prober.set_hurry(hurry),
+        ProbeEffect::Ask {
             check: _,
             spec,
             tenant,

@@ -20,7 +20,8 @@ use watchfire_wire::frame::OVERHEAD_BYTES;
 use super::datagrams::plain;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
-    BULK_LIFE, BULK_LIFE_MAX, BULK_OUTBOUND_BYTES, BULK_STRANGERS, BULK_STREAMS_PER_ADDRESS,
+    BULK_LIFETIME, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
+    BULK_STREAMS_PER_ADDRESS,
 };
 
 /// Tokens from here on are streams'.
@@ -36,7 +37,7 @@ const PIECE_BYTES: usize = 16 << 10;
 
 /// What came of a stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum StreamEvent {
     /// A whole frame.
     Frame(ConnId, Vec<u8>),
     /// The end, whatever its cause.
@@ -194,7 +195,7 @@ impl BulkStreams {
     }
 
     /// Reads and writes what an event says is ready.
-    pub(crate) fn ready(&mut self, token: Token, registry: &Registry, out: &mut Vec<Arrival>) {
+    pub(crate) fn ready(&mut self, token: Token, registry: &Registry, out: &mut Vec<StreamEvent>) {
         let Some(stream) = self.by_token.get_mut(&token) else {
             return;
         };
@@ -208,14 +209,14 @@ impl BulkStreams {
         let done = stream.closing && stream.is_drained();
         if alive.is_err() || done {
             self.remove(token, registry);
-            out.push(Arrival::Closed(conn));
+            out.push(StreamEvent::Closed(conn));
         }
     }
 
     /// Goes on reading where the last turn stopped. While
     /// [`has_unread`](Self::has_unread) says so, the loop must not sleep: the
     /// kernel tells of readiness once.
-    pub(crate) fn resume(&mut self, registry: &Registry, out: &mut Vec<Arrival>) {
+    pub(crate) fn resume(&mut self, registry: &Registry, out: &mut Vec<StreamEvent>) {
         for token in std::mem::take(&mut self.unread) {
             self.ready(token, registry, out);
         }
@@ -227,11 +228,11 @@ impl BulkStreams {
 
     /// Ends the streams whose time is up: on which nothing moved, or that take
     /// too long in all.
-    pub(crate) fn expire(&mut self, now: Time, registry: &Registry, out: &mut Vec<Arrival>) {
+    pub(crate) fn expire(&mut self, now: Time, registry: &Registry, out: &mut Vec<StreamEvent>) {
         for stream in self.by_token.values_mut() {
             if stream.first_frame_by.is_none() && stream.deadline <= now && stream.moved {
                 stream.moved = false;
-                stream.deadline = (now + BULK_LIFE).min(stream.last_deadline);
+                stream.deadline = (now + BULK_LIFETIME).min(stream.last_deadline);
             }
         }
         let late: Vec<_> = self
@@ -242,7 +243,7 @@ impl BulkStreams {
             .collect();
         for (token, conn) in late {
             self.remove(token, registry);
-            out.push(Arrival::Closed(conn));
+            out.push(StreamEvent::Closed(conn));
         }
     }
 
@@ -264,9 +265,9 @@ impl BulkStreams {
         if all >= BULK_ACCEPTED || from_peer >= BULK_STREAMS_PER_ADDRESS {
             return false;
         }
-        all < BULK_STRANGERS
+        all < BULK_NON_MEMBERS
             || known(peer)
-            || accepted().filter(|stream| !known(stream.peer)).count() < BULK_STRANGERS
+            || accepted().filter(|stream| !known(stream.peer)).count() < BULK_NON_MEMBERS
     }
 
     fn insert(&mut self, mut stream: Stream, registry: &Registry) -> Result<(), io::Error> {
@@ -313,8 +314,8 @@ impl Stream {
             sent: 0,
             closing: false,
             moved: false,
-            deadline: now + BULK_LIFE,
-            last_deadline: now + BULK_LIFE_MAX,
+            deadline: now + BULK_LIFETIME,
+            last_deadline: now + BULK_LIFETIME_MAX,
             first_frame_by: None,
         }
     }
@@ -377,7 +378,7 @@ impl Stream {
 
     /// Takes all whole frames that are there. The buffer grows with what
     /// arrived, never with what a length claims.
-    fn read(&mut self, out: &mut Vec<Arrival>) -> io::Result<Progress> {
+    fn read(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<Progress> {
         let mut piece = [0; PIECE_BYTES];
         for _ in 0..PIECES_PER_TURN {
             let ended = match self.socket.read(&mut piece) {
@@ -400,7 +401,7 @@ impl Stream {
         Ok(Progress::More)
     }
 
-    fn take_frames(&mut self, out: &mut Vec<Arrival>) -> io::Result<()> {
+    fn take_frames(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<()> {
         let mut taken = 0;
         while let Some(head) = self.inbound.get(taken..taken + LENGTH_BYTES) {
             let length = u32::from_le_bytes(head.try_into().expect("four bytes")) as usize;
@@ -414,7 +415,7 @@ impl Stream {
             let Some(frame) = self.inbound.get(start..start + length) else {
                 break;
             };
-            out.push(Arrival::Frame(self.conn, frame.to_vec()));
+            out.push(StreamEvent::Frame(self.conn, frame.to_vec()));
             self.first_frame_by = None;
             taken = start + length;
         }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use mio::Waker;
 use tokio::sync::oneshot;
-use watchfire_core::gate::Keys;
-use watchfire_core::overrides::{Decided, Refused, Request};
+use watchfire_core::gate::Sealing;
+use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest};
 use watchfire_host::OriginChange;
 use watchfire_probe::{Crowds, Trust};
 
 use super::glance::Glance;
-use super::looks;
 use super::overrides::OverrideStatus;
+use super::queries;
 use super::status::Status;
 use super::why::Why;
 use crate::limits::COMMANDS;
@@ -27,7 +27,7 @@ pub(crate) enum Command {
     /// The configured capacity changed.
     Capacity(u16),
     /// The POP's keys changed.
-    Keys(Keys),
+    Keys(Sealing),
     /// The certificates that checks trust changed.
     Trust(Trust),
     /// Hand over all checks, or take part again.
@@ -43,13 +43,13 @@ pub(crate) enum Command {
     /// An operator decides. The answer comes with the names that this agent
     /// does not know.
     Decide(
-        Request,
-        oneshot::Sender<Result<(Decided, Vec<String>), Refused>>,
+        DecisionRequest,
+        oneshot::Sender<Result<(Decided, Vec<String>), DecisionError>>,
     ),
     /// What operators decided: in force, or whatever is remembered.
     Overrides(bool, oneshot::Sender<Vec<OverrideStatus>>),
     /// Every member looks at this origin's check, and its probe's outcome is told.
-    Look(String, looks::Reply),
+    Query(String, queries::Reply),
     /// Members that operators put out.
     Evictions(oneshot::Sender<Vec<OverrideStatus>>),
     /// The names of all origins that are configured.

@@ -12,10 +12,10 @@ mod datagrams;
 pub(crate) mod generations;
 pub(crate) mod glance;
 mod log;
-mod looks;
 pub(crate) mod members;
 mod observer;
 pub(crate) mod overrides;
+mod queries;
 mod shell;
 mod sockets;
 pub(crate) mod status;
@@ -29,7 +29,7 @@ use std::thread::{self, JoinHandle};
 use mio::{Poll, Waker};
 use tokio::sync::{oneshot, watch};
 use watchfire_core::node::Node;
-use watchfire_core::overrides::Kept;
+use watchfire_core::overrides::KeptOverrides;
 use watchfire_host::{Host, OriginChange};
 use watchfire_probe::{Prober, Statistics};
 use watchfire_table::Writer;
@@ -38,9 +38,9 @@ use watchfire_wire::NodeId;
 use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
-pub(crate) use self::looks::Seen;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
+pub(crate) use self::queries::Seen;
 pub(crate) use self::shell::Ending;
 use self::shell::Shell;
 use self::turn::WAKER;
@@ -49,7 +49,7 @@ use crate::recorder::Recorder;
 
 /// Why the gossip thread could not start. Nothing was left running.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
+pub(crate) enum GossipError {
     #[error(transparent)]
     Bind(#[from] sockets::BindError),
     #[error("{0}")]
@@ -69,7 +69,7 @@ pub(crate) struct Gossip {
     /// The epoch that belongs on disk: a state, so that the last one wins.
     pub(crate) epoch: watch::Receiver<u64>,
     /// The decisions of operators that belong on disk.
-    pub(crate) kept: watch::Receiver<Arc<Kept>>,
+    pub(crate) kept: watch::Receiver<Arc<KeptOverrides>>,
     /// What the probe threads did.
     pub(crate) statistics: Statistics,
     /// How long news took.
@@ -90,7 +90,7 @@ impl Gossip {
         first: &OriginChange,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, GossipError> {
         let (udp, listener) = sockets::bind(config.gossip.bind)?;
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
@@ -103,7 +103,7 @@ impl Gossip {
         if let Some(why) = prober.fallback() {
             tracing::warn!("{why}");
         }
-        let table = table().map_err(StartError::Table)?;
+        let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::queue(waker);
         let mut host = Host::new(node, &config.name, table);
         host.configure(crate::clock::now(), first);
@@ -114,7 +114,7 @@ impl Gossip {
         let own = config.gossip.advertise;
         let expects_peers = config.gossip.join.iter().any(|seed| *seed != own);
         let (epoch_sender, epoch) = watch::channel(0);
-        let (kept_sender, kept) = watch::channel(Arc::new(Kept::default()));
+        let (kept_sender, kept) = watch::channel(Arc::new(KeptOverrides::default()));
         let (ending, ended) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("gossip".into())

@@ -63,7 +63,7 @@ struct Last {
 
 /// What was new in what the table was told of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum TableChange {
     /// A change of verdict, as this agent saw it.
     Turned {
         /// What it was; nothing if it was seen for the first time.
@@ -96,7 +96,7 @@ impl Observer {
         wall_ms: u64,
         check: CheckId,
         what: Option<Published>,
-    ) -> Option<News> {
+    ) -> Option<TableChange> {
         let Some(what) = what else {
             self.last.remove(&check);
             return None;
@@ -115,14 +115,14 @@ impl Observer {
         }
         let from = before.map(|before| before.verdict);
         if from.unwrap_or(Verdict::Unknown) == verdict {
-            return took_over.then_some(News::TookOver);
+            return took_over.then_some(TableChange::TookOver);
         }
         let age = Duration::from_millis(wall_ms.saturating_sub(what.since_ms));
         if before.is_some() && age < NEWS {
             let timing = &self.timings.transition_to_table;
             timing.observe(age.as_secs_f64());
         }
-        Some(News::Turned { from, what })
+        Some(TableChange::Turned { from, what })
     }
 
     /// These are no longer configured. Whoever is so again begins anew.
@@ -183,7 +183,10 @@ mod tests {
         let mut observer = Observer::new(ME, timings.clone());
         let mut see = |wall_ms, what| observer.published(Time::ZERO, wall_ms, CHECK, what);
         let first = see(1_000_000, word(Verdict::Up, OTHER, 500));
-        assert!(matches!(first, Some(News::Turned { from: None, .. })));
+        assert!(matches!(
+            first,
+            Some(TableChange::Turned { from: None, .. })
+        ));
         assert_eq!(see(1_000_000, word(Verdict::Up, ME, 500)), None);
         assert!(see(1_000_010, word(Verdict::Down, OTHER, 1_000_000)).is_some());
         assert_eq!(count(&timings.transition_to_table), "h_count 1");
@@ -211,7 +214,7 @@ mod tests {
         observer.event(at(400), &Event::Suspected(other));
         observer.event(at(900), &Event::Died(other));
         let news = observer.published(at(950), 0, CHECK, word(Verdict::Up, ME, 0));
-        assert_eq!(news, Some(News::TookOver));
+        assert_eq!(news, Some(TableChange::TookOver));
         assert_eq!(count(&timings.takeover_gap), "h_count 1");
     }
 }

@@ -10,7 +10,7 @@ use watchfire_host::Host;
 use watchfire_table::FileHome;
 
 use crate::clock;
-use crate::recorder::Decided;
+use crate::recorder::DecisionRecord;
 
 /// The last decision about one name: the shape of `watchfire origin list --json`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
@@ -56,7 +56,7 @@ pub(crate) struct OverridesStatus {
 
 impl OverrideStatus {
     /// One that was in force once.
-    pub(super) fn of_once(name: &str, decided: &Decided) -> Self {
+    pub(super) fn of_once(name: &str, decided: &DecisionRecord) -> Self {
         Self {
             name: name.to_owned(),
             op: decided.op.clone(),
@@ -146,10 +146,10 @@ pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
 }
 
 /// What is remembered of a decision; nothing of one about members.
-pub(super) fn to_remember(decision: &Decision, names: &[Arc<str>]) -> Option<Decided> {
+pub(super) fn to_remember(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
     let names = names.iter().filter(|name| member_of(name).is_none());
     let names: Vec<_> = names.map(ToString::to_string).collect();
-    (!names.is_empty()).then(|| Decided {
+    (!names.is_empty()).then(|| DecisionRecord {
         names,
         op: decision.op.as_str().to_owned(),
         who: decision.who.to_string(),

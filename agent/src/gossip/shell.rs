@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mio::Registry;
 use mio::net::TcpListener;
 use tokio::sync::watch;
-use watchfire_core::overrides::Kept;
+use watchfire_core::overrides::KeptOverrides;
 use watchfire_host::Host;
 use watchfire_probe::Prober;
 use watchfire_table::FileHome;
@@ -45,7 +45,7 @@ pub(super) struct Shell {
     pub(super) prober: Prober,
     pub(super) host: Host<FileHome>,
     pub(super) epoch: watch::Sender<u64>,
-    pub(super) kept: watch::Sender<Arc<Kept>>,
+    pub(super) kept: watch::Sender<Arc<KeptOverrides>>,
     /// Whether there is anybody to join.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,

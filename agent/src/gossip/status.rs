@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use watchfire_core::counters::Counter;
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_core::node::Node;
 use watchfire_core::swim::{Member, State};
 use watchfire_host::Host;
@@ -20,7 +20,7 @@ use super::overrides::{self, OverrideStatus, OverridesStatus};
 use super::shell::Shell;
 use crate::clock;
 use crate::config::ConfigErrors;
-use crate::files::Held;
+use crate::files::HeldFile;
 use crate::limits::ORIGIN_SERIES;
 use crate::names::NamesStatus;
 
@@ -250,7 +250,7 @@ pub(crate) struct HeldStatus {
 }
 
 impl HeldStatus {
-    pub(crate) fn of(held: &Held) -> Self {
+    pub(crate) fn of(held: &HeldFile) -> Self {
         Self {
             file: held.file.display().to_string(),
             why: ConfigErrors(held.errors.clone()).to_string(),
@@ -308,7 +308,7 @@ pub(crate) struct KeyStatus {
 
 impl KeysStatus {
     /// By what members say of themselves; `own` says what this node has.
-    pub(super) fn of<'a>(own: &Keys, members: impl Iterator<Item = &'a Member>) -> Self {
+    pub(super) fn of<'a>(own: &Sealing, members: impl Iterator<Item = &'a Member>) -> Self {
         let mut known: BTreeMap<u32, KeyStatus> = BTreeMap::new();
         let mut dead = BTreeMap::new();
         for member in members {

@@ -12,8 +12,8 @@ use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
 
-use super::act::Act;
-use super::bulk::Arrival;
+use super::act::Executor;
+use super::bulk::StreamEvent;
 use super::command::Command;
 use super::datagrams::Received;
 use super::shell::{Ending, Flow, Shell};
@@ -48,7 +48,7 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
         }
     }
     let mut events = Events::with_capacity(EVENTS);
-    let mut act = Act::new();
+    let mut act = Executor::new();
     let mut turn = Turn {
         commands,
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
@@ -98,7 +98,7 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
 struct Turn {
     commands: Receiver<Command>,
     buffer: FrameBuf,
-    arrivals: Vec<Arrival>,
+    arrivals: Vec<StreamEvent>,
     /// Readiness is told once, so what was not read to its end is remembered.
     udp_unread: bool,
     reports_unread: bool,
@@ -132,7 +132,7 @@ impl Turn {
 
     /// What keeps members alive first: datagrams, acks among them, and timers;
     /// then what the probes found, then bulk, then people.
-    fn work(&mut self, shell: &mut Shell, act: &mut Act, registry: &Registry) -> Flow {
+    fn work(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
         self.read_datagrams(shell, act, registry)?;
         self.tick(shell, act, registry)?;
         self.read_reports(shell, act, registry)?;
@@ -159,7 +159,7 @@ impl Turn {
         Ok(())
     }
 
-    fn tick(&mut self, shell: &mut Shell, act: &mut Act, registry: &Registry) -> Flow {
+    fn tick(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
         let now = clock::now();
         if self.udp_unread && now.since(self.ticked) < TICK_WHILE_UNREAD {
             return Ok(());
@@ -172,7 +172,12 @@ impl Turn {
         Ok(())
     }
 
-    fn read_datagrams(&mut self, shell: &mut Shell, act: &mut Act, registry: &Registry) -> Flow {
+    fn read_datagrams(
+        &mut self,
+        shell: &mut Shell,
+        act: &mut Executor,
+        registry: &Registry,
+    ) -> Flow {
         if !self.udp_unread {
             return Ok(());
         }
@@ -202,7 +207,7 @@ impl Turn {
         Ok(())
     }
 
-    fn read_streams(&mut self, shell: &mut Shell, act: &mut Act, registry: &Registry) -> Flow {
+    fn read_streams(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
         if shell.streams.has_unaccepted() {
             shell.accept(registry);
         }
@@ -215,7 +220,7 @@ impl Turn {
             match arrival {
                 // Its stream may be gone already: an answer and the end behind it
                 // are read together by whoever comes late to them.
-                Arrival::Frame(conn, frame) => {
+                StreamEvent::Frame(conn, frame) => {
                     let bytes = &mut self.buffer.as_mut_slice()[..frame.len()];
                     bytes.copy_from_slice(&frame);
                     let event = BulkEvent::Frame(bytes);
@@ -225,7 +230,7 @@ impl Turn {
                         shell.streams.close_unanswered(conn, registry);
                     }
                 }
-                Arrival::Closed(conn) => {
+                StreamEvent::Closed(conn) => {
                     let event = BulkEvent::Closed;
                     shell.host.handle(now, Input::Bulk { conn, event });
                 }
@@ -235,7 +240,7 @@ impl Turn {
         Ok(())
     }
 
-    fn read_reports(&mut self, shell: &mut Shell, act: &mut Act, registry: &Registry) -> Flow {
+    fn read_reports(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
         let allowance = Allowance::new();
         for count in 0..REPORTS_PER_TURN {
             if allowance.is_used_up(count) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use watchfire_core::overrides::POP;
-use watchfire_host::{Checks, Refusal, Together};
+use watchfire_host::{OriginChecks, Refusal, Together};
 use watchfire_probe::CheckSpec;
 use watchfire_table::Entry;
 use watchfire_wire::{CheckId, Unmeasured, Verdict};
@@ -14,7 +14,7 @@ use super::members::name_of;
 use super::overrides::OverrideStatus;
 use super::shell::Shell;
 use crate::names::NameStatus;
-use crate::recorder::{AnswerRecord, Decisions, ProbeRecord, Record};
+use crate::recorder::{AnswerRecord, DecisionHistory, ProbeRecord, Record};
 
 /// Why an origin has its verdict: the shape of `watchfire why --json`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
@@ -48,7 +48,7 @@ pub(crate) struct Why {
 impl Why {
     /// Makes it what was known then, milliseconds since 1970: by the last transition that
     /// is kept of before, and what operators had decided.
-    pub(crate) fn turn_back(&mut self, at_ms: u64, decisions: &Decisions) {
+    pub(crate) fn turn_back(&mut self, at_ms: u64, decisions: &DecisionHistory) {
         let in_force = |now: Option<OverrideStatus>, name: &str| {
             // What still is in force has been since it was decided.
             let still = now.filter(|it| it.at_ms <= at_ms);
@@ -134,8 +134,8 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Why> {
         .map(|id| of_check(name, *id, shell))
         .collect::<Option<_>>()?;
     let (decides, combine) = match checks {
-        Checks::One(_) => (all.pop()?, None),
-        Checks::Several(several) => {
+        OriginChecks::One(_) => (all.pop()?, None),
+        OriginChecks::Several(several) => {
             for (check, called) in all.iter_mut().zip(&several.called) {
                 check.called = Some(called.to_string());
             }
@@ -175,7 +175,10 @@ fn not_yet(all: &[CheckWhy]) -> Option<CheckWhy> {
 
 /// What is shown of an origin of one check from before it had a verdict.
 fn carried(name: &str, shell: &Shell) -> Option<Entry> {
-    let one = matches!(shell.host.catalogue().checks_of(name)?, Checks::One(_));
+    let one = matches!(
+        shell.host.catalogue().checks_of(name)?,
+        OriginChecks::One(_)
+    );
     shell.host.publisher().carried_by(name).filter(|_| one)
 }
 

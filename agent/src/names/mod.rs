@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 use watchfire_host::book::{Book, Judge};
-use watchfire_host::resolve::{News, Queries};
+use watchfire_host::resolve::{NameChange, Queries};
 use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::Families;
 
@@ -40,7 +40,7 @@ impl Names {
     /// comes by the receiver and is for [`hear`](Self::hear).
     pub(crate) fn start(
         config: &AgentConfig,
-    ) -> std::io::Result<(Self, mpsc::Receiver<Vec<News>>)> {
+    ) -> std::io::Result<(Self, mpsc::Receiver<Vec<NameChange>>)> {
         let (kept, remembered) = KeptNames::load(&config.state_dir, &config.name);
         let (resolver, news) = Resolver::start(&config.resolver, remembered.clone())?;
         let names = Self {
@@ -69,7 +69,7 @@ impl Names {
     /// Takes what became known, and says what of the origins changed by it.
     pub(crate) fn hear(
         &self,
-        news: Vec<News>,
+        news: Vec<NameChange>,
         origins: &mut Origins,
         judge: Judge<'_>,
     ) -> Option<OriginChange> {

@@ -1,4 +1,4 @@
-//! The resolver thread: asks the DNS what [`Names`] wants to know, and hands on what is
+//! The resolver thread: asks the DNS what [`NameCache`] wants to know, and hands on what is
 //! news. It waits for the network, and nobody waits for it.
 
 use std::collections::HashMap;
@@ -19,7 +19,9 @@ use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use watchfire_host::resolve::{Family, Known, Names, News, Queries, Remembered, Wanted};
+use watchfire_host::resolve::{
+    FamilyAnswer, NameCache, NameChange, Queries, Remembered, Resolution, Wanted,
+};
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
@@ -46,7 +48,7 @@ impl Resolver {
     pub(crate) fn start(
         config: &ResolverConfig,
         remembered: Remembered,
-    ) -> std::io::Result<(Self, mpsc::Receiver<Vec<News>>)> {
+    ) -> std::io::Result<(Self, mpsc::Receiver<Vec<NameChange>>)> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -54,7 +56,7 @@ impl Resolver {
         let (sender, news) = mpsc::channel(NEWS);
         let asked = Arc::new(Mutex::new(Queries::default()));
         let thread = Thread {
-            names: Names::new(config.times).remembering(remembered),
+            names: NameCache::new(config.times).remembering(remembered),
             servers: NameServers::new(config),
             asked: Arc::clone(&asked),
             news: sender,
@@ -85,11 +87,11 @@ impl Resolver {
 /// # Errors
 ///
 /// The runtime cannot be made.
-pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<Known> {
+pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<Resolution> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let mut names = Names::new(config.times);
+    let mut names = NameCache::new(config.times);
     names.want(Time::ZERO, &Wanted::from([(name.clone(), "".into())]));
     names.poll_query(Time::ZERO);
     let resolver = NameServers::new(config).now();
@@ -99,10 +101,10 @@ pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<
 }
 
 struct Thread {
-    names: Names,
+    names: NameCache,
     servers: NameServers,
     asked: Arc<Mutex<Queries>>,
-    news: mpsc::Sender<Vec<News>>,
+    news: mpsc::Sender<Vec<NameChange>>,
 }
 
 impl Thread {
@@ -131,7 +133,7 @@ impl Thread {
                     let (id, (v4, v6)) = match ended {
                         Ok(ended) => ended,
                         Err(error) => {
-                            let failed = Family::Failed("an unexpected error on our side".into());
+                            let failed = FamilyAnswer::Failed("an unexpected error on our side".into());
                             (error.id(), (failed.clone(), failed))
                         }
                     };
@@ -242,8 +244,13 @@ async fn lookup(
 }
 
 /// Asks for the addresses of both families.
-async fn ask(resolver: Asking, name: HostName) -> (Family, Family) {
-    let failed = |why: Arc<str>| (Family::Failed(Arc::clone(&why)), Family::Failed(why));
+async fn ask(resolver: Asking, name: HostName) -> (FamilyAnswer, FamilyAnswer) {
+    let failed = |why: Arc<str>| {
+        (
+            FamilyAnswer::Failed(Arc::clone(&why)),
+            FamilyAnswer::Failed(why),
+        )
+    };
     let resolver = match resolver {
         Ok(resolver) => resolver,
         Err(why) => return failed(why),
@@ -256,7 +263,7 @@ async fn ask(resolver: Asking, name: HostName) -> (Family, Family) {
     let found = match lookup(&resolver, &name, RecordType::SRV).await {
         Ok(found) => found,
         Err(error) if error.is_no_records_found() => {
-            let none = Family::Answered(Vec::new(), NEGATIVE);
+            let none = FamilyAnswer::Answered(Vec::new(), NEGATIVE);
             return (none.clone(), none);
         }
         Err(error) => return failed(error.to_string().into()),
@@ -266,7 +273,7 @@ async fn ask(resolver: Asking, name: HostName) -> (Family, Family) {
         RData::SRV(it) => Some((it.priority, it.target.to_string(), it.port)),
         _ => None,
     }));
-    let mut both = [(); 2].map(|()| Family::Answered(Vec::new(), lasts));
+    let mut both = [(); 2].map(|()| FamilyAnswer::Answered(Vec::new(), lasts));
     for (host, port) in hosts {
         let (v4, v6) = ask_host(&resolver, host, port).await;
         for (all, more) in both.iter_mut().zip([v4, v6]) {
@@ -290,7 +297,11 @@ fn preferred(records: impl Iterator<Item = (u16, String, u16)>) -> Vec<(String, 
     hosts.take(SERVICE_HOSTS).collect()
 }
 
-async fn ask_host(resolver: &[TokioResolver], name: String, port: u16) -> (Family, Family) {
+async fn ask_host(
+    resolver: &[TokioResolver],
+    name: String,
+    port: u16,
+) -> (FamilyAnswer, FamilyAnswer) {
     let of = |kind| {
         let asked = lookup(resolver, &name, kind);
         async move { family(asked.await.map(LookupIp::from), port) }
@@ -305,18 +316,18 @@ fn lasts(until: Instant) -> Duration {
     Duration::from_secs_f64(lasts.as_secs_f64().ceil())
 }
 
-fn family(answer: Result<LookupIp, NetError>, port: u16) -> Family {
+fn family(answer: Result<LookupIp, NetError>, port: u16) -> FamilyAnswer {
     match answer {
         Ok(found) => {
             let addresses = found.iter().map(|ip| SocketAddr::new(ip, port));
-            Family::Answered(addresses.collect(), lasts(found.valid_until()))
+            FamilyAnswer::Answered(addresses.collect(), lasts(found.valid_until()))
         }
-        Err(error) if error.is_no_records_found() => Family::Answered(Vec::new(), NEGATIVE),
-        Err(error) => Family::Failed(error.to_string().into()),
+        Err(error) if error.is_no_records_found() => FamilyAnswer::Answered(Vec::new(), NEGATIVE),
+        Err(error) => FamilyAnswer::Failed(error.to_string().into()),
     }
 }
 
-/// What there is not is asked for again as soon as [`Names`] will.
+/// What there is not is asked for again as soon as [`NameCache`] will.
 const NEGATIVE: Duration = Duration::MAX;
 
 #[cfg(test)]

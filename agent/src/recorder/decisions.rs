@@ -10,7 +10,7 @@ use crate::limits::DECISIONS;
 
 /// A decision about some names. In the history it is a line of its own.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Decided {
+pub(crate) struct DecisionRecord {
     /// Origins; an empty name is the POP itself.
     pub(crate) names: Vec<String>,
     /// auto, up, down, drain or freeze.
@@ -30,12 +30,12 @@ const NAMES_OF_LINE: usize = 256;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Decisions {
+pub(crate) struct DecisionHistory {
     /// One for each name that was decided of, in the order in which that was heard.
-    all: VecDeque<(Arc<str>, Arc<Decided>)>,
+    all: VecDeque<(Arc<str>, Arc<DecisionRecord>)>,
 }
 
-impl Decided {
+impl DecisionRecord {
     /// As the history has it.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
         self.names.chunks(NAMES_OF_LINE).map(|names| {
@@ -49,9 +49,9 @@ impl Decided {
     }
 }
 
-impl Decisions {
+impl DecisionHistory {
     /// Keeps a decision. At the limit the oldest give way.
-    pub(super) fn push(&mut self, mut decided: Decided) {
+    pub(super) fn push(&mut self, mut decided: DecisionRecord) {
         let names = std::mem::take(&mut decided.names);
         let decided = Arc::new(decided);
         let each = names
@@ -63,7 +63,7 @@ impl Decisions {
     }
 
     /// What was in force of a name then, milliseconds since 1970.
-    pub(crate) fn at(&self, name: &str, at_ms: u64) -> Option<&Decided> {
+    pub(crate) fn at(&self, name: &str, at_ms: u64) -> Option<&DecisionRecord> {
         let of_it = self.all.iter().filter(|(of, _)| **of == *name);
         let before = of_it.filter(|(_, it)| it.at_ms <= at_ms);
         // Heard later is not decided later: the POP may have been parted.
@@ -77,8 +77,8 @@ impl Decisions {
 mod tests {
     use super::*;
 
-    fn decided(names: &[&str], op: &str, at_ms: u64, until_ms: Option<u64>) -> Decided {
-        Decided {
+    fn decided(names: &[&str], op: &str, at_ms: u64, until_ms: Option<u64>) -> DecisionRecord {
+        DecisionRecord {
             names: names.iter().map(ToString::to_string).collect(),
             op: op.into(),
             who: "ann".into(),
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn what_was_in_force_at_a_moment_is_known_after_its_end() {
-        let mut decisions = Decisions::default();
+        let mut decisions = DecisionHistory::default();
         decisions.push(decided(&["a", "b"], "down", 10, None));
         decisions.push(decided(&["a"], "drain", 30, Some(40)));
         decisions.push(decided(&["a"], "auto", 20, None));
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_decision_about_more_than_is_kept_leaves_the_last_names() {
-        let mut decisions = Decisions::default();
+        let mut decisions = DecisionHistory::default();
         let names: Vec<String> = (0..=DECISIONS).map(|n| format!("o{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let all = decided(&names, "up", 1, None);

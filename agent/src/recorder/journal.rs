@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glob::Pattern;
 
-use super::packed::Packed;
+use super::packed::PackedRecord;
 use super::record::{Flapper, Record};
 use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
 use crate::pattern::fits;
@@ -26,7 +26,7 @@ pub(crate) struct Journal {
 #[derive(Debug)]
 struct Kept {
     number: u64,
-    record: Box<Packed>,
+    record: Box<PackedRecord>,
 }
 
 /// What is asked for.
@@ -46,7 +46,7 @@ impl Journal {
     /// Keeps a record, unless it is one that this version does not know how to. `sent`:
     /// to where events go, by this agent.
     pub(crate) fn push(&mut self, record: &Record, sent: bool) {
-        let Some(mut packed) = Packed::of(record) else {
+        let Some(mut packed) = PackedRecord::of(record) else {
             return;
         };
         packed.sent = sent;
@@ -143,7 +143,7 @@ impl Journal {
         (found, self.last)
     }
 
-    fn numbered(&self, number: u64, origin: &str) -> Option<&Packed> {
+    fn numbered(&self, number: u64, origin: &str) -> Option<&PackedRecord> {
         let of_it = self.by_origin.get(origin)?;
         let at = of_it
             .binary_search_by_key(&number, |kept| kept.number)
@@ -183,7 +183,7 @@ impl Journal {
         // What an allocation costs beside what it holds, a name, and what tables of
         // names have beside it.
         const NAME: usize = 48;
-        let each = size_of::<Packed>() + 16 + 2 * size_of::<Kept>();
+        let each = size_of::<PackedRecord>() + 16 + 2 * size_of::<Kept>();
         let entry = size_of::<(Arc<str>, VecDeque<Kept>)>() + 1;
         self.kept * each
             + self.order.capacity() * size_of::<(u64, Arc<str>)>()

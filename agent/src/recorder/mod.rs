@@ -24,14 +24,14 @@ use crossbeam::channel::{Receiver, Sender, after, bounded, never};
 use crossbeam::select;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
-pub(crate) use self::decisions::{Decided, Decisions};
+pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
 pub(crate) use self::journal::{Journal, Query};
 use self::lines::Lines;
 pub(crate) use self::probes::{AnswerRecord, ProbeRecord, told};
 pub(crate) use self::record::{Flapper, Record, Said};
-use self::told::Told;
+use self::told::LogLimiter;
 use crate::clock;
-use crate::config::Events;
+use crate::config::EventsConfig;
 use crate::events::{self, Post, Posting};
 use crate::limits::{HAPPENINGS, HISTORY_BYTES, RETOLD_MS, TRANSITIONS};
 
@@ -48,7 +48,7 @@ pub(crate) enum Happening {
     /// Events of these origins were delivered, at once or late.
     Arrived(BTreeSet<String>),
     /// An operator decided, here or at another member.
-    Decided(Decided),
+    Decided(DecisionRecord),
     /// A round of second opinions is over.
     Opinions(Box<(CheckId, Vec<Said>)>),
 }
@@ -81,7 +81,7 @@ pub(crate) struct Recorder {
 #[derive(Debug)]
 struct Shared {
     journal: Mutex<Journal>,
-    decisions: Mutex<Decisions>,
+    decisions: Mutex<DecisionHistory>,
     /// What found no room on its way to the thread.
     lost: AtomicU64,
     /// Events that found no room to wait for the file.
@@ -114,7 +114,7 @@ impl Recorder {
     pub(crate) fn start(
         node: &str,
         state_dir: &Path,
-        events: &Events,
+        events: &EventsConfig,
     ) -> std::io::Result<(Self, Recording)> {
         let history = state_dir.join(format!("{node}.history"));
         let (sender, receiver) = bounded(HAPPENINGS);
@@ -140,7 +140,7 @@ impl Recorder {
                 (lines, file.all)
             }),
             node: node.to_owned(),
-            told: Told::default(),
+            told: LogLimiter::default(),
             opinions: HashMap::new(),
         };
         let thread = std::thread::Builder::new()
@@ -170,7 +170,7 @@ impl Recorder {
     }
 
     /// What operators decided.
-    pub(crate) fn decisions(&self) -> MutexGuard<'_, Decisions> {
+    pub(crate) fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
         self.shared.decisions()
     }
 
@@ -191,7 +191,7 @@ impl Shared {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn decisions(&self) -> MutexGuard<'_, Decisions> {
+    fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
         let decisions = self.decisions.lock();
         decisions.unwrap_or_else(PoisonError::into_inner)
     }
@@ -202,7 +202,7 @@ struct Thread {
     shared: Arc<Shared>,
     history: Lines,
     events: Option<(Lines, bool)>,
-    told: Told,
+    told: LogLimiter,
     /// What was said of checks that have not turned since.
     opinions: HashMap<CheckId, Vec<Said>>,
 }
@@ -323,7 +323,7 @@ impl Thread {
                 latency_us: turned.latency_us,
                 opinions: opinions.clone(),
             };
-            self.say(&record, turned);
+            self.log(&record, turned);
             let event = record.json();
             let line = format!("{event}\n");
             if let Some((events, all)) = &mut self.events
@@ -359,7 +359,7 @@ impl Thread {
     }
 
     /// Who decided says it for the POP.
-    fn say(&mut self, record: &Record, turned: &Turned) {
+    fn log(&mut self, record: &Record, turned: &Turned) {
         if !turned.mine {
             tracing::debug!(
                 origin = record.origin,

@@ -9,7 +9,7 @@ use super::record::{Record, Said};
 
 /// A [`Record`], without its origin's name.
 #[derive(Debug)]
-pub(super) struct Packed {
+pub(super) struct PackedRecord {
     pub(super) at_ms: u64,
     since_ms: u64,
     check: CheckId,
@@ -28,7 +28,7 @@ pub(super) struct Packed {
 /// that nothing speaks of any more are forgotten.
 const OWNERS: usize = 1_024;
 
-impl Packed {
+impl PackedRecord {
     /// Nothing if it is not of the shape that this version writes.
     pub(super) fn of(record: &Record) -> Option<Self> {
         let check = check_of(&record.id)?;
@@ -124,7 +124,7 @@ mod tests {
                     said: "fail".into(),
                 }],
             };
-            let packed = Packed::of(&record).unwrap();
+            let packed = PackedRecord::of(&record).unwrap();
             assert_eq!(packed.unpack("shop-1"), record);
         }
     }
@@ -143,17 +143,17 @@ mod tests {
             latency_us: 0,
             opinions: Vec::new(),
         };
-        assert!(Packed::of(&record).is_none());
+        assert!(PackedRecord::of(&record).is_none());
         let id = format!("{}-e-1", CheckId([1; 16]));
         assert!(
-            Packed::of(&Record {
+            PackedRecord::of(&Record {
                 id: id.clone(),
                 ..record.clone()
             })
             .is_some()
         );
         assert!(
-            Packed::of(&Record {
+            PackedRecord::of(&Record {
                 id,
                 reason: "phase_of_moon".into(),
                 ..record

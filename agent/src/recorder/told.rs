@@ -8,7 +8,7 @@ use crate::limits::TRANSITION_LINES_PER_SECOND;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct LogLimiter {
     /// The second that is counted, since 1970.
     second: u64,
     lines: u32,
@@ -16,7 +16,7 @@ pub(super) struct Told {
     rest: BTreeMap<(String, String), u64>,
 }
 
-impl Told {
+impl LogLimiter {
     /// Whether a transition gets a line of its own; otherwise it is counted.
     pub(super) fn has_line(&mut self, at_ms: u64, to: &str, reason: &str) -> bool {
         let second = at_ms / 1_000;
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn few_have_lines_and_of_many_none_is_lost_to_the_counts() {
-        let mut told = Told::default();
+        let mut told = LogLimiter::default();
         let mut lines = 0;
         let mut counted = 0;
         for n in 0..10_000_u64 {

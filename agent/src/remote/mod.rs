@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use self::ask::Last;
 use crate::config::{ConfigError, ConfigErrors, Remote};
-use crate::files::Held;
+use crate::files::HeldFile;
 
 /// The thread that asks, as others see it.
 #[derive(Clone)]
@@ -26,18 +26,18 @@ struct Shared {
     /// What is to be asked, and how often that was said.
     wanted: Mutex<(Option<Remote>, u64)>,
     changed: Condvar,
-    heard: Mutex<Heard>,
+    heard: Mutex<RemoteState>,
 }
 
 /// How asking goes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct RemoteState {
     /// What is asked; nothing if nothing is configured.
     pub(crate) url: Option<String>,
     /// When it last answered well, milliseconds since 1970.
     pub(crate) answered_ms: Option<u64>,
     /// Why the last question brought nothing, if it did not.
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<HeldFile>,
 }
 
 impl Asker {
@@ -69,7 +69,7 @@ impl Asker {
     }
 
     /// How it goes.
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> RemoteState {
         lock(&self.0.heard).clone()
     }
 
@@ -82,7 +82,7 @@ impl Asker {
                     let outcome = last.ask(remote, &self.0.file);
                     self.remember(remote, outcome);
                 }
-                None => *lock(&self.0.heard) = Heard::default(),
+                None => *lock(&self.0.heard) = RemoteState::default(),
             }
             let every = remote.map_or(Duration::MAX, |remote| remote.every);
             let wanted = lock(&self.0.wanted);
@@ -98,9 +98,9 @@ impl Asker {
     fn remember(&self, remote: &Remote, outcome: Result<(), ConfigError>) {
         let mut heard = lock(&self.0.heard);
         if heard.url.as_ref() != Some(&remote.url) {
-            *heard = Heard {
+            *heard = RemoteState {
                 url: Some(remote.url.clone()),
-                ..Heard::default()
+                ..RemoteState::default()
             };
         }
         match outcome {
@@ -122,7 +122,7 @@ impl Asker {
                 let said = ConfigErrors(errors.clone());
                 tracing::error!("the URL of origins brings nothing new: {said}");
                 let before = heard.held.take();
-                heard.held = Some(Held {
+                heard.held = Some(HeldFile {
                     file: PathBuf::from(&remote.url),
                     errors,
                     since_ms: before.map_or_else(crate::clock::wall_ms, |held| held.since_ms),

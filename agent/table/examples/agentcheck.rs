@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use watchfire_table::agentcheck::{self, LINE_BYTES, Question, Told};
+use watchfire_table::agentcheck::{self, AgentCheckRequest, LINE_BYTES, SentStates};
 use watchfire_table::{Reader, WhenStale, monotonic_ns};
 
 /// A client that says nothing for so long is given up.
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Answers one client after the other, for ever.
 pub(crate) fn serve(listener: &TcpListener, table: &Reader, when_stale: WhenStale) {
-    let mut told = Told::default();
+    let mut told = SentStates::default();
     for client in listener.incoming() {
         // A client that fails is HAProxy's to notice: it asks again.
         let _ = client.and_then(|client| converse(client, table, when_stale, &mut told));
@@ -41,16 +41,16 @@ fn converse(
     mut client: TcpStream,
     table: &Reader,
     when_stale: WhenStale,
-    told: &mut Told,
+    told: &mut SentStates,
 ) -> std::io::Result<()> {
     client.set_read_timeout(Some(PATIENCE))?;
     let mut received = [0; LINE_BYTES];
     let mut length = 0;
     loop {
         match agentcheck::question(&received[..length]) {
-            Question::Incomplete => {}
-            Question::Bad => return client.write_all(agentcheck::BAD_ANSWER.as_bytes()),
-            Question::Name(name) => {
+            AgentCheckRequest::Incomplete => {}
+            AgentCheckRequest::Bad => return client.write_all(agentcheck::BAD_ANSWER.as_bytes()),
+            AgentCheckRequest::Name(name) => {
                 let found = table.get(name, monotonic_ns());
                 return client.write_all(told.answer(name, &found, when_stale).as_bytes());
             }

@@ -17,7 +17,7 @@ pub const LINE_BYTES: usize = NAME_BYTES + 2;
 
 /// Where a conversation stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question<'a> {
+pub enum AgentCheckRequest<'a> {
     /// The line has not ended yet: read on.
     Incomplete,
     /// The origin's name.
@@ -28,20 +28,20 @@ pub enum Question<'a> {
 
 /// Reads a question from everything received so far.
 #[must_use]
-pub fn question(received: &[u8]) -> Question<'_> {
+pub fn question(received: &[u8]) -> AgentCheckRequest<'_> {
     let Some(end) = received.iter().position(|&byte| byte == b'\n') else {
         return if received.len() < LINE_BYTES {
-            Question::Incomplete
+            AgentCheckRequest::Incomplete
         } else {
-            Question::Bad
+            AgentCheckRequest::Bad
         };
     };
     let line = &received[..end];
     let name = line.strip_suffix(b"\r").unwrap_or(line);
     if name.is_empty() || name.len() > NAME_BYTES {
-        return Question::Bad;
+        return AgentCheckRequest::Bad;
     }
-    Question::Name(name)
+    AgentCheckRequest::Name(name)
 }
 
 /// The answer to a question that names nothing: a remark, which changes no
@@ -58,15 +58,15 @@ pub const BAD_ANSWER: &str = "#not a name\n";
 /// question is a connection of its own, and two backends ask for one name
 /// alike): what was told to one is taken back from all who ask for the name,
 /// for as long as the process lives; one that starts again has to be told what
-/// its predecessor said ([`Told::again`]), for HAProxy remembers. So is a `down` of an
+/// its predecessor said ([`SentStates::again`]), for HAProxy remembers. So is a `down` of an
 /// origin that has left the table since: nobody else would ever end it.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct SentStates {
     drained: HashSet<Box<[u8]>>,
     down: HashSet<Box<[u8]>>,
 }
 
-impl Told {
+impl SentStates {
     /// Goes on where an earlier process was: these names were told to drain.
     #[must_use]
     pub fn again(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
@@ -175,22 +175,31 @@ mod tests {
 
     #[test]
     fn questions_are_lines_of_bounded_length() {
-        assert_eq!(question(b""), Question::Incomplete);
-        assert_eq!(question(b"orig"), Question::Incomplete);
-        assert_eq!(question(b"origin-7\n"), Question::Name(b"origin-7"));
-        assert_eq!(question(b"origin-7\r\nmore"), Question::Name(b"origin-7"));
-        assert_eq!(question(b"\n"), Question::Bad);
-        assert_eq!(question(&[b'x'; LINE_BYTES - 1]), Question::Incomplete);
-        assert_eq!(question(&[b'x'; LINE_BYTES]), Question::Bad);
+        assert_eq!(question(b""), AgentCheckRequest::Incomplete);
+        assert_eq!(question(b"orig"), AgentCheckRequest::Incomplete);
+        assert_eq!(
+            question(b"origin-7\n"),
+            AgentCheckRequest::Name(b"origin-7")
+        );
+        assert_eq!(
+            question(b"origin-7\r\nmore"),
+            AgentCheckRequest::Name(b"origin-7")
+        );
+        assert_eq!(question(b"\n"), AgentCheckRequest::Bad);
+        assert_eq!(
+            question(&[b'x'; LINE_BYTES - 1]),
+            AgentCheckRequest::Incomplete
+        );
+        assert_eq!(question(&[b'x'; LINE_BYTES]), AgentCheckRequest::Bad);
         let mut long = vec![b'x'; NAME_BYTES + 1];
         long.push(b'\n');
-        assert_eq!(question(&long), Question::Bad);
+        assert_eq!(question(&long), AgentCheckRequest::Bad);
     }
 
     #[test]
     fn a_fresh_tables_verdicts_are_told_whatever_a_stale_one_means() {
         for when in [WhenStale::Static, WhenStale::Open] {
-            let mut told = Told::default();
+            let mut told = SentStates::default();
             let mut answer = |verdict| told.answer(b"a", &of(verdict, FRESH), when);
             assert_eq!(answer(TableVerdict::Up), "up\n");
             assert_eq!(
@@ -207,7 +216,7 @@ mod tests {
 
     #[test]
     fn what_is_not_known_changes_nothing() {
-        let mut told = Told::default();
+        let mut told = SentStates::default();
         let mut answer = |lookup| told.answer(b"a", &lookup, WhenStale::Static);
         let unknown = answer(of(TableVerdict::Unknown, FRESH));
         assert!(unknown.starts_with("#unknown"), "{unknown}");
@@ -219,7 +228,7 @@ mod tests {
 
     #[test]
     fn what_was_told_of_an_origin_that_has_left_is_taken_back() {
-        let mut told = Told::default();
+        let mut told = SentStates::default();
         let gone = Lookup::NotInTable { freshness: FRESH };
         let mut answer = |name: &[u8], lookup| told.answer(name, &lookup, WhenStale::Static);
         assert!(answer(b"a", of(TableVerdict::Down, FRESH)).starts_with("down"));
@@ -234,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_stale_table_is_static_or_open_but_for_the_operators_word() {
-        let mut told = Told::default();
+        let mut told = SentStates::default();
         let mut answer = |verdict, when| told.answer(b"a", &of(verdict, STALE), when);
         for verdict in [TableVerdict::Up, TableVerdict::Down, TableVerdict::Draining] {
             assert!(answer(verdict, WhenStale::Static).starts_with('#'));
@@ -245,13 +254,13 @@ mod tests {
 
     #[test]
     fn a_successor_takes_back_what_was_told() {
-        let mut told = Told::default();
+        let mut told = SentStates::default();
         let draining = of(TableVerdict::Draining, FRESH);
         assert_eq!(
             told.answer(b"a", &draining, WhenStale::Static),
             "up 0% #draining\n"
         );
-        let mut again = Told::again(told.drained().map(<[u8]>::to_vec));
+        let mut again = SentStates::again(told.drained().map(<[u8]>::to_vec));
         let up = of(TableVerdict::Up, FRESH);
         assert_eq!(again.answer(b"a", &up, WhenStale::Static), "up 100%\n");
         assert_eq!(again.answer(b"b", &up, WhenStale::Static), "up\n");
@@ -259,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_drain_that_could_not_be_taken_back_is_not_told() {
-        let mut told = Told::default();
+        let mut told = SentStates::default();
         let draining = of(TableVerdict::Draining, FRESH);
         for number in 0..DRAINS_TOLD {
             let name = number.to_string();

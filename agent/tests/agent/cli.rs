@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::support::{Pop, watchfire};
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -98,7 +98,7 @@ fn check_probes_a_configured_origin_as_its_agent_would() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::Status(503)).unwrap();
+    farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     let pop = Pop::new(1);
     let agent = &pop.agents[0];
     let origin = |name: &str, addr: &str, more: &str| {
@@ -150,7 +150,7 @@ fn a_dump_shows_the_verdicts_and_names_that_are_asked_for() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::Status(503)).unwrap();
+    farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     let mut pop = Pop::new(1);
     let origin = |n: u32| {
         let address = farm.address(n);
@@ -248,9 +248,10 @@ fn check_tells_the_phases_and_the_reason() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(1..2, Fault::Status(503)).unwrap();
-    farm.set_fault(2..3, Fault::Reset(Phase::Request)).unwrap();
-    farm.set_fault(3..4, Fault::Refuse).unwrap();
+    farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
+    farm.set_fault(2..3, OriginFault::Reset(ExchangeStage::Request))
+        .unwrap();
+    farm.set_fault(3..4, OriginFault::Refuse).unwrap();
     for (index, code, outcome, reason) in [
         (0, 0, "pass", "passed"),
         (1, 1, "fail", "bad_status"),

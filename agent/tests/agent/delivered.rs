@@ -15,7 +15,7 @@ use crate::support::program::Running;
 use crate::support::tls::certificate;
 use crate::support::{Pop, free_addresses};
 use serde_json::Value;
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::Up;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -108,7 +108,7 @@ fn flip(farm: &Farm, origins: u32, lasts: Duration) {
     let mut round = 0;
     while Instant::now() < end {
         let first = round % origins;
-        farm.set_fault(first..(first + 3).min(origins), Fault::Status(503))
+        farm.set_fault(first..(first + 3).min(origins), OriginFault::Status(503))
             .unwrap();
         std::thread::sleep(Duration::from_millis(1_200));
         farm.clear_fault(first..(first + 3).min(origins)).unwrap();
@@ -269,7 +269,8 @@ fn the_last_event_of_an_origin_is_its_newest_though_an_older_one_comes_late() {
     let sick = (0..ORIGINS)
         .find(|&n| why(n)["probed_here"] == true)
         .unwrap();
-    farm.set_fault(sick..sick + 1, Fault::Status(503)).unwrap();
+    farm.set_fault(sick..sick + 1, OriginFault::Status(503))
+        .unwrap();
     wait("it is Down", &|| why(sick)["verdict"] == "down");
     assert!(alone.ask(&["drain"]).status.success());
     wait("it is handed over", &|| {

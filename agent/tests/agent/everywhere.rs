@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::{Agent, Pop};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::Up;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -67,7 +67,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
     }
     assert_eq!(seen.iter().filter(|it| it["decides"] == true).count(), 1);
 
-    farm.set_fault(0..1, Fault::Status(503)).unwrap();
+    farm.set_fault(0..1, OriginFault::Status(503)).unwrap();
     let (code, seen) = look(&pop.agents[1], "shop");
     assert_eq!(code, Some(1), "{seen:?}");
     for it in &seen {

@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Flags, Reader, monotonic_ns};
 
@@ -58,7 +58,7 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
     }
     pop.wait_for(Up, 4, PATIENCE);
     let before_ms = now_ms();
-    farm.set_fault(1..2, Fault::Status(503)).unwrap();
+    farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     pop.wait_for(Down, 1, PATIENCE);
     farm.clear_fault(1..2).unwrap();
     pop.wait_for(Up, 4, PATIENCE);

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -93,7 +93,7 @@ fn when_everything_turns_at_once_all_of_it_is_counted_and_little_is_said() {
             .collect()
     };
     let (before, probes_before, began) = (sent(&pop), farm.counts().requests, Instant::now());
-    farm.set_fault(0..CHECKS, Fault::Status(503)).unwrap();
+    farm.set_fault(0..CHECKS, OriginFault::Status(503)).unwrap();
     let took = pop.wait_for(Down, ORIGINS, PATIENCE);
     let (after, lasted) = (sent(&pop), began.elapsed());
     let probes = farm.counts().requests - probes_before;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::{Pop, scrape};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_wire::{Reason, Unmeasured};
 
@@ -66,7 +66,7 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     let listen = agent.serve_metrics("origins = [\"origin-1\"]\n");
     agent.start();
     pop.wait_for(Up, 20, PATIENCE);
-    farm.set_fault(3..4, Fault::Status(503)).unwrap();
+    farm.set_fault(3..4, OriginFault::Status(503)).unwrap();
     pop.wait_for(Down, 1, PATIENCE);
 
     let page = scrape(listen, "text/plain");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::browser::Browser;
 use crate::support::{Pop, scrape};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -116,7 +116,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     );
 
     // What happens is shown without being asked for.
-    farm.set_fault(0..1, Fault::Status(503)).unwrap();
+    farm.set_fault(0..1, OriginFault::Status(503)).unwrap();
     pop.wait_for(Down, 1, PATIENCE);
     let turned = Instant::now();
     browser.wait(
@@ -214,7 +214,7 @@ fn twenty_thousand_origins_are_shown_searched_and_told_soon() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(0..3, Fault::Status(503)).unwrap();
+    farm.set_fault(0..3, OriginFault::Status(503)).unwrap();
     // Many names share a check, so that it is the names that cost something here.
     let mut origins = String::from("[defaults]\npath = \"/health\"\ninterval = \"1s\"\n");
     for n in 0..MANY {

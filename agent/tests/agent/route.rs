@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
-use watchfire_origin::{Farm, FarmOptions, Fault, Hit, now_us};
+use watchfire_origin::{Farm, FarmOptions, Hit, OriginFault, now_us};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::{ProxyProcess, free_port, has_nginx_with_lua};
 
@@ -68,7 +68,8 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
             }
         });
         std::thread::sleep(Duration::from_secs(2));
-        farm.set_fault(0..FAILING, Fault::Status(503)).unwrap();
+        farm.set_fault(0..FAILING, OriginFault::Status(503))
+            .unwrap();
         let failed_us = now_us();
         pop.wait_for(Down, FAILING as usize, PATIENCE);
         std::thread::sleep(Duration::from_secs(1));

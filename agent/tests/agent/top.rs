@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop, WATCHFIRE};
-use watchfire_origin::{Farm, FarmOptions, Fault};
+use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -152,7 +152,7 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     terminal.wait_for("live");
 
     // What happens is shown without being asked for.
-    farm.set_fault(2..3, Fault::Status(503)).unwrap();
+    farm.set_fault(2..3, OriginFault::Status(503)).unwrap();
     pop.wait_for(Down, 1, PATIENCE);
     terminal.wait_for("up -> ✕ down");
     terminal.wait_for("> shop-2");

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::support::Pop;
-use watchfire_origin::{Farm, FarmOptions, Fault, Phase};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Reader, TableVerdict};
 use watchfire_testkit::SeededRng;
@@ -18,11 +18,14 @@ const ORIGINS: u32 = 24;
 const ASKED: usize = 50;
 
 /// What an origin does, and what is then said of it.
-const FAULTS: [(Fault, Reason); 4] = [
-    (Fault::Status(503), Reason::BadStatus),
-    (Fault::Junk, Reason::NotHttp),
-    (Fault::Close(Phase::Request), Reason::ClosedEarly),
-    (Fault::Hang, Reason::FirstByteTimeout),
+const FAULTS: [(OriginFault, Reason); 4] = [
+    (OriginFault::Status(503), Reason::BadStatus),
+    (OriginFault::Junk, Reason::NotHttp),
+    (
+        OriginFault::Close(ExchangeStage::Request),
+        Reason::ClosedEarly,
+    ),
+    (OriginFault::Hang, Reason::FirstByteTimeout),
 ];
 
 /// Time for a change to be in every table: three probes that time out, second opinions,
@@ -105,7 +108,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     while begin.elapsed() < lasts() {
         std::thread::sleep(pace);
         let n = rng.index(ORIGINS as usize);
-        let (from_ms, fault): (u64, Option<(Fault, Reason)>) = since[n];
+        let (from_ms, fault): (u64, Option<(OriginFault, Reason)>) = since[n];
         let to_ms = now_ms();
         if to_ms < from_ms + 2 * SETTLED_MS {
             continue;

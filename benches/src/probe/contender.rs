@@ -9,7 +9,7 @@ use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckDraft};
 
 /// Which kind of check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum BenchKind {
     /// Half-open TCP.
     Tcp,
     /// A new connection, a request, its response.
@@ -29,7 +29,7 @@ pub(super) enum Contender {
 
 /// What a contender is to do.
 #[derive(Clone, Debug)]
-pub(super) struct Load {
+pub(super) struct Workload {
     pub(super) targets: Vec<SocketAddrV4>,
     pub(super) in_flight: usize,
     pub(super) duration: Duration,
@@ -39,7 +39,7 @@ pub(super) struct Load {
 
 /// What a contender did.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct ContenderRun {
     pub(super) probes: u64,
     pub(super) failed: u64,
     pub(super) cpu_us: u64,
@@ -55,20 +55,24 @@ pub(super) struct Instructions {
 }
 
 impl Contender {
-    pub(super) fn run(self, kind: Kind, load: &Load) -> Result<Run, Box<dyn Error>> {
+    pub(super) fn run(
+        self,
+        kind: BenchKind,
+        load: &Workload,
+    ) -> Result<ContenderRun, Box<dyn Error>> {
         match self {
             Self::Floor => {
                 let report = floor::run(&FloorOptions {
                     kind: match kind {
-                        Kind::Tcp => FloorKind::TcpHalfOpen,
-                        Kind::Http => FloorKind::Http,
+                        BenchKind::Tcp => FloorKind::TcpHalfOpen,
+                        BenchKind::Http => FloorKind::Http,
                     },
                     targets: &load.targets,
                     in_flight: load.in_flight,
                     duration: load.duration,
                     request: REQUEST,
                 })?;
-                Ok(Run {
+                Ok(ContenderRun {
                     probes: report.probes,
                     failed: report.failed,
                     cpu_us: report.cpu_us,
@@ -97,7 +101,7 @@ impl Contender {
 }
 
 /// The engine as it runs in production, in a closed loop.
-fn engine(kind: Kind, reuse: bool, load: &Load) -> Result<Run, Box<dyn Error>> {
+fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun, Box<dyn Error>> {
     let result = watchfire_probe::bench(
         BenchOptions {
             specs: (load.targets.iter())
@@ -116,7 +120,7 @@ fn engine(kind: Kind, reuse: bool, load: &Load) -> Result<Run, Box<dyn Error>> {
         },
         |_| {},
     )?;
-    Ok(Run {
+    Ok(ContenderRun {
         probes: result.probes,
         failed: result.failed + result.not_measured,
         cpu_us: (result.cpu_us_per_probe * result.probes as f64) as u64,
@@ -133,7 +137,7 @@ const REQUEST: &[u8] =
     b"GET /health HTTP/1.1\r\nHost: 127.40.0.1:40000\r\nUser-Agent: watchfire/0.1.0\r\n\
     Accept: */*\r\nConnection: close\r\n\r\n";
 
-impl Kind {
+impl BenchKind {
     pub(super) fn spec(self, target: SocketAddrV4, reuse: bool) -> CheckDraft {
         match self {
             Self::Tcp => CheckDraft::tcp(target.into()),
@@ -155,7 +159,7 @@ impl Kind {
     }
 }
 
-impl Run {
+impl ContenderRun {
     pub(super) fn cpu_us_each(&self) -> f64 {
         self.cpu_us as f64 / self.probes as f64
     }

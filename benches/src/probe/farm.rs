@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use watchfire_origin::{Farm, FarmOptions, Fault, Listen};
+use watchfire_origin::{Farm, FarmOptions, Listen, OriginFault};
 
 /// Address of the first origin.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 40, 0, 1);
@@ -98,7 +98,7 @@ pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dy
         if let &[origins, from, to] = &*words? {
             for origin in 0..origins {
                 let after = from + origin * (to - from) / origins;
-                farm.set_fault(origin..origin + 1, Fault::SlowFirstByte(after))?;
+                farm.set_fault(origin..origin + 1, OriginFault::SlowFirstByte(after))?;
             }
         }
         println!("{}", farm.counts().requests);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use watchfire_origin::KernelCounts;
 use watchfire_testkit::ProxyProcess;
 
-use super::contender::{Kind, Run};
+use super::contender::{BenchKind, ContenderRun};
 use super::farm::FarmProcess;
 
 /// Longest that it may take to read its configuration.
@@ -26,7 +26,7 @@ impl HaProxy {
     /// Starts one thread of it on the calling thread's core, with a check of
     /// every origin of the farm, `rate_per_s` in all.
     pub(super) fn start(
-        kind: Kind,
+        kind: BenchKind,
         farm: &FarmProcess,
         origins: u32,
         rate_per_s: u32,
@@ -40,7 +40,7 @@ impl HaProxy {
              timeout client 5s\n timeout check 2s\nbackend farm\n",
             stats.display()
         );
-        if kind == Kind::Http {
+        if kind == BenchKind::Http {
             config.push_str(" option httpchk GET /health\n");
         }
         for origin in 0..origins {
@@ -59,7 +59,7 @@ impl HaProxy {
     /// Waits for its first check: ten thousand servers take a slow machine seconds to read.
     pub(super) fn wait_until_it_checks(
         &mut self,
-        kind: Kind,
+        kind: BenchKind,
         farm: &mut FarmProcess,
     ) -> Result<(), Box<dyn Error>> {
         let deadline = Instant::now() + READING_MOST;
@@ -74,10 +74,10 @@ impl HaProxy {
     /// Watches it for `window`.
     pub(super) fn watch(
         &mut self,
-        kind: Kind,
+        kind: BenchKind,
         farm: &mut FarmProcess,
         window: Duration,
-    ) -> Result<Run, Box<dyn Error>> {
+    ) -> Result<ContenderRun, Box<dyn Error>> {
         self.process.ensure_running()?;
         let cpu_before = self.cpu_us()?;
         let (kernel_before, requests_before) = (KernelCounts::read()?, farm.requests()?);
@@ -88,10 +88,10 @@ impl HaProxy {
         let requests = farm.requests()? - requests_before;
         let wall_us = began.elapsed().as_micros() as u64;
         let probes = match kind {
-            Kind::Tcp => kernel.answered(),
-            Kind::Http => requests,
+            BenchKind::Tcp => kernel.answered(),
+            BenchKind::Http => requests,
         };
-        Ok(Run {
+        Ok(ContenderRun {
             probes,
             failed: 0,
             cpu_us,

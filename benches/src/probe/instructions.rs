@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gettid};
 
-use super::contender::{Contender, Instructions, Kind, Load};
+use super::contender::{BenchKind, Contender, Instructions, Workload};
 
 /// A `perf stat` that watches threads until it is read.
 pub(super) struct Watch {
@@ -51,7 +51,7 @@ impl Watch {
 
 /// Instructions in user space per probe, counted by callgrind: the difference
 /// of a long and a short run, so that the start counts for nothing.
-pub(super) fn by_callgrind(contender: Contender, kind: Kind, load: &Load) -> Option<u64> {
+pub(super) fn by_callgrind(contender: Contender, kind: BenchKind, load: &Workload) -> Option<u64> {
     let (short_run, long_run) = (SHORT_RUN, LONG_RUN);
     let short = callgrind(contender, kind, load, short_run)?;
     let long = callgrind(contender, kind, load, long_run)?;
@@ -70,9 +70,9 @@ pub(crate) fn once(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn
     };
     let contender = Contender::from_word(&word()?).ok_or("floor, engine or engine-reuse")?;
     let kind = if word()? == "tcp" {
-        Kind::Tcp
+        BenchKind::Tcp
     } else {
-        Kind::Http
+        BenchKind::Http
     };
     let duration = Duration::from_millis(word()?.parse()?);
     let first: SocketAddrV4 = word()?.parse()?;
@@ -80,7 +80,7 @@ pub(crate) fn once(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn
     let in_flight = word()?.parse()?;
     let target =
         |n: u32| SocketAddrV4::new(Ipv4Addr::from_bits(first.ip().to_bits() + n), first.port());
-    let load = Load {
+    let load = Workload {
         targets: (0..count).map(target).collect(),
         in_flight,
         duration,
@@ -95,7 +95,12 @@ struct Counted {
     probes: u64,
 }
 
-fn callgrind(contender: Contender, kind: Kind, load: &Load, run: Duration) -> Option<Counted> {
+fn callgrind(
+    contender: Contender,
+    kind: BenchKind,
+    load: &Workload,
+    run: Duration,
+) -> Option<Counted> {
     let targets = load.targets.len().min(TARGETS);
     let output = Command::new("timeout")
         .args(["-s", "KILL", "60", "valgrind", "--tool=callgrind"])

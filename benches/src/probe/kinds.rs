@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use watchfire_probe::{CheckDraft, Kind};
 use watchfire_probe_core::TlsSpec;
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
 use watchfire_testkit::ProxyProcess;
 
 use super::datagrams::HERE;
 use super::pairs::{median, ratio};
-use super::report::Report;
+use super::report::BenchReport;
 use super::{datagrams, room, schedule};
 
 /// Probes a second: what a busy server has, and each server here can answer.
@@ -33,12 +33,12 @@ type Row = (
     &'static str,
     &'static str,
     SocketAddr,
-    Vec<(&'static str, Value)>,
+    Vec<(&'static str, KeyValue)>,
 );
 
 /// Measures each kind in turn, so many times.
 pub(super) fn measure(
-    report: &mut Report,
+    report: &mut BenchReport,
     core: usize,
     rounds: usize,
 ) -> Result<(), Box<dyn Error>> {
@@ -70,15 +70,15 @@ pub(super) fn measure(
 
 fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
     let [plain, h2, tls, h2_tls] = nginx;
-    let text = |text: &str| Value::Text(text.to_owned());
-    let step = |key: &str, value| Value::Table(vec![(key.to_owned(), text(value))]);
-    let steps = Value::List(vec![
+    let text = |text: &str| KeyValue::Text(text.to_owned());
+    let step = |key: &str, value| KeyValue::Table(vec![(key.to_owned(), text(value))]);
+    let steps = KeyValue::List(vec![
         step("send", "GET / HTTP/1.0\r\n\r\n"),
         step("expect", "200 OK"),
     ]);
     let trusted = || vec![("path", text("/")), ("ca_file", text(ca))];
     let path = || vec![("path", text("/"))];
-    let with = |mut keys: Vec<(&'static str, Value)>, key, value| {
+    let with = |mut keys: Vec<(&'static str, KeyValue)>, key, value| {
         keys.push((key, value));
         keys
     };
@@ -88,7 +88,7 @@ fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
             "tcp_full",
             "tcp",
             plain,
-            with(Vec::new(), "half_open", Value::Flag(false)),
+            with(Vec::new(), "half_open", KeyValue::Flag(false)),
         ),
         ("send_expect", "send-expect", plain, vec![("steps", steps)]),
         ("http", "http", plain, path()),
@@ -102,7 +102,7 @@ fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
             "https_full",
             "https",
             tls,
-            with(trusted(), "tls_resumption", Value::Flag(false)),
+            with(trusted(), "tls_resumption", KeyValue::Flag(false)),
         ),
         ("https_resumed", "https", tls, trusted()),
         ("h2", "h2", h2, path()),
@@ -112,10 +112,15 @@ fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
 }
 
 fn rows_by_datagrams([echo, dns, quic]: [SocketAddr; 3]) -> Vec<Row> {
-    let step = Value::Table(vec![("send".to_owned(), Value::Text("PING".to_owned()))]);
-    let name = Value::Text("shop.example".to_owned());
+    let step = KeyValue::Table(vec![("send".to_owned(), KeyValue::Text("PING".to_owned()))]);
+    let name = KeyValue::Text("shop.example".to_owned());
     vec![
-        ("udp", "udp", echo, vec![("steps", Value::List(vec![step]))]),
+        (
+            "udp",
+            "udp",
+            echo,
+            vec![("steps", KeyValue::List(vec![step]))],
+        ),
         ("icmp", "icmp", ([127, 0, 0, 1], 0).into(), Vec::new()),
         ("dns", "dns", dns, vec![("query", name)]),
         ("quic", "quic", quic, Vec::new()),
@@ -126,7 +131,7 @@ fn rows_by_datagrams([echo, dns, quic]: [SocketAddr; 3]) -> Vec<Row> {
 fn check(
     kind: &str,
     addr: SocketAddr,
-    keys: Vec<(&'static str, Value)>,
+    keys: Vec<(&'static str, KeyValue)>,
 ) -> Result<CheckDraft, Box<dyn Error>> {
     let mut keys = Given(keys);
     let read = Kind::read(kind, &mut keys, &addr).ok_or("no such kind")?;
@@ -148,10 +153,10 @@ fn check(
     }
 }
 
-struct Given(Vec<(&'static str, Value)>);
+struct Given(Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }

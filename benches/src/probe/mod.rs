@@ -22,13 +22,13 @@ use clap::Parser;
 use serde_json::{Map, Value, json};
 use watchfire_origin::KernelCounts;
 
-use contender::{Contender, Kind, Load, Run};
+use contender::{BenchKind, Contender, ContenderRun, Workload};
 use farm::FarmProcess;
 use haproxy::HaProxy;
 use instructions::Watch;
-use packets::Packets;
+use packets::PacketCounter;
 use pairs::{median, ratio};
-use report::Report;
+use report::BenchReport;
 
 /// Benchmarks the probe engine on one core, against a farm on another.
 #[derive(Debug, Parser)]
@@ -90,7 +90,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
     let mut farm = FarmProcess::start(options.targets, options.core + 1)?;
     room::pin(options.core)?;
     let mut bench = Bench {
-        load: Load {
+        load: Workload {
             targets: (0..options.targets)
                 .map(|origin| farm.address(origin))
                 .collect(),
@@ -99,7 +99,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
             core: Some(options.core),
         },
         counts_instructions: Watch::works(),
-        report: Report {
+        report: BenchReport {
             verbose: !options.json,
             figures: Map::new(),
         },
@@ -118,7 +118,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
         bench.report.end(options.json);
         return Ok(());
     }
-    for kind in [Kind::Tcp, Kind::Http] {
+    for kind in [BenchKind::Tcp, BenchKind::Http] {
         bench.against_floor(kind, &options, &mut farm)?;
     }
     bench.reuse(options.rounds)?;
@@ -129,7 +129,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
         bench.packets(&options, &mut farm)?;
     }
     if options.peers {
-        for kind in [Kind::Tcp, Kind::Http] {
+        for kind in [BenchKind::Tcp, BenchKind::Http] {
             bench.against_haproxy(kind, &options, &mut farm)?;
         }
     }
@@ -138,16 +138,16 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
 }
 
 struct Bench {
-    load: Load,
+    load: Workload,
     counts_instructions: bool,
-    report: Report,
+    report: BenchReport,
 }
 
 impl Bench {
     /// Floor, engine, floor, engine...
     fn against_floor(
         &mut self,
-        kind: Kind,
+        kind: BenchKind,
         options: &Options,
         farm: &mut FarmProcess,
     ) -> Result<(), Box<dyn Error>> {
@@ -205,8 +205,8 @@ impl Bench {
         let all = self.load.targets.clone();
         self.load.targets.truncate(self.load.in_flight);
         for _ in 0..rounds {
-            new.push(self.turn(Contender::Engine, Kind::Http)?);
-            kept.push(self.turn(Contender::EngineReuse, Kind::Http)?);
+            new.push(self.turn(Contender::Engine, BenchKind::Http)?);
+            kept.push(self.turn(Contender::EngineReuse, BenchKind::Http)?);
         }
         self.load.targets = all;
         self.report
@@ -218,11 +218,11 @@ impl Bench {
     /// Packets per connection, ours and, with peers, HAProxy's: runs of their own, for
     /// counting is not free.
     fn packets(&mut self, options: &Options, farm: &mut FarmProcess) -> Result<(), Box<dyn Error>> {
-        for kind in [Kind::Tcp, Kind::Http] {
+        for kind in [BenchKind::Tcp, BenchKind::Http] {
             let mut who = vec!["engine"];
             who.extend(options.peers.then_some("haproxy"));
             for who in who {
-                let packets = Packets::count(farm.address(0).port())?;
+                let packets = PacketCounter::count(farm.address(0).port())?;
                 if who == "engine" {
                     self.turn(Contender::Engine, kind)?;
                 } else {
@@ -278,18 +278,18 @@ impl Bench {
     /// Engine and HAProxy in turn, HAProxy at the rate that suits it best.
     fn against_haproxy(
         &mut self,
-        kind: Kind,
+        kind: BenchKind,
         options: &Options,
         farm: &mut FarmProcess,
     ) -> Result<(), Box<dyn Error>> {
         let offers = match kind {
-            Kind::Tcp => OFFERED_TCP,
-            Kind::Http => OFFERED_HTTP,
+            BenchKind::Tcp => OFFERED_TCP,
+            BenchKind::Http => OFFERED_HTTP,
         };
-        let mut best: Option<(u32, Run)> = None;
+        let mut best: Option<(u32, ContenderRun)> = None;
         for &offered in offers {
             let run = watch_haproxy(kind, options, farm, offered)?;
-            self.report.say(
+            self.report.print(
                 &format!("haproxy {} offered {offered}/s", kind.word()),
                 &run,
             );
@@ -327,14 +327,14 @@ impl Bench {
     fn checked_turn(
         &self,
         contender: Contender,
-        kind: Kind,
+        kind: BenchKind,
         farm: &mut FarmProcess,
-    ) -> Result<Run, Box<dyn Error>> {
+    ) -> Result<ContenderRun, Box<dyn Error>> {
         let (kernel_before, requests_before) = (KernelCounts::read()?, farm.requests()?);
         let run = self.turn(contender, kind)?;
         let seen = match kind {
-            Kind::Tcp => KernelCounts::read()?.since(kernel_before).answered(),
-            Kind::Http => farm.requests()? - requests_before,
+            BenchKind::Tcp => KernelCounts::read()?.since(kernel_before).answered(),
+            BenchKind::Http => farm.requests()? - requests_before,
         };
         if seen * 100 < run.probes * 99 {
             return Err(format!(
@@ -347,7 +347,7 @@ impl Bench {
         Ok(run)
     }
 
-    fn turn(&self, contender: Contender, kind: Kind) -> Result<Run, Box<dyn Error>> {
+    fn turn(&self, contender: Contender, kind: BenchKind) -> Result<ContenderRun, Box<dyn Error>> {
         let watch = if self.counts_instructions {
             Some(Watch::start()?)
         } else {
@@ -366,7 +366,7 @@ impl Bench {
             .into());
         }
         self.report
-            .say(&format!("{contender:?} {}", kind.word()), &run);
+            .print(&format!("{contender:?} {}", kind.word()), &run);
         Ok(run)
     }
 }
@@ -387,11 +387,11 @@ const HAPROXY_WARMUP: Duration = Duration::from_millis(1_500);
 const HAPROXY_WINDOW: Duration = Duration::from_millis(1_500);
 
 fn watch_haproxy(
-    kind: Kind,
+    kind: BenchKind,
     options: &Options,
     farm: &mut FarmProcess,
     offered: u32,
-) -> Result<Run, Box<dyn Error>> {
+) -> Result<ContenderRun, Box<dyn Error>> {
     let mut haproxy = HaProxy::start(kind, farm, options.targets, offered)?;
     haproxy.wait_until_it_checks(kind, farm)?;
     std::thread::sleep(HAPROXY_WARMUP);
@@ -408,7 +408,7 @@ struct Column {
 }
 
 impl Column {
-    fn push(&mut self, run: Run) {
+    fn push(&mut self, run: ContenderRun) {
         self.cpu.push(run.cpu_us_each());
         self.rate.push(run.rate());
         if let Some(counted) = run.instructions {

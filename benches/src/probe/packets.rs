@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 /// Counts, in this network namespace, until it is dropped.
-pub(super) struct Packets;
+pub(super) struct PacketCounter;
 
 /// What was counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) struct Counted {
     pub(super) from_farm: u64,
 }
 
-impl Packets {
+impl PacketCounter {
     /// Begins to count at this port.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl Packets {
     }
 }
 
-impl Drop for Packets {
+impl Drop for PacketCounter {
     fn drop(&mut self) {
         // It goes with the namespace anyway.
         let _ = Command::new("nft")

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use watchfire_probe::BenchResult;
 
-use super::contender::Kind;
+use super::contender::BenchKind;
 use super::farm::FarmProcess;
 use super::haproxy::HaProxy;
 use super::pairs::{median, ratio};
-use super::report::Report;
+use super::report::BenchReport;
 use super::schedule;
 
 /// Checks, each due once a second: 600 of five servers.
@@ -25,16 +25,16 @@ const SLOW_MS: (u32, u32) = (5, 50);
 
 /// Measures TCP and HTTP with origins that answer at once, then HTTP with slow ones.
 pub(super) fn measure(
-    report: &mut Report,
+    report: &mut BenchReport,
     core: usize,
     rounds: usize,
 ) -> Result<(), Box<dyn Error>> {
     let mut farm = FarmProcess::start(CHECKS, core + 1)?;
-    for kind in [Kind::Tcp, Kind::Http] {
+    for kind in [BenchKind::Tcp, BenchKind::Http] {
         compare(kind, core, rounds, &mut farm)?.put(kind.word(), report);
     }
     farm.answer_after(CHECKS, SLOW_MS)?;
-    compare(Kind::Http, core, rounds, &mut farm)?.put("slow_http", report);
+    compare(BenchKind::Http, core, rounds, &mut farm)?.put("slow_http", report);
     Ok(())
 }
 
@@ -46,7 +46,7 @@ struct Compared {
 }
 
 fn compare(
-    kind: Kind,
+    kind: BenchKind,
     core: usize,
     rounds: usize,
     farm: &mut FarmProcess,
@@ -74,7 +74,7 @@ fn compare(
 }
 
 impl Compared {
-    fn put(self, word: &str, report: &mut Report) {
+    fn put(self, word: &str, report: &mut BenchReport) {
         let name = |what: &str| format!("pop_rate_{word}_{what}");
         let ratio = ratio(&self.engines, &self.haproxies);
         report.figure(&name("cpu_vs_haproxy"), ratio);

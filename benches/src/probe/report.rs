@@ -2,17 +2,17 @@
 
 use serde_json::{Map, Value, json};
 
-use super::contender::Run;
+use super::contender::ContenderRun;
 use super::pairs::rounded;
 
 /// What was found so far.
-pub(super) struct Report {
+pub(super) struct BenchReport {
     /// Whether it is printed as it comes.
     pub(super) verbose: bool,
     pub(super) figures: Map<String, Value>,
 }
 
-impl Report {
+impl BenchReport {
     /// Prints all of it once more, for machines.
     pub(super) fn end(self, json: bool) {
         if json {
@@ -34,7 +34,7 @@ impl Report {
         self.figures.insert(key.to_owned(), value);
     }
 
-    pub(super) fn say(&self, what: &str, run: &Run) {
+    pub(super) fn print(&self, what: &str, run: &ContenderRun) {
         if self.verbose {
             println!(
                 "  {what}: {:.0}/s, {:.2} us of CPU each",

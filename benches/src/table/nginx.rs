@@ -15,16 +15,16 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a look costs in the worker, without the loop around it and the fetching
 /// of the name.
-pub(crate) struct Peer {
+pub(crate) struct NginxCosts {
     /// A pool's few names again and again, each with its hash at hand: the
     /// cost of looking itself.
-    pub(crate) repeated: Cost,
+    pub(crate) repeated: LookupCost,
     /// Uniform random names: the cost of cold memory too.
-    pub(crate) random: Cost,
+    pub(crate) random: LookupCost,
 }
 
 /// One kind of look on both sides.
-pub(crate) struct Cost {
+pub(crate) struct LookupCost {
     /// In the table, nanoseconds.
     pub(crate) table_ns: f64,
     /// In the shared dictionary, nanoseconds.
@@ -127,7 +127,7 @@ pub(crate) fn shared_dict(
     folder: &Path,
     table: &Path,
     names: usize,
-) -> Result<Peer, Box<dyn Error>> {
+) -> Result<NginxCosts, Box<dyn Error>> {
     let port = free_port();
     let worker = WORKER
         .replace("NAMES", &names.to_string())
@@ -161,13 +161,13 @@ pub(crate) fn shared_dict(
     // dictionary.
     let cost = |first: usize| {
         let net = |round: &[f64], side: usize| round[first + side] - round[first];
-        Cost {
+        LookupCost {
             table_ns: super::median(rounds.iter().map(|round| net(round, 1))),
             dict_ns: super::median(rounds.iter().map(|round| net(round, 2))),
             ratio: super::median(rounds.iter().map(|round| net(round, 2) / net(round, 1))),
         }
     };
-    Ok(Peer {
+    Ok(NginxCosts {
         repeated: cost(0),
         random: cost(3),
     })

@@ -46,7 +46,7 @@ impl Limits {
 
 /// What one check asks for.
 #[derive(Clone, Copy, Debug)]
-pub struct Ask {
+pub struct Demand {
     /// Where it is probed.
     pub addr: IpAddr,
     /// Whose it is.
@@ -69,12 +69,12 @@ type Gaps = HashMap<(IpAddr, Tenant), Duration>;
 impl Crowds {
     /// What follows from all that is configured.
     #[must_use]
-    pub fn of(asks: impl Iterator<Item = Ask> + Clone, limits: &Limits) -> Self {
-        let at = |ask: Ask| Ask {
+    pub fn of(asks: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
+        let at = |ask: Demand| Demand {
             addr: ask.addr.to_canonical(),
             ..ask
         };
-        let in_prefix = |ask: Ask| Ask {
+        let in_prefix = |ask: Demand| Demand {
             addr: limits.prefix(ask.addr.to_canonical()),
             ..ask
         };
@@ -126,11 +126,11 @@ impl Crowds {
 }
 
 /// Probes per second.
-fn rate(ask: &Ask) -> f64 {
+fn rate(ask: &Demand) -> f64 {
     1.0 / ask.interval.as_secs_f64().max(1e-6)
 }
 
-fn gaps(asks: impl Iterator<Item = Ask> + Clone, most: Option<u32>) -> Gaps {
+fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
     let Some(most) = most.map(f64::from) else {
         return Gaps::new();
     };
@@ -189,8 +189,8 @@ mod tests {
         len_v6: 48,
     };
 
-    fn asks(count: u8, of: &str, host: u8, interval_ms: u64) -> Vec<Ask> {
-        let one = |_| Ask {
+    fn asks(count: u8, of: &str, host: u8, interval_ms: u64) -> Vec<Demand> {
+        let one = |_| Demand {
             addr: [192, 0, 2, host].into(),
             tenant: Tenant::of(of),
             interval: Duration::from_millis(interval_ms),

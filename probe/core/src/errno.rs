@@ -8,7 +8,7 @@ use watchfire_wire::{Reason, Unmeasured};
 
 /// What a probe was doing when the error came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Step {
+pub(crate) enum Syscall {
     /// Creating, configuring or binding the socket, or finding no route of our
     /// own: nothing has left the host.
     Open,
@@ -24,7 +24,7 @@ pub(crate) enum Step {
     Rest,
 }
 
-impl Step {
+impl Syscall {
     /// What it means that time ran out here.
     #[must_use]
     pub(crate) const fn timeout(self) -> Reason {
@@ -51,7 +51,7 @@ impl Step {
 
 /// Whose fault it is, and which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum Blame {
     /// The origin's own behaviour.
     Origin(Reason),
     /// Our own trouble; it measured nothing.
@@ -60,31 +60,31 @@ pub(crate) enum Fault {
 
 /// Classifies a positive error number (`errno`) that ended a probe at `step`.
 #[must_use]
-pub(crate) const fn classify(step: Step, errno: i32) -> Fault {
+pub(crate) const fn classify(step: Syscall, errno: i32) -> Blame {
     match errno {
-        libc::EMFILE | libc::ENFILE => Fault::Ours(Unmeasured::OutOfFiles),
+        libc::EMFILE | libc::ENFILE => Blame::Ours(Unmeasured::OutOfFiles),
         // EADDRINUSE: the chosen source address and port are taken.
-        libc::EADDRNOTAVAIL | libc::EADDRINUSE => Fault::Ours(Unmeasured::OutOfPorts),
+        libc::EADDRNOTAVAIL | libc::EADDRINUSE => Blame::Ours(Unmeasured::OutOfPorts),
         // EAGAIN from a connect: no room in the routing tables.
-        libc::ENOBUFS | libc::EAGAIN => Fault::Ours(Unmeasured::OutOfBuffers),
+        libc::ENOBUFS | libc::EAGAIN => Blame::Ours(Unmeasured::OutOfBuffers),
         // A ring without room for one more operation says so.
-        libc::EBUSY => Fault::Ours(Unmeasured::RingFull),
-        libc::ENOMEM => Fault::Ours(Unmeasured::OutOfMemory),
+        libc::EBUSY => Blame::Ours(Unmeasured::RingFull),
+        libc::ENOMEM => Blame::Ours(Unmeasured::OutOfMemory),
         // A filter on this host's own way out.
-        libc::EPERM => Fault::Ours(Unmeasured::NotPermitted),
-        libc::ENETDOWN | libc::ENODEV => Fault::Ours(Unmeasured::NetDown),
+        libc::EPERM => Blame::Ours(Unmeasured::NotPermitted),
+        libc::ENETDOWN | libc::ENODEV => Blame::Ours(Unmeasured::NetDown),
         libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ESOCKTNOSUPPORT | libc::ENOSYS => {
-            Fault::Ours(Unmeasured::Unsupported)
+            Blame::Ours(Unmeasured::Unsupported)
         }
         // Before the connect nothing has left this host, whatever the number.
-        _ if matches!(step, Step::Open) => match errno {
-            libc::EACCES => Fault::Ours(Unmeasured::NotPermitted),
-            libc::ENETUNREACH | libc::EHOSTUNREACH => Fault::Ours(Unmeasured::NetUnreachable),
-            libc::EOPNOTSUPP | libc::ENOPROTOOPT => Fault::Ours(Unmeasured::Unsupported),
-            _ => Fault::Ours(Unmeasured::Internal),
+        _ if matches!(step, Syscall::Open) => match errno {
+            libc::EACCES => Blame::Ours(Unmeasured::NotPermitted),
+            libc::ENETUNREACH | libc::EHOSTUNREACH => Blame::Ours(Unmeasured::NetUnreachable),
+            libc::EOPNOTSUPP | libc::ENOPROTOOPT => Blame::Ours(Unmeasured::Unsupported),
+            _ => Blame::Ours(Unmeasured::Internal),
         },
-        libc::ECONNREFUSED => Fault::Origin(Reason::ConnectRefused),
-        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => Fault::Origin(step.reset()),
+        libc::ECONNREFUSED => Blame::Origin(Reason::ConnectRefused),
+        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => Blame::Origin(step.reset()),
         // What ICMP says of the way to the origin, each message by the number
         // that the kernel has for it. The same numbers from this host's own
         // routing never come here: a driver tells them apart (`During::Route`).
@@ -96,24 +96,26 @@ pub(crate) const fn classify(step: Step, errno: i32) -> Fault {
         | libc::ENOPROTOOPT
         | libc::EOPNOTSUPP
         | libc::EPROTO
-        | libc::EMSGSIZE => Fault::Origin(Reason::HostUnreachable),
+        | libc::EMSGSIZE => Blame::Origin(Reason::HostUnreachable),
         // The kernel's own retries ran out before our deadline did.
-        libc::ETIMEDOUT => Fault::Origin(step.timeout()),
-        _ => Fault::Ours(Unmeasured::Internal),
+        libc::ETIMEDOUT => Blame::Origin(step.timeout()),
+        _ => Blame::Ours(Unmeasured::Internal),
     }
 }
 
 /// The same where the probe goes by datagrams, on a socket that is told of every ICMP
 /// message (`IP_RECVERR`). It is no connection that could be refused or reset.
 #[must_use]
-pub(crate) const fn classify_datagram(step: Step, errno: i32) -> Fault {
+pub(crate) const fn classify_datagram(step: Syscall, errno: i32) -> Blame {
     match errno {
         // No port was free when one had to be chosen.
-        libc::EAGAIN if matches!(step, Step::Open) => Fault::Ours(Unmeasured::OutOfPorts),
-        libc::EMSGSIZE => Fault::Ours(Unmeasured::TooLong),
-        libc::ECONNREFUSED if !matches!(step, Step::Open) => Fault::Origin(Reason::PortUnreachable),
+        libc::EAGAIN if matches!(step, Syscall::Open) => Blame::Ours(Unmeasured::OutOfPorts),
+        libc::EMSGSIZE => Blame::Ours(Unmeasured::TooLong),
+        libc::ECONNREFUSED if !matches!(step, Syscall::Open) => {
+            Blame::Origin(Reason::PortUnreachable)
+        }
         libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED | libc::ETIMEDOUT => {
-            Fault::Ours(Unmeasured::Internal)
+            Blame::Ours(Unmeasured::Internal)
         }
         _ => classify(step, errno),
     }
@@ -123,13 +125,13 @@ pub(crate) const fn classify_datagram(step: Step, errno: i32) -> Fault {
 mod tests {
     use super::*;
 
-    const STEPS: [Step; 6] = [
-        Step::Open,
-        Step::Connect,
-        Step::Tls,
-        Step::Send,
-        Step::FirstByte,
-        Step::Rest,
+    const STEPS: [Syscall; 6] = [
+        Syscall::Open,
+        Syscall::Connect,
+        Syscall::Tls,
+        Syscall::Send,
+        Syscall::FirstByte,
+        Syscall::Rest,
     ];
 
     /// The error numbers of which an origin, or the network before it, can be
@@ -155,8 +157,8 @@ mod tests {
     fn only_these_numbers_speak_of_the_origin_and_all_others_are_ours() {
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify(step, errno), Fault::Origin(_));
-                let wanted = step != Step::Open && ORIGINS.contains(&errno);
+                let origin = matches!(classify(step, errno), Blame::Origin(_));
+                let wanted = step != Syscall::Open && ORIGINS.contains(&errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
         }
@@ -176,7 +178,7 @@ mod tests {
                 (libc::ENETDOWN, Unmeasured::NetDown),
                 (libc::EBADF, Unmeasured::Internal),
             ] {
-                assert_eq!(classify(step, errno), Fault::Ours(unmeasured));
+                assert_eq!(classify(step, errno), Blame::Ours(unmeasured));
             }
         }
         for (errno, unmeasured) in [
@@ -185,7 +187,7 @@ mod tests {
             (libc::EACCES, Unmeasured::NotPermitted),
             (libc::EINVAL, Unmeasured::Internal),
         ] {
-            assert_eq!(classify(Step::Open, errno), Fault::Ours(unmeasured));
+            assert_eq!(classify(Syscall::Open, errno), Blame::Ours(unmeasured));
         }
     }
 
@@ -204,24 +206,27 @@ mod tests {
         };
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify_datagram(step, errno), Fault::Origin(_));
-                let wanted = step != Step::Open && icmp(errno);
+                let origin = matches!(classify_datagram(step, errno), Blame::Origin(_));
+                let wanted = step != Syscall::Open && icmp(errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
         }
-        let refused = classify_datagram(Step::FirstByte, libc::ECONNREFUSED);
-        assert_eq!(refused, Fault::Origin(Reason::PortUnreachable));
+        let refused = classify_datagram(Syscall::FirstByte, libc::ECONNREFUSED);
+        assert_eq!(refused, Blame::Origin(Reason::PortUnreachable));
     }
 
     #[test]
     fn the_step_names_the_reason() {
         let reset = |step| classify(step, libc::ECONNRESET);
-        assert_eq!(reset(Step::Connect), Fault::Origin(Reason::ConnectReset));
-        assert_eq!(reset(Step::Tls), Fault::Origin(Reason::TlsHandshake));
-        assert_eq!(reset(Step::Send), Fault::Origin(Reason::SendReset));
-        assert_eq!(reset(Step::FirstByte), Fault::Origin(Reason::ReceiveReset));
-        assert_eq!(reset(Step::Rest), Fault::Origin(Reason::ReceiveReset));
-        assert_eq!(Step::Rest.timeout(), Reason::ResponseTimeout);
-        assert_eq!(Step::Tls.timeout(), Reason::TlsTimeout);
+        assert_eq!(reset(Syscall::Connect), Blame::Origin(Reason::ConnectReset));
+        assert_eq!(reset(Syscall::Tls), Blame::Origin(Reason::TlsHandshake));
+        assert_eq!(reset(Syscall::Send), Blame::Origin(Reason::SendReset));
+        assert_eq!(
+            reset(Syscall::FirstByte),
+            Blame::Origin(Reason::ReceiveReset)
+        );
+        assert_eq!(reset(Syscall::Rest), Blame::Origin(Reason::ReceiveReset));
+        assert_eq!(Syscall::Rest.timeout(), Reason::ResponseTimeout);
+        assert_eq!(Syscall::Tls.timeout(), Reason::TlsTimeout);
     }
 }

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 /// A value of a key.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum KeyValue {
     /// A text.
     Text(String),
     /// Yes or no.
@@ -17,14 +17,14 @@ pub enum Value {
     /// A whole number.
     Number(i64),
     /// Several values, in order.
-    List(Vec<Value>),
+    List(Vec<KeyValue>),
     /// Values by name, in order.
-    Table(Vec<(String, Value)>),
+    Table(Vec<(String, KeyValue)>),
     /// What no key is, in words.
     Other(&'static str),
 }
 
-impl Value {
+impl KeyValue {
     const fn what(&self) -> &'static str {
         match self {
             Self::Text(_) => "a text",
@@ -40,7 +40,7 @@ impl Value {
 /// Where a definition's keys come from.
 pub trait Keys {
     /// The value of a key, which counts as taken from then on.
-    fn take(&mut self, key: &'static str) -> Option<Value>;
+    fn take(&mut self, key: &'static str) -> Option<KeyValue>;
 }
 
 /// What is wrong with a key, and the way out.
@@ -65,7 +65,7 @@ impl KeyError {
         }
     }
 
-    fn of_type(key: &'static str, value: &Value, wanted: &str) -> Self {
+    fn of_type(key: &'static str, value: &KeyValue, wanted: &str) -> Self {
         let what = format!("{key} is {}, and must be {wanted}", value.what());
         Self::new(key, what, format!("write {wanted}"))
     }
@@ -79,7 +79,7 @@ impl KeyError {
 pub fn text(keys: &mut dyn Keys, key: &'static str) -> Result<Option<String>, KeyError> {
     match keys.take(key) {
         None => Ok(None),
-        Some(Value::Text(text)) => Ok(Some(text)),
+        Some(KeyValue::Text(text)) => Ok(Some(text)),
         Some(other) => Err(KeyError::of_type(key, &other, "a text in quotes")),
     }
 }
@@ -92,7 +92,7 @@ pub fn text(keys: &mut dyn Keys, key: &'static str) -> Result<Option<String>, Ke
 pub fn flag(keys: &mut dyn Keys, key: &'static str) -> Result<Option<bool>, KeyError> {
     match keys.take(key) {
         None => Ok(None),
-        Some(Value::Flag(flag)) => Ok(Some(flag)),
+        Some(KeyValue::Flag(flag)) => Ok(Some(flag)),
         Some(other) => Err(KeyError::of_type(key, &other, "true or false")),
     }
 }
@@ -110,8 +110,8 @@ pub fn number(
 ) -> Result<Option<i64>, KeyError> {
     match keys.take(key) {
         None => Ok(None),
-        Some(Value::Number(number)) if (low..=high).contains(&number) => Ok(Some(number)),
-        Some(Value::Number(number)) => Err(KeyError::new(
+        Some(KeyValue::Number(number)) if (low..=high).contains(&number) => Ok(Some(number)),
+        Some(KeyValue::Number(number)) => Err(KeyError::new(
             key,
             format!("{key} = {number} is out of range"),
             format!("choose {low} to {high}"),
@@ -159,10 +159,10 @@ pub fn texts(
     let wanted = "a table of texts, like { \"Name\" = \"value\" }";
     match keys.take(key) {
         None => Ok(None),
-        Some(Value::Table(entries)) => entries
+        Some(KeyValue::Table(entries)) => entries
             .into_iter()
             .map(|(name, value)| match value {
-                Value::Text(text) => Ok((name, text)),
+                KeyValue::Text(text) => Ok((name, text)),
                 other => Err(KeyError::of_type(key, &other, wanted)),
             })
             .collect::<Result<_, _>>()

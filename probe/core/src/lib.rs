@@ -2,7 +2,7 @@
 //!
 //! An [`Engine`] holds the [checks](check::CheckSpec) of one probe thread.
 //! It opens no socket and reads no clock: a driver is told what to do
-//! ([`Action`](engine::Action)) and tells what happened ([`Event`](engine::Event)); io_uring,
+//! ([`SocketAction`](engine::SocketAction)) and tells what happened ([`Completion`](engine::Completion)); io_uring,
 //! epoll and virtual time drive the same engine. It knows no other server and no POP.
 //!
 //! A TCP check, whose origin takes every connection after a millisecond:
@@ -12,13 +12,13 @@
 //! use std::time::Duration;
 //!
 //! use watchfire_probe_core::check::CheckDraft;
-//! use watchfire_probe_core::engine::{Action, Config, Engine, Event, Pacing, ReportKind, Start};
+//! use watchfire_probe_core::engine::{SocketAction, EngineConfig, Engine, Completion, Pacing, ReportKind, Start};
 //! use watchfire_probe_core::rate::Caps;
 //! use watchfire_probe_core::schedule::Schedule;
 //! use watchfire_wire::{Time, Verdict};
 //!
 //! let mut now = Time::ZERO;
-//! let config = Config {
+//! let config = EngineConfig {
 //!     slots: 16,
 //!     pacing: Pacing::Scheduled,
 //!     user_agent: String::new(),
@@ -39,10 +39,10 @@
 //!     let mut actions = Vec::new();
 //!     engine.take_actions(&mut actions);
 //!     for action in actions {
-//!         if let Action::Open(slot) = action {
+//!         if let SocketAction::Open(slot) = action {
 //!             now = now + Duration::from_millis(1);
-//!             engine.on_event(now, slot, Event::Connected);
-//!             engine.on_event(now, slot, Event::Closed);
+//!             engine.on_event(now, slot, Completion::Connected);
+//!             engine.on_event(now, slot, Completion::Closed);
 //!         }
 //!     }
 //!     while let Some(report) = engine.poll_report() {
@@ -68,7 +68,6 @@ mod http2;
 pub mod keys;
 pub mod kind;
 pub mod limits;
-mod manner;
 pub mod outcome;
 pub mod pattern;
 pub mod policy;
@@ -76,6 +75,7 @@ pub mod rate;
 pub mod schedule;
 mod shelf;
 pub mod sickness;
+mod socket_mode;
 pub mod stats;
 pub mod stream;
 pub mod tape;

@@ -31,7 +31,7 @@ pub struct Schedule {
 
 /// The next due time, and what was missed on the way to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Next {
+pub struct NextDue {
     /// When.
     pub due: Time,
     /// Due times that went by without a probe.
@@ -131,7 +131,14 @@ impl Schedule {
     /// are counted as skipped until one is ahead. With `align` the result lies
     /// on the grid of `step`; without, it counts from `due`.
     #[must_use]
-    pub fn next(&self, check: CheckId, due: Time, step: Duration, align: bool, now: Time) -> Next {
+    pub fn next(
+        &self,
+        check: CheckId,
+        due: Time,
+        step: Duration,
+        align: bool,
+        now: Time,
+    ) -> NextDue {
         let step_us = micros(step);
         let after = Time(due.0.saturating_add(1));
         let next = if align {
@@ -147,13 +154,13 @@ impl Schedule {
             Time(due.0.saturating_add(step_us))
         };
         if next > now {
-            return Next {
+            return NextDue {
                 due: next,
                 skipped: 0,
             };
         }
         let skipped = (now.0 - next.0) / step_us + 1;
-        Next {
+        NextDue {
             due: Time(next.0.saturating_add(skipped.saturating_mul(step_us))),
             skipped,
         }

@@ -2,7 +2,7 @@
 
 use crate::limits::TAPE_BYTES;
 use crate::shelf::Shelf;
-use crate::stream::tls::Told;
+use crate::stream::tls::SessionInfo;
 
 /// The tape of a probe; of one that began again on another connection, of the
 /// last of them.
@@ -13,7 +13,7 @@ pub struct Tape {
     /// What came, within TLS.
     pub received: Cut,
     /// The TLS session.
-    pub tls: Option<Told>,
+    pub tls: Option<SessionInfo>,
     /// Connections that were opened for it.
     pub connections: u32,
 }
@@ -61,7 +61,7 @@ pub(crate) fn received(recorder: &Recorder, bytes: &[u8]) {
     recorder.with(|tape| tape.received.add(bytes));
 }
 
-pub(crate) fn shook(recorder: &Recorder, told: Told) {
+pub(crate) fn shook(recorder: &Recorder, told: SessionInfo) {
     recorder.with(|tape| tape.tls = Some(told));
 }
 

@@ -4,17 +4,19 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use watchfire_probe_core::engine::{Action, Config, Engine, Event, Pacing, ReportKind};
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::engine::{
+    Completion, Engine, EngineConfig, Pacing, ReportKind, SocketAction,
+};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, Kind, Schedule, TlsSpec};
 use watchfire_wire::Time;
 
-struct Given(Option<(&'static str, Value)>);
+struct Given(Option<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         match &self.0 {
             Some((name, _)) if *name == key => self.0.take().map(|(_, value)| value),
             _ => None,
@@ -25,8 +27,8 @@ impl Keys for Given {
 /// Checks of every kind that listens to bytes.
 fn specs() -> Vec<CheckDraft> {
     let target = "192.0.2.7:80".parse().unwrap();
-    let text = |text: &str| Value::Text(text.to_owned());
-    let of = |kind: &str, key: &'static str, value: Value| {
+    let text = |text: &str| KeyValue::Text(text.to_owned());
+    let of = |kind: &str, key: &'static str, value: KeyValue| {
         let read = Kind::read(kind, &mut Given(Some((key, value))), &target);
         let (kind, tls) = read.unwrap().unwrap();
         CheckDraft {
@@ -39,17 +41,17 @@ fn specs() -> Vec<CheckDraft> {
             ..CheckDraft::tcp(target)
         }
     };
-    let step = |verb: &str| Value::Table(vec![(verb.to_owned(), text("a"))]);
+    let step = |verb: &str| KeyValue::Table(vec![(verb.to_owned(), text("a"))]);
     vec![
         of("http", "path", text("/")),
         of("http", "expect_body_regex", text("a+b")),
         of(
             "http",
             "expect_json",
-            Value::Table(vec![("/a".to_owned(), text("b"))]),
+            KeyValue::Table(vec![("/a".to_owned(), text("b"))]),
         ),
         of("https", "path", text("/")),
-        of("tls", "half_open", Value::Flag(true)),
+        of("tls", "half_open", KeyValue::Flag(true)),
         of("send-expect", "recipe", text("smtp")),
         of("send-expect", "recipe", text("mysql")),
         of("send-expect-tls", "recipe", text("redis")),
@@ -59,7 +61,7 @@ fn specs() -> Vec<CheckDraft> {
         of(
             "udp",
             "steps",
-            Value::List(vec![step("send"), step("expect")]),
+            KeyValue::List(vec![step("send"), step("expect")]),
         ),
         of("icmp", "", text("")),
         of("dns", "query", text("a")),
@@ -89,7 +91,7 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
 /// its connections.
 fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
     let now = Time(5_000_000);
-    let config = Config {
+    let config = EngineConfig {
         slots: 4,
         pacing: Pacing::Scheduled,
         user_agent: "test".to_owned(),
@@ -110,19 +112,21 @@ fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize 
         }
         for action in actions.clone() {
             match action {
-                Action::Open(slot) => {
+                SocketAction::Open(slot) => {
                     next = 0;
-                    engine.on_event(now, slot, Event::Connected);
+                    engine.on_event(now, slot, Completion::Connected);
                 }
-                Action::Exchange(slot) | Action::Receive(slot) | Action::Watch(slot) => {
+                SocketAction::Exchange(slot)
+                | SocketAction::Receive(slot)
+                | SocketAction::Watch(slot) => {
                     let event = pieces
                         .get(next)
-                        .map_or(Event::Eof, |piece| Event::Received(piece));
+                        .map_or(Completion::Eof, |piece| Completion::Received(piece));
                     next += 1;
                     engine.on_event(now, slot, event);
                 }
-                Action::Close { slot, .. } => engine.on_event(now, slot, Event::Closed),
-                Action::Cancel(_) => {}
+                SocketAction::Close { slot, .. } => engine.on_event(now, slot, Completion::Closed),
+                SocketAction::Cancel(_) => {}
             }
         }
     }

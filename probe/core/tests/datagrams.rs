@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_probe_core::engine::{
-    Action, Config, During, Engine, Event, Manner, Pacing, ReportKind,
+    Completion, During, Engine, EngineConfig, Pacing, ReportKind, SocketAction, SocketMode,
 };
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Kind, Outcome, Schedule};
@@ -15,10 +15,10 @@ use watchfire_wire::{Reason, Time, Unmeasured, Vote};
 
 const START: Time = Time(5_000_000);
 
-struct Given(Vec<(&'static str, Value)>);
+struct Given(Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
@@ -29,9 +29,9 @@ struct Probe(Engine);
 
 impl Probe {
     fn begin(silence: &str) -> Self {
-        let text = |text: &str| Value::Text(text.to_owned());
-        let step = |key: &str, value| Value::Table(vec![(key.to_owned(), text(value))]);
-        let steps = Value::List(vec![step("send", "PING"), step("expect", "PONG")]);
+        let text = |text: &str| KeyValue::Text(text.to_owned());
+        let step = |key: &str, value| KeyValue::Table(vec![(key.to_owned(), text(value))]);
+        let steps = KeyValue::List(vec![step("send", "PING"), step("expect", "PONG")]);
         let target = ([192, 0, 2, 7], 7).into();
         let mut keys = Given(vec![("steps", steps), ("silence", text(silence))]);
         let (kind, _) = Kind::read("udp", &mut keys, &target).unwrap().unwrap();
@@ -43,7 +43,7 @@ impl Probe {
             .build()
             .unwrap(),
         );
-        let config = Config {
+        let config = EngineConfig {
             slots: 4,
             pacing: Pacing::Scheduled,
             user_agent: String::new(),
@@ -54,28 +54,31 @@ impl Probe {
         let mut engine = Engine::new(config, START);
         engine.ask(spec.id(), &spec, 1, Caps::default(), START);
         let mut probe = Self(engine);
-        assert_eq!(probe.at(0), [Action::Open(0)]);
-        assert_eq!(probe.0.target(0).manner, Manner::Udp);
+        assert_eq!(probe.at(0), [SocketAction::Open(0)]);
+        assert_eq!(probe.0.target(0).socket_mode, SocketMode::Udp);
         probe
     }
 
     /// It stands, and the datagram is to be sent.
     fn asked(silence: &str) -> Self {
         let mut probe = Self::begin(silence);
-        assert_eq!(probe.hears(0, Event::Connected), [Action::Exchange(0)]);
+        assert_eq!(
+            probe.hears(0, Completion::Connected),
+            [SocketAction::Exchange(0)]
+        );
         assert_eq!(probe.0.outgoing(0), b"PING");
         probe
     }
 
     /// What is to be done so many milliseconds after the start.
-    fn at(&mut self, ms: u64) -> Vec<Action> {
+    fn at(&mut self, ms: u64) -> Vec<SocketAction> {
         self.0.advance(START + Duration::from_millis(ms));
         let mut actions = Vec::new();
         self.0.take_actions(&mut actions);
         actions
     }
 
-    fn hears(&mut self, ms: u64, event: Event<'_>) -> Vec<Action> {
+    fn hears(&mut self, ms: u64, event: Completion<'_>) -> Vec<SocketAction> {
         self.0.on_event(START + Duration::from_millis(ms), 0, event);
         self.at(ms)
     }
@@ -102,10 +105,10 @@ fn what_nothing_answers_is_sent_again_once_and_then_silence_is_what_the_check_sa
     ] {
         let mut probe = Probe::asked(silence);
         assert_eq!(probe.at(248), []);
-        assert_eq!(probe.at(252), [Action::Exchange(0)]);
+        assert_eq!(probe.at(252), [SocketAction::Exchange(0)]);
         assert_eq!(probe.at(498), []);
         assert_eq!(probe.came_to(), None);
-        assert_eq!(probe.at(502), [Action::Cancel(0)]);
+        assert_eq!(probe.at(502), [SocketAction::Cancel(0)]);
         assert_eq!(probe.came_to(), Some(came_to));
     }
 }
@@ -114,18 +117,24 @@ fn what_nothing_answers_is_sent_again_once_and_then_silence_is_what_the_check_sa
 fn what_is_no_answer_is_passed_over_but_not_for_ever() {
     let mut probe = Probe::asked("pass");
     for _ in 1..DATAGRAMS {
-        assert_eq!(probe.hears(1, Event::Received(b"?")), [Action::Receive(0)]);
+        assert_eq!(
+            probe.hears(1, Completion::Received(b"?")),
+            [SocketAction::Receive(0)]
+        );
     }
-    let closes = [Action::Close {
+    let closes = [SocketAction::Close {
         slot: 0,
         reset: false,
     }];
-    assert_eq!(probe.hears(1, Event::Received(b"")), closes);
+    assert_eq!(probe.hears(1, Completion::Received(b"")), closes);
     let failed = Outcome::Fail(Reason::BadContent);
     assert_eq!(probe.came_to(), Some((failed, Vote::Fail, false)));
     let mut probe = Probe::asked("fail");
-    assert_eq!(probe.hears(1, Event::Received(b"?")), [Action::Receive(0)]);
-    assert_eq!(probe.hears(2, Event::Received(b"PONG")), closes);
+    assert_eq!(
+        probe.hears(1, Completion::Received(b"?")),
+        [SocketAction::Receive(0)]
+    );
+    assert_eq!(probe.hears(2, Completion::Received(b"PONG")), closes);
     assert_eq!(probe.came_to(), Some((Outcome::Pass, Vote::Pass, false)));
 }
 
@@ -134,18 +143,18 @@ fn silence_while_we_did_not_look_is_nobodys_word() {
     for silence in ["fail", "pass"] {
         let mut probe = Probe::asked(silence);
         probe.0.begin_turn(700_000);
-        assert_eq!(probe.at(700), [Action::Exchange(0)]);
+        assert_eq!(probe.at(700), [SocketAction::Exchange(0)]);
         for ms in [702, 990] {
             assert_eq!(probe.at(ms), [], "{ms} ms");
         }
-        assert_eq!(probe.at(1_002), [Action::Cancel(0)]);
+        assert_eq!(probe.at(1_002), [SocketAction::Cancel(0)]);
         let late = Outcome::NotMeasured(Unmeasured::Late);
         assert_eq!(probe.came_to(), Some((late, Vote::Silent, false)));
     }
     // Not even a socket was made in time.
     let mut probe = Probe::begin("pass");
     assert_eq!(probe.at(252), []);
-    assert_eq!(probe.at(502), [Action::Cancel(0)]);
+    assert_eq!(probe.at(502), [SocketAction::Cancel(0)]);
     let late = Outcome::NotMeasured(Unmeasured::Late);
     assert_eq!(probe.came_to().map(|(outcome, ..)| outcome), Some(late));
 }
@@ -157,7 +166,7 @@ fn an_error_is_ours_unless_the_network_sent_it() {
             During::Open | During::Connect => Probe::begin("pass"),
             _ => Probe::asked("pass"),
         };
-        probe.hears(1, Event::Failed { during, errno });
+        probe.hears(1, Completion::Failed { during, errno });
         probe.came_to().expect("it has ended").0
     };
     for (during, errno, unmeasured) in [

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_probe_core::check::HostName;
-use watchfire_probe_core::engine::Action;
+use watchfire_probe_core::engine::SocketAction;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Kind};
 use watchfire_wire::{Reason, Unmeasured, Verdict};
@@ -118,7 +118,7 @@ fn without_an_address_nothing_is_opened_and_nothing_measured() {
     assert!(
         !actions
             .iter()
-            .any(|action| matches!(action, Action::Open(_)))
+            .any(|action| matches!(action, SocketAction::Open(_)))
     );
     assert!(world.targets.is_empty());
     let stats = world.engine.stats();

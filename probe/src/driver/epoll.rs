@@ -15,7 +15,7 @@ use std::sync::Arc;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use socket2::{Domain, Protocol, Socket, Type};
-use watchfire_probe_core::engine::{Action, During, Engine, Event, Manner, Slot};
+use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
 use watchfire_wire::Time;
 
 use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6, kind_of};
@@ -39,9 +39,9 @@ pub(crate) struct EpollDriver<'a> {
     plans: &'a SocketPlans,
     ways: Ways,
     wake: &'a Wake,
-    /// What is known already: told with the next harvest.
+    /// What is known already: told with the next reaping.
     pending: Vec<(Slot, Known)>,
-    /// Slots to be tried in the next harvest.
+    /// Slots to be tried in the next reaping.
     ready: Vec<Slot>,
     /// Turns through the source addresses.
     turn: usize,
@@ -54,7 +54,7 @@ pub(crate) struct EpollDriver<'a> {
 struct SlotState {
     socket: Option<Socket>,
     doing: Doing,
-    manner: Manner,
+    socket_mode: SocketMode,
     /// There may be something to read.
     readable: bool,
     addr: Option<SocketAddr>,
@@ -74,7 +74,7 @@ enum Doing {
     Receiving,
 }
 
-/// An event that is known before the harvest.
+/// An event that is known before reaping.
 #[derive(Clone, Copy)]
 enum Known {
     Failed(During, i32),
@@ -106,13 +106,14 @@ impl<'a> EpollDriver<'a> {
     fn open(&mut self, engine: &Engine, slot: Slot) {
         let target = engine.target(slot);
         let v6 = is_v6(&target.addr);
-        let manner = target.manner;
-        let way = engine
-            .egress(slot)
-            .map(|egress| self.ways.plan(self.plans, Some(egress), (manner, v6, None)));
+        let socket_mode = target.socket_mode;
+        let way = engine.egress(slot).map(|egress| {
+            self.ways
+                .plan(self.plans, Some(egress), (socket_mode, v6, None))
+        });
         let plan = match &way {
             Some(way) => way,
-            None => self.plans.of(manner, v6),
+            None => self.plans.of(socket_mode, v6),
         };
         self.turn = self.turn.wrapping_add(1);
         let source_at = match plan.sources.len() {
@@ -122,11 +123,11 @@ impl<'a> EpollDriver<'a> {
         let source = plan.sources.get(source_at);
         let state = &mut self.slots[slot as usize];
         state.way.clone_from(&way);
-        state.manner = manner;
+        state.socket_mode = socket_mode;
         state.readable = false;
         state.addr = Some(target.addr);
         state.source = source_at;
-        let opened = socket(manner, plan, source, v6).and_then(|socket| {
+        let opened = socket(socket_mode, plan, source, v6).and_then(|socket| {
             let fd = socket.as_raw_fd();
             let both = Interest::READABLE | Interest::WRITABLE;
             self.poll
@@ -156,7 +157,7 @@ impl<'a> EpollDriver<'a> {
         if let Some((during, error)) = failed {
             let (during, errno) = self.blame(slot, during, errno(&error));
             self.pending.push((slot, Known::Failed(during, errno)));
-            if target.manner.is_half_open() {
+            if target.socket_mode.is_half_open() {
                 self.pending.push((slot, Known::Closed));
             }
         }
@@ -171,27 +172,27 @@ impl<'a> EpollDriver<'a> {
         let v6 = is_v6(&addr);
         let plan = match &state.way {
             Some(way) => way,
-            None => self.plans.of(state.manner, v6),
+            None => self.plans.of(state.socket_mode, v6),
         };
         let source = plan.sources.get(state.source);
         route::judge(during, errno, &Sockaddr::new(addr), v6, plan, source)
     }
 
-    fn act(&mut self, engine: &Engine, action: Action) {
+    fn act(&mut self, engine: &Engine, action: SocketAction) {
         match action {
-            Action::Open(slot) => self.open(engine, slot),
-            Action::Exchange(slot) => {
+            SocketAction::Open(slot) => self.open(engine, slot),
+            SocketAction::Exchange(slot) => {
                 self.slots[slot as usize].doing = Doing::Sending(0);
                 self.ready.push(slot);
             }
-            Action::Receive(slot) | Action::Watch(slot) => {
+            SocketAction::Receive(slot) | SocketAction::Watch(slot) => {
                 let state = &mut self.slots[slot as usize];
                 state.doing = Doing::Receiving;
                 if state.readable {
                     self.ready.push(slot);
                 }
             }
-            Action::Cancel(slot) => {
+            SocketAction::Cancel(slot) => {
                 let state = &mut self.slots[slot as usize];
                 let during = match core::mem::take(&mut state.doing) {
                     Doing::Nothing => return,
@@ -199,14 +200,14 @@ impl<'a> EpollDriver<'a> {
                     Doing::Sending(_) => During::Send,
                     Doing::Receiving => During::Receive,
                 };
-                let half_open = state.manner.is_half_open();
+                let half_open = state.socket_mode.is_half_open();
                 self.pending
                     .push((slot, Known::Failed(during, libc::ECANCELED)));
                 if half_open {
                     self.pending.push((slot, Known::Closed));
                 }
             }
-            Action::Close { slot, reset } => {
+            SocketAction::Close { slot, reset } => {
                 if let Some(socket) = &self.slots[slot as usize].socket
                     && reset
                 {
@@ -224,11 +225,11 @@ impl<'a> EpollDriver<'a> {
         let Some(socket) = &state.socket else { return };
         if state.doing == Doing::Connecting {
             let failed = match (socket.take_error(), socket.peer_addr()) {
-                (Ok(None), Err(_)) if !state.manner.is_datagram() => return,
+                (Ok(None), Err(_)) if !state.socket_mode.is_datagram() => return,
                 // Nobody listens, and the kernel gave the socket that very port: it has
                 // met itself. Of datagrams nobody says so before one was sent.
                 (Ok(None), Ok(peer)) if socket.local_addr().is_ok_and(|own| own == peer) => {
-                    let during = match state.manner.is_datagram() {
+                    let during = match state.socket_mode.is_datagram() {
                         true => During::Receive,
                         false => During::Connect,
                     };
@@ -238,9 +239,9 @@ impl<'a> EpollDriver<'a> {
                 (Ok(Some(error)) | Err(error), _) => Some((During::Connect, errno(&error))),
             };
             state.doing = Doing::Nothing;
-            let half_open = state.manner.is_half_open();
+            let half_open = state.socket_mode.is_half_open();
             match failed {
-                None => engine.on_event(now, slot, Event::Connected),
+                None => engine.on_event(now, slot, Completion::Connected),
                 Some(failed) => self.tell_failed(engine, now, slot, failed),
             }
             if half_open {
@@ -265,8 +266,8 @@ impl<'a> EpollDriver<'a> {
         }
         if state.doing == Doing::Receiving && state.readable {
             let event = match receive(socket, state, &mut self.buffer) {
-                Ok(0) if !state.manner.is_datagram() => Event::Eof,
-                Ok(count) => Event::Received(&self.buffer[..count]),
+                Ok(0) if !state.socket_mode.is_datagram() => Completion::Eof,
+                Ok(count) => Completion::Received(&self.buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     state.readable = false;
                     return;
@@ -291,18 +292,18 @@ impl<'a> EpollDriver<'a> {
         (during, errno): (During, i32),
     ) {
         let (during, errno) = self.blame(slot, during, errno);
-        engine.on_event(now, slot, Event::Failed { during, errno });
+        engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
     fn tell_closed(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
         // Dropping the socket closes it and ends its readiness.
         self.slots[slot as usize] = SlotState::default();
-        engine.on_event(now, slot, Event::Closed);
+        engine.on_event(now, slot, Completion::Closed);
     }
 }
 
 impl Driver for EpollDriver<'_> {
-    fn carry_out(&mut self, engine: &Engine, actions: &[Action]) {
+    fn carry_out(&mut self, engine: &Engine, actions: &[SocketAction]) {
         for &action in actions {
             self.act(engine, action);
         }
@@ -326,12 +327,12 @@ impl Driver for EpollDriver<'_> {
         }
     }
 
-    fn harvest(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
+    fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
         let mut woken = false;
         for (slot, known) in core::mem::take(&mut self.pending) {
             match known {
                 Known::Failed(during, errno) => {
-                    engine.on_event(now, slot, Event::Failed { during, errno });
+                    engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
                 Known::Closed => self.tell_closed(engine, slot, now),
             }
@@ -372,13 +373,13 @@ impl Driver for EpollDriver<'_> {
 
 /// A socket that is ready to connect.
 fn socket(
-    manner: Manner,
+    socket_mode: SocketMode,
     plan: &SocketPlan,
     source: Option<&Sockaddr>,
     v6: bool,
 ) -> io::Result<Socket> {
     let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-    let (kind, protocol) = kind_of(manner, v6);
+    let (kind, protocol) = kind_of(socket_mode, v6);
     let kind = Type::from(kind).nonblocking().cloexec();
     let socket = Socket::new(family, kind, Some(Protocol::from(protocol)))?;
     for option in &plan.options {
@@ -409,7 +410,7 @@ fn set(socket: &Socket, option: &SocketOption) -> io::Result<()> {
 /// origin's nothing is read.
 fn receive(socket: &Socket, state: &SlotState, buffer: &mut [u8]) -> io::Result<usize> {
     let mut reader = socket;
-    if state.manner != Manner::Echo {
+    if state.socket_mode != SocketMode::Echo {
         return reader.read(buffer);
     }
     // SAFETY: bytes that were written are as good as any that might not have been, and

@@ -14,14 +14,14 @@ mod ways;
 use core::time::Duration;
 use std::io;
 
-use watchfire_probe_core::engine::{Action, Engine};
+use watchfire_probe_core::engine::{Engine, SocketAction};
 use watchfire_wire::Time;
 
 /// One thread's way to the kernel.
 pub(crate) trait Driver {
     /// Carries out `actions` for `engine`, or takes note of them. What fails
-    /// at once becomes an event of the next harvest.
-    fn carry_out(&mut self, engine: &Engine, actions: &[Action]);
+    /// at once becomes an event of the next reaping.
+    fn carry_out(&mut self, engine: &Engine, actions: &[SocketAction]);
 
     /// Waits until something happened, at most `timeout`.
     ///
@@ -36,12 +36,14 @@ pub(crate) trait Driver {
     /// # Errors
     ///
     /// The driver is broken for good; its thread cannot go on.
-    fn harvest(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool>;
+    fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool>;
 }
 
 /// How many of these actions wait for a word of an origin.
-fn awaited(actions: &[Action]) -> usize {
-    let waits = |action: &&Action| matches!(action, Action::Open(_) | Action::Exchange(_));
+fn awaited(actions: &[SocketAction]) -> usize {
+    let waits = |action: &&SocketAction| {
+        matches!(action, SocketAction::Open(_) | SocketAction::Exchange(_))
+    };
     actions.iter().filter(waits).count()
 }
 

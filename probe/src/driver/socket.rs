@@ -6,7 +6,7 @@ use core::net::{IpAddr, SocketAddr};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use watchfire_probe_core::Egress;
-use watchfire_probe_core::engine::Manner;
+use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::limits::INTERFACE_BYTES;
 
 use crate::options::Options;
@@ -83,12 +83,12 @@ impl SocketOption {
 }
 
 /// The type and the protocol of a manner's sockets.
-pub(crate) const fn kind_of(manner: Manner, v6: bool) -> (c_int, c_int) {
-    match manner {
-        Manner::HalfOpen | Manner::Full | Manner::OriginFirst => (libc::SOCK_STREAM, 0),
-        Manner::Udp => (libc::SOCK_DGRAM, 0),
-        Manner::Echo if v6 => (libc::SOCK_DGRAM, libc::IPPROTO_ICMPV6),
-        Manner::Echo => (libc::SOCK_DGRAM, libc::IPPROTO_ICMP),
+pub(crate) const fn kind_of(socket_mode: SocketMode, v6: bool) -> (c_int, c_int) {
+    match socket_mode {
+        SocketMode::HalfOpen | SocketMode::Full | SocketMode::OriginFirst => (libc::SOCK_STREAM, 0),
+        SocketMode::Udp => (libc::SOCK_DGRAM, 0),
+        SocketMode::Echo if v6 => (libc::SOCK_DGRAM, libc::IPPROTO_ICMPV6),
+        SocketMode::Echo => (libc::SOCK_DGRAM, libc::IPPROTO_ICMP),
     }
 }
 
@@ -107,7 +107,7 @@ pub(crate) type Ports = (u16, u16);
 #[derive(Debug)]
 pub(crate) struct SocketPlans {
     options: Options,
-    plans: [[SocketPlan; 2]; Manner::ALL.len()],
+    plans: [[SocketPlan; 2]; SocketMode::ALL.len()],
     /// Local ports that the kernel may choose.
     ports: Ports,
     /// Addresses that this host had at the start.
@@ -116,17 +116,18 @@ pub(crate) struct SocketPlans {
 
 impl SocketPlans {
     pub(crate) fn new(options: &Options) -> Self {
-        let plan = |manner, v6| plan_of(options, None, manner, v6);
+        let plan = |socket_mode, v6| plan_of(options, None, socket_mode, v6);
         Self {
             options: options.clone(),
-            plans: Manner::ALL.map(|manner| [plan(manner, false), plan(manner, true)]),
+            plans: SocketMode::ALL
+                .map(|socket_mode| [plan(socket_mode, false), plan(socket_mode, true)]),
             ports: options.port_range.unwrap_or_else(local_ports),
             own: own_addresses(),
         }
     }
 
-    pub(crate) const fn of(&self, manner: Manner, v6: bool) -> &SocketPlan {
-        &self.plans[manner as usize][v6 as usize]
+    pub(crate) const fn of(&self, socket_mode: SocketMode, v6: bool) -> &SocketPlan {
+        &self.plans[socket_mode as usize][v6 as usize]
     }
 
     /// The local ports for a socket to `target`, if the usual ones do not suit: where nobody
@@ -149,7 +150,7 @@ impl SocketPlans {
         &self,
         egress: &Egress,
         ports: Option<Ports>,
-        manner: Manner,
+        socket_mode: SocketMode,
         v6: bool,
     ) -> SocketPlan {
         let mut options = self.options.clone();
@@ -159,7 +160,7 @@ impl SocketPlans {
         }
         options.mark = egress.mark.or(options.mark);
         options.dscp = egress.dscp.or(options.dscp);
-        plan_of(&options, egress.interface.as_deref(), manner, v6)
+        plan_of(&options, egress.interface.as_deref(), socket_mode, v6)
     }
 }
 
@@ -200,9 +201,14 @@ fn own_addresses() -> Vec<IpAddr> {
     addresses.filter_map(ip).collect()
 }
 
-fn plan_of(options: &Options, interface: Option<&str>, manner: Manner, v6: bool) -> SocketPlan {
+fn plan_of(
+    options: &Options,
+    interface: Option<&str>,
+    socket_mode: SocketMode,
+    v6: bool,
+) -> SocketPlan {
     SocketPlan {
-        options: options_of(options, interface, manner, v6),
+        options: options_of(options, interface, socket_mode, v6),
         sources: options
             .source_addrs
             .iter()
@@ -224,11 +230,11 @@ const BACKSTOP_MS: u32 = 30_000;
 fn options_of(
     options: &Options,
     interface: Option<&str>,
-    manner: Manner,
+    socket_mode: SocketMode,
     v6: bool,
 ) -> Vec<SocketOption> {
     let mut list = Vec::new();
-    if manner.is_datagram() {
+    if socket_mode.is_datagram() {
         // Told of every ICMP message, and of what this host's own queues drop: without it
         // the kernel tells a datagram's sender of closed ports alone.
         list.push(if v6 {
@@ -236,14 +242,14 @@ fn options_of(
         } else {
             SocketOption::word(libc::IPPROTO_IP, libc::IP_RECVERR, 1)
         });
-    } else if manner != Manner::OriginFirst {
+    } else if socket_mode != SocketMode::OriginFirst {
         // On the side that connects it lets the handshake's last segment wait: half
         // open, the reset comes before it, and otherwise the request carries it. An
         // origin that is to speak first must not wait for it.
         let defer = libc::TCP_DEFER_ACCEPT;
         list.push(SocketOption::word(libc::IPPROTO_TCP, defer, 1));
     }
-    if manner.is_half_open() {
+    if socket_mode.is_half_open() {
         list.push(SocketOption::reset_on_close());
     }
     if let Some(name) = interface {
@@ -276,7 +282,7 @@ fn options_of(
             1,
         ));
     }
-    if options.backstops && !manner.is_datagram() {
+    if options.backstops && !socket_mode.is_datagram() {
         list.push(SocketOption::word(
             libc::IPPROTO_TCP,
             libc::TCP_SYNCNT,

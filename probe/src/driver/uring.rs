@@ -22,14 +22,16 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use io_uring::squeue::{Entry, Flags};
 use io_uring::{CompletionQueue, IoUring};
-use watchfire_probe_core::engine::{Action, During, Engine, Event, Manner, Slot};
+use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
 use watchfire_wire::Time;
 
 use super::envelope::Envelope;
 use super::socket::{Sockaddr, SocketOption, SocketPlans, can_be_used_again, is_v6};
-use super::uring_entries::{self, Life};
+use super::uring_entries::{self, SlotGeneration};
 use super::uring_queue::Submissions;
-use super::uring_slots::{GENERATION_MASK, Kept, Known, Memory, Op, SlotState, untag};
+use super::uring_slots::{
+    GENERATION_MASK, Immediate, KeptSocket, RingOp, SlotMemory, SlotState, untag,
+};
 use super::ways::Ways;
 use super::{Driver, RECEIVE_BYTES, awaited, route};
 use crate::clock;
@@ -54,23 +56,23 @@ const EVENTS_PER_CLOCK: usize = watchfire_probe_core::limits::EVENTS_PER_CLOCK;
 pub(crate) struct UringDriver<'a> {
     queue: Submissions<'a>,
     completions: CompletionQueue<'a>,
-    memory: Memory,
+    memory: SlotMemory,
     plans: &'a SocketPlans,
     ways: Ways,
     wake: &'a Wake,
     can_bind: bool,
     /// Operations handed over in this turn that wait for a word of an origin.
     awaited: usize,
-    /// What is known without asking the kernel: told with the next harvest.
-    pending: Vec<(Slot, Known)>,
+    /// What is known without asking the kernel: told with the next reaping.
+    pending: Vec<(Slot, Immediate)>,
     /// Ends that found no room in the queue.
-    backlog: Vec<Action>,
+    backlog: Vec<SocketAction>,
     /// Turns through the source addresses.
     turn: usize,
     in_flight: u32,
     /// Free slots that keep a socket.
     kept: usize,
-    /// There was no room to listen for the wake-up; the next harvest tries.
+    /// There was no room to listen for the wake-up; the next reaping tries.
     unheard: bool,
 }
 
@@ -88,7 +90,7 @@ impl<'a> UringDriver<'a> {
         let mut driver = Self {
             queue: Submissions::new(submitter, queue, can_gather),
             completions,
-            memory: Memory {
+            memory: SlotMemory {
                 slots: (0..slots).map(|_| SlotState::new()).collect(),
                 buffers: vec![0; slots as usize * RECEIVE_BYTES],
                 reset: Box::new(SocketOption::reset_on_close()),
@@ -131,25 +133,25 @@ impl<'a> UringDriver<'a> {
     }
 
     /// A slot as it lives now.
-    fn life(&self, slot: Slot) -> Life {
+    fn tag(&self, slot: Slot) -> SlotGeneration {
         let generation = self.memory.slots[slot as usize].generation;
-        Life { slot, generation }
+        SlotGeneration { slot, generation }
     }
 
     fn open(&mut self, engine: &Engine, slot: Slot) {
         let target = engine.target(slot);
         let v6 = is_v6(&target.addr);
-        let manner = target.manner;
+        let socket_mode = target.socket_mode;
         let egress = engine.egress(slot);
         let ports = self.plans.ports_to(&target.addr, egress);
         let way = (egress.is_some() || ports.is_some())
-            .then(|| self.ways.plan(self.plans, egress, (manner, v6, ports)));
+            .then(|| self.ways.plan(self.plans, egress, (socket_mode, v6, ports)));
         let plan = match &way {
             Some(way) => way,
-            None => self.plans.of(manner, v6),
+            None => self.plans.of(socket_mode, v6),
         };
         let refuse = |driver: &mut Self, errno| {
-            driver.refuse(slot, During::Open, errno, manner.is_half_open());
+            driver.refuse(slot, During::Open, errno, socket_mode.is_half_open());
         };
         let entries = plan.options.len() + OPEN_ENTRIES;
         if !self.queue.reserve(entries, ROOM_TO_END) {
@@ -168,48 +170,48 @@ impl<'a> UringDriver<'a> {
         let can_be_kept = way.is_none()
             && plan.sources.is_empty()
             && can_be_used_again(&target.addr)
-            && !manner.is_datagram();
+            && !socket_mode.is_datagram();
         let state = &mut self.memory.slots[slot as usize];
         let kept = state.begin(&target, &way, source_at, can_be_kept);
-        self.kept -= usize::from(kept != Kept::Nothing);
-        let again = kept == Kept::Same;
-        let life = self.life(slot);
+        self.kept -= usize::from(kept != KeptSocket::Nothing);
+        let again = kept == KeptSocket::Same;
+        let tag = self.tag(slot);
         let quiet_link = Flags::IO_LINK | Flags::SKIP_SUCCESS;
-        if kept == Kept::Other {
-            self.push(life.close_kept());
+        if kept == KeptSocket::Other {
+            self.push(tag.close_kept());
         }
         if !again {
-            self.push(life.socket(manner, v6, quiet_link));
+            self.push(tag.socket(socket_mode, v6, quiet_link));
         }
         for option in &plan.options {
             if !(again && option.survives_disconnect()) {
-                self.push(life.option(option, Op::Option, quiet_link));
+                self.push(tag.option(option, RingOp::Option, quiet_link));
             }
         }
         if let Some(source) = plan.sources.get(source_at) {
-            self.push(life.bind(source, v6, quiet_link));
+            self.push(tag.bind(source, v6, quiet_link));
         }
         let addr = &self.memory.slots[slot as usize].addr;
-        if manner.is_half_open() {
+        if socket_mode.is_half_open() {
             // The end comes whether the connect succeeds or not, and its
             // completion alone tells of success.
             let quiet_hardlink = Flags::IO_HARDLINK | Flags::SKIP_SUCCESS;
-            let connect = life.connect(addr, v6, quiet_hardlink);
+            let connect = tag.connect(addr, v6, quiet_hardlink);
             self.push(connect);
-            self.push(life.look(quiet_hardlink));
+            self.push(tag.look(quiet_hardlink));
             self.push(if can_be_kept {
-                life.disconnect(&self.memory.nowhere)
+                tag.disconnect(&self.memory.nowhere)
             } else {
-                life.close()
+                tag.close()
             });
-        } else if manner.is_datagram() {
+        } else if socket_mode.is_datagram() {
             // Nobody was asked, and a look would be an empty datagram.
-            let connect = life.connect(addr, v6, Flags::empty());
+            let connect = tag.connect(addr, v6, Flags::empty());
             self.push(connect);
         } else {
-            let connect = life.connect(addr, v6, quiet_link);
+            let connect = tag.connect(addr, v6, quiet_link);
             self.push(connect);
-            self.push(life.look(Flags::empty()));
+            self.push(tag.look(Flags::empty()));
         }
         self.in_flight += 1;
     }
@@ -227,7 +229,7 @@ impl<'a> UringDriver<'a> {
         let plan = state.plan(self.plans);
         let source = plan.sources.get(state.source);
         let (during, errno) = route::judge(during, errno, &state.addr, state.v6, plan, source);
-        engine.on_event(now, slot, Event::Failed { during, errno });
+        engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
     fn exchange(&mut self, engine: &Engine, slot: Slot) {
@@ -236,10 +238,10 @@ impl<'a> UringDriver<'a> {
             return;
         }
         let bytes = engine.outgoing(slot);
-        let life = self.life(slot);
+        let tag = self.tag(slot);
         let state = &mut self.memory.slots[slot as usize];
         // A receive that is in progress already takes the answer.
-        let watched = (state.watching || state.manner.is_datagram()) && state.busy;
+        let watched = (state.watching || state.socket_mode.is_datagram()) && state.busy;
         state.watching = watched;
         state.sends_apart |= watched;
         let link = if watched {
@@ -247,7 +249,7 @@ impl<'a> UringDriver<'a> {
         } else {
             Flags::IO_LINK
         };
-        self.push(life.send(bytes, link | Flags::SKIP_SUCCESS));
+        self.push(tag.send(bytes, link | Flags::SKIP_SUCCESS));
         if !watched {
             self.push_receive(slot);
         }
@@ -269,14 +271,14 @@ impl<'a> UringDriver<'a> {
     fn push_receive(&mut self, slot: Slot) {
         self.memory.slots[slot as usize].busy = true;
         let from = slot as usize * RECEIVE_BYTES;
-        let life = self.life(slot);
+        let tag = self.tag(slot);
         let buffer = &mut self.memory.buffers[from..from + RECEIVE_BYTES];
         let state = &mut self.memory.slots[slot as usize];
-        let entry = if state.manner == Manner::Echo {
+        let entry = if state.socket_mode == SocketMode::Echo {
             let envelope = state.envelope.get_or_insert_with(Envelope::new);
-            life.receive_from(envelope.address(buffer))
+            tag.receive_from(envelope.address(buffer))
         } else {
-            life.receive(buffer)
+            tag.receive(buffer)
         };
         self.push(entry);
     }
@@ -288,49 +290,49 @@ impl<'a> UringDriver<'a> {
             return;
         }
         if !self.queue.reserve(1, 0) {
-            self.backlog.push(Action::Cancel(slot));
+            self.backlog.push(SocketAction::Cancel(slot));
             return;
         }
-        self.push(self.life(slot).cancel());
+        self.push(self.tag(slot).cancel());
     }
 
     fn close(&mut self, slot: Slot, reset: bool) {
         let state = &self.memory.slots[slot as usize];
         if !state.open {
-            self.pending.push((slot, Known::Closed));
+            self.pending.push((slot, Immediate::Closed));
             return;
         }
         let sends_apart = state.sends_apart;
         let well = !state.failed && !sends_apart;
         let keep = reset && well && state.can_be_kept && self.kept < SOCKETS_KEPT;
         if !self.queue.reserve(END_ENTRIES, 0) {
-            self.backlog.push(Action::Close { slot, reset });
+            self.backlog.push(SocketAction::Close { slot, reset });
             return;
         }
-        let life = self.life(slot);
+        let tag = self.tag(slot);
         if keep {
-            return self.push(life.disconnect(&self.memory.nowhere));
+            return self.push(tag.disconnect(&self.memory.nowhere));
         }
         let quiet_hardlink = Flags::IO_HARDLINK | Flags::SKIP_SUCCESS;
         if sends_apart {
             // The kernel must not read a request that is gone with its check.
-            self.push(life.cancel_send(quiet_hardlink));
+            self.push(tag.cancel_send(quiet_hardlink));
         }
         if reset {
             // A socket that takes no option is closed all the same.
-            self.push(life.option(&self.memory.reset, Op::Reset, quiet_hardlink));
+            self.push(tag.option(&self.memory.reset, RingOp::Reset, quiet_hardlink));
         }
-        self.push(life.close());
+        self.push(tag.close());
     }
 
     /// An operation found no room, or cannot be done at all.
     fn refuse(&mut self, slot: Slot, during: During, errno: i32, half_open: bool) {
-        self.pending.push((slot, Known::Failed(during, errno)));
+        self.pending.push((slot, Immediate::Failed(during, errno)));
         if during == During::Open {
             self.memory.slots[slot as usize].open = false;
             self.in_flight += 1;
             if half_open {
-                self.pending.push((slot, Known::Closed));
+                self.pending.push((slot, Immediate::Closed));
             }
         }
     }
@@ -339,10 +341,10 @@ impl<'a> UringDriver<'a> {
     fn tell_pending(&mut self, engine: &mut Engine, now: Time) {
         for (slot, known) in core::mem::take(&mut self.pending) {
             match known {
-                Known::Failed(during, errno) => {
-                    engine.on_event(now, slot, Event::Failed { during, errno });
+                Immediate::Failed(during, errno) => {
+                    engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
-                Known::Closed => self.tell_closed(engine, slot, now),
+                Immediate::Closed => self.tell_closed(engine, slot, now),
             }
         }
     }
@@ -352,13 +354,13 @@ impl<'a> UringDriver<'a> {
         state.open = false;
         state.generation = state.generation.wrapping_add(1) & GENERATION_MASK;
         self.in_flight -= 1;
-        engine.on_event(now, slot, Event::Closed);
+        engine.on_event(now, slot, Completion::Closed);
     }
 
     /// Tells what one completion means. Returns whether it was a wake-up.
     fn complete(&mut self, engine: &mut Engine, now: Time, user_data: u64, result: i32) -> bool {
         let (op, generation, slot) = untag(user_data);
-        if op == Op::Wake {
+        if op == RingOp::Wake {
             return true;
         }
         let Some(state) = self.memory.slots.get_mut(slot as usize) else {
@@ -368,62 +370,62 @@ impl<'a> UringDriver<'a> {
         if state.generation != generation {
             return false;
         }
-        if op == Op::Cancel {
+        if op == RingOp::Cancel {
             // One that found nothing came too late, or too early: the links of
             // a chain are begun one by one, and the next one was not yet.
             if state.busy {
-                self.backlog.push(Action::Cancel(slot));
+                self.backlog.push(SocketAction::Cancel(slot));
             }
             return false;
         }
-        if op != Op::Reset {
+        if op != RingOp::Reset {
             state.busy = false;
         }
         let errno = -result;
         match op {
-            Op::Socket => {
+            RingOp::Socket => {
                 state.open = false;
-                let half_open = state.manner.is_half_open();
+                let half_open = state.socket_mode.is_half_open();
                 let during = During::Open;
-                engine.on_event(now, slot, Event::Failed { during, errno });
+                engine.on_event(now, slot, Completion::Failed { during, errno });
                 if half_open {
                     self.tell_closed(engine, slot, now);
                 }
             }
-            Op::Option => {
-                let half_open = state.manner.is_half_open();
+            RingOp::Option => {
+                let half_open = state.socket_mode.is_half_open();
                 state.failed = true;
                 let during = During::Open;
-                engine.on_event(now, slot, Event::Failed { during, errno });
+                engine.on_event(now, slot, Completion::Failed { during, errno });
                 if half_open {
                     // The link is broken, its end with it.
                     self.close(slot, false);
                 }
             }
-            Op::Connect if result < 0 => {
+            RingOp::Connect if result < 0 => {
                 state.failed = true;
                 self.tell_failed(engine, now, slot, (During::Connect, errno));
             }
             // Silent when it succeeds, where there is a look behind it that tells.
-            Op::Connect => engine.on_event(now, slot, Event::Connected),
+            RingOp::Connect => engine.on_event(now, slot, Completion::Connected),
             // The connect itself told why.
-            Op::Look if state.failed => {}
-            Op::Look if result < 0 => {
+            RingOp::Look if state.failed => {}
+            RingOp::Look if result < 0 => {
                 state.failed = true;
                 // An ICMP message, of which the number is lost.
                 self.tell_failed(engine, now, slot, (During::Connect, libc::EHOSTUNREACH));
             }
-            Op::Look => engine.on_event(now, slot, Event::Connected),
-            Op::Send => self.sent_in_part(engine, now, slot, result),
-            Op::Receive => self.received(engine, now, slot, result),
-            Op::Close => {
-                if state.manner.is_half_open() && !state.failed {
-                    engine.on_event(now, slot, Event::Connected);
+            RingOp::Look => engine.on_event(now, slot, Completion::Connected),
+            RingOp::Send => self.sent_in_part(engine, now, slot, result),
+            RingOp::Receive => self.received(engine, now, slot, result),
+            RingOp::Close => {
+                if state.socket_mode.is_half_open() && !state.failed {
+                    engine.on_event(now, slot, Completion::Connected);
                 }
                 self.tell_closed(engine, slot, now);
             }
-            Op::Disconnect => self.disconnected(engine, now, slot, result),
-            Op::Cancel | Op::Wake | Op::Reset => {}
+            RingOp::Disconnect => self.disconnected(engine, now, slot, result),
+            RingOp::Cancel | RingOp::Wake | RingOp::Reset => {}
         }
         false
     }
@@ -449,19 +451,19 @@ impl<'a> UringDriver<'a> {
             let errno = core::mem::take(&mut state.send_errno);
             state.watching = false;
             self.tell_failed(engine, now, slot, (During::Send, errno));
-        } else if result > 0 || result == 0 && state.manner.is_datagram() {
+        } else if result > 0 || result == 0 && state.socket_mode.is_datagram() {
             state.watching = false;
             let from = slot as usize * RECEIVE_BYTES;
-            let is_strange = state.manner == Manner::Echo
+            let is_strange = state.socket_mode == SocketMode::Echo
                 && !(state.envelope.as_ref())
                     .is_some_and(|envelope| envelope.is_from(&state.addr, state.v6));
             let length = if is_strange { 0 } else { result as usize };
             let until = from + length.min(RECEIVE_BYTES);
-            let received = Event::Received(&self.memory.buffers[from..until]);
+            let received = Completion::Received(&self.memory.buffers[from..until]);
             engine.on_event(now, slot, received);
         } else if result == 0 {
             state.watching = false;
-            engine.on_event(now, slot, Event::Eof);
+            engine.on_event(now, slot, Completion::Eof);
         } else {
             state.failed = true;
             self.tell_failed(engine, now, slot, (During::Receive, -result));
@@ -475,10 +477,10 @@ impl<'a> UringDriver<'a> {
         let keep = result >= 0 && !failed && self.kept < SOCKETS_KEPT;
         state.kept = keep;
         self.kept += usize::from(keep);
-        if state.manner.is_half_open() && !failed {
+        if state.socket_mode.is_half_open() && !failed {
             // Told now and not when it is closed: its deadline may pass
             // before that.
-            engine.on_event(now, slot, Event::Connected);
+            engine.on_event(now, slot, Completion::Connected);
         }
         if keep {
             self.tell_closed(engine, slot, now);
@@ -489,7 +491,7 @@ impl<'a> UringDriver<'a> {
 }
 
 impl Driver for UringDriver<'_> {
-    fn carry_out(&mut self, engine: &Engine, actions: &[Action]) {
+    fn carry_out(&mut self, engine: &Engine, actions: &[SocketAction]) {
         for action in core::mem::take(&mut self.backlog) {
             self.act(engine, action);
         }
@@ -518,7 +520,7 @@ impl Driver for UringDriver<'_> {
         }
     }
 
-    fn harvest(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
+    fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
         let mut now = now;
         let mut woken = false;
         let mut told = 0;
@@ -557,14 +559,14 @@ impl Driver for UringDriver<'_> {
 }
 
 impl UringDriver<'_> {
-    fn act(&mut self, engine: &Engine, action: Action) {
+    fn act(&mut self, engine: &Engine, action: SocketAction) {
         match action {
-            Action::Open(slot) => self.open(engine, slot),
-            Action::Exchange(slot) => self.exchange(engine, slot),
-            Action::Receive(slot) => self.receive(slot),
-            Action::Watch(slot) => self.watch(slot),
-            Action::Cancel(slot) => self.cancel(slot),
-            Action::Close { slot, reset } => self.close(slot, reset),
+            SocketAction::Open(slot) => self.open(engine, slot),
+            SocketAction::Exchange(slot) => self.exchange(engine, slot),
+            SocketAction::Receive(slot) => self.receive(slot),
+            SocketAction::Watch(slot) => self.watch(slot),
+            SocketAction::Cancel(slot) => self.cancel(slot),
+            SocketAction::Close { slot, reset } => self.close(slot, reset),
         }
     }
 }
@@ -579,7 +581,7 @@ impl Drop for UringDriver<'_> {
         let quiet =
             !std::thread::panicking() && self.in_flight == 0 && self.queue.cancel_all(LAST_WAIT);
         if !quiet {
-            let blank = Memory {
+            let blank = SlotMemory {
                 slots: Vec::new(),
                 buffers: Vec::new(),
                 reset: Box::new(SocketOption::reset_on_close()),

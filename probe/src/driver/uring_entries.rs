@@ -5,10 +5,10 @@ use core::ffi::c_void;
 
 use io_uring::squeue::{Entry, Flags};
 use io_uring::{opcode, types};
-use watchfire_probe_core::engine::{Manner, Slot};
+use watchfire_probe_core::engine::{Slot, SocketMode};
 
 use super::socket::{Sockaddr, SocketOption, kind_of};
-use super::uring_slots::{Op, tag};
+use super::uring_slots::{RingOp, tag};
 
 /// `IORING_RECVSEND_POLL_FIRST`: nothing can have come before it was asked
 /// for, so do not look before it has.
@@ -16,33 +16,33 @@ const POLL_FIRST: u16 = 1;
 
 /// A slot in one of its lives.
 #[derive(Clone, Copy)]
-pub(super) struct Life {
+pub(super) struct SlotGeneration {
     pub(super) slot: Slot,
     pub(super) generation: u32,
 }
 
-impl Life {
+impl SlotGeneration {
     const fn fd(self) -> types::Fixed {
         types::Fixed(self.slot)
     }
 
-    const fn tag(self, op: Op) -> u64 {
+    const fn tag(self, op: RingOp) -> u64 {
         tag(op, self.generation, self.slot)
     }
 
-    pub(super) fn socket(self, manner: Manner, v6: bool, flags: Flags) -> Entry {
-        let (kind, protocol) = kind_of(manner, v6);
+    pub(super) fn socket(self, socket_mode: SocketMode, v6: bool, flags: Flags) -> Entry {
+        let (kind, protocol) = kind_of(socket_mode, v6);
         let family = if v6 { libc::AF_INET6 } else { libc::AF_INET };
         let place = types::DestinationSlot::try_from_slot_target(self.slot).ok();
         opcode::Socket::new(family, kind, protocol)
             .file_index(place)
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Socket))
+            .user_data(self.tag(RingOp::Socket))
     }
 
     /// `op` is for what its completion means: part of an open, or of an end.
-    pub(super) fn option(self, option: &SocketOption, op: Op, flags: Flags) -> Entry {
+    pub(super) fn option(self, option: &SocketOption, op: RingOp, flags: Flags) -> Entry {
         let (level, name) = (option.level as u32, option.name as u32);
         let (value, length) = option.value();
         opcode::SetSockOpt::new(self.fd(), level, name, value, length)
@@ -56,7 +56,7 @@ impl Life {
         opcode::Bind::new(self.fd(), addr, length)
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Option))
+            .user_data(self.tag(RingOp::Option))
     }
 
     pub(super) fn connect(self, addr: &Sockaddr, v6: bool, flags: Flags) -> Entry {
@@ -64,7 +64,7 @@ impl Life {
         opcode::Connect::new(self.fd(), addr, length)
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Connect))
+            .user_data(self.tag(RingOp::Connect))
     }
 
     /// Asks whether the connection really stands. The kernel completes a
@@ -76,7 +76,7 @@ impl Life {
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Look))
+            .user_data(self.tag(RingOp::Look))
     }
 
     pub(super) fn send(self, bytes: &[u8], flags: Flags) -> Entry {
@@ -84,14 +84,14 @@ impl Life {
             .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL)
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Send))
+            .user_data(self.tag(RingOp::Send))
     }
 
     pub(super) fn receive(self, buffer: &mut [u8]) -> Entry {
         opcode::Recv::new(self.fd(), buffer.as_mut_ptr(), buffer.len() as u32)
             .ioprio(POLL_FIRST)
             .build()
-            .user_data(self.tag(Op::Receive))
+            .user_data(self.tag(RingOp::Receive))
     }
 
     /// Receives a datagram together with its sender.
@@ -99,7 +99,7 @@ impl Life {
         opcode::RecvMsg::new(self.fd(), envelope)
             .ioprio(POLL_FIRST)
             .build()
-            .user_data(self.tag(Op::Receive))
+            .user_data(self.tag(RingOp::Receive))
     }
 
     /// Cancels what is in progress on the descriptor. Not all of its operations, which
@@ -108,21 +108,21 @@ impl Life {
         opcode::AsyncCancel2::new(types::CancelBuilder::fd(self.fd()))
             .build()
             .flags(Flags::SKIP_SUCCESS)
-            .user_data(self.tag(Op::Cancel))
+            .user_data(self.tag(RingOp::Cancel))
     }
 
     /// Cancels a send beside a receive.
     pub(super) fn cancel_send(self, flags: Flags) -> Entry {
-        opcode::AsyncCancel::new(self.tag(Op::Send))
+        opcode::AsyncCancel::new(self.tag(RingOp::Send))
             .build()
             .flags(flags)
-            .user_data(self.tag(Op::Reset))
+            .user_data(self.tag(RingOp::Reset))
     }
 
     pub(super) fn close(self) -> Entry {
         opcode::Close::new(self.fd())
             .build()
-            .user_data(self.tag(Op::Close))
+            .user_data(self.tag(RingOp::Close))
     }
 
     /// Closes what the slot kept. Whatever comes of it, the next socket takes the
@@ -131,7 +131,7 @@ impl Life {
         opcode::Close::new(self.fd())
             .build()
             .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
-            .user_data(self.tag(Op::Reset))
+            .user_data(self.tag(RingOp::Reset))
     }
 
     /// Connects to nowhere: a reset, after which the socket is as new.
@@ -139,7 +139,7 @@ impl Life {
         let (nowhere, length) = nowhere.raw(false);
         opcode::Connect::new(self.fd(), nowhere, length)
             .build()
-            .user_data(self.tag(Op::Disconnect))
+            .user_data(self.tag(RingOp::Disconnect))
     }
 }
 
@@ -148,5 +148,5 @@ pub(super) fn wake(fd: std::os::fd::RawFd, word: &mut u64) -> Entry {
     let word: *mut c_void = core::ptr::from_mut(word).cast();
     opcode::Read::new(types::Fd(fd), word.cast(), 8)
         .build()
-        .user_data(tag(Op::Wake, 0, 0))
+        .user_data(tag(RingOp::Wake, 0, 0))
 }

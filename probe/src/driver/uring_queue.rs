@@ -77,7 +77,7 @@ impl<'a> Submissions<'a> {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
                 // The time is up; or a signal, or a full completion queue or
-                // no memory for more: the harvest makes room.
+                // no memory for more: reaping makes room.
                 Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),
                 _ => Err(error),
             },

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use watchfire_probe_core::engine::{During, Manner, Slot, Target};
+use watchfire_probe_core::engine::{During, Endpoint, Slot, SocketMode};
 
 use super::envelope::Envelope;
 use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6};
 
 /// What the kernel reads and writes while operations are in progress. It
 /// outlives them: see the driver's `drop`.
-pub(super) struct Memory {
+pub(super) struct SlotMemory {
     pub(super) slots: Vec<SlotState>,
     pub(super) buffers: Vec<u8>,
     pub(super) reset: Box<SocketOption>,
@@ -19,7 +19,7 @@ pub(super) struct Memory {
 
 /// What a slot that is opened anew has kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kept {
+pub(super) enum KeptSocket {
     Nothing,
     /// A socket that is of no use for this.
     Other,
@@ -31,7 +31,7 @@ pub(super) enum Kept {
 pub(super) struct SlotState {
     pub(super) addr: Sockaddr,
     pub(super) generation: u32,
-    pub(super) manner: Manner,
+    pub(super) socket_mode: SocketMode,
     /// There is a descriptor to close.
     pub(super) open: bool,
     /// Something has failed; the end of an open link, if any, still comes.
@@ -67,7 +67,7 @@ impl SlotState {
         Self {
             addr: Sockaddr::new(([0, 0, 0, 0], 0).into()),
             generation: 0,
-            manner: Manner::Full,
+            socket_mode: SocketMode::Full,
             open: false,
             failed: false,
             can_be_kept: false,
@@ -86,21 +86,23 @@ impl SlotState {
     /// Begins a connection to this target, with a socket of this way or of none of its own.
     pub(super) fn begin(
         &mut self,
-        target: &Target,
+        target: &Endpoint,
         way: &Option<Arc<SocketPlan>>,
         source: usize,
         can_be_kept: bool,
-    ) -> Kept {
+    ) -> KeptSocket {
         let v6 = is_v6(&target.addr);
         let kept = match core::mem::take(&mut self.kept) {
-            false => Kept::Nothing,
+            false => KeptSocket::Nothing,
             // Kept sockets are those of no way of their own.
-            true if self.manner == target.manner && self.v6 == v6 && way.is_none() => Kept::Same,
-            true => Kept::Other,
+            true if self.socket_mode == target.socket_mode && self.v6 == v6 && way.is_none() => {
+                KeptSocket::Same
+            }
+            true => KeptSocket::Other,
         };
         self.way.clone_from(way);
         self.addr = Sockaddr::new(target.addr);
-        self.manner = target.manner;
+        self.socket_mode = target.socket_mode;
         self.open = true;
         self.failed = false;
         self.busy = true;
@@ -117,14 +119,14 @@ impl SlotState {
     pub(super) fn plan<'a>(&'a self, plans: &'a SocketPlans) -> &'a SocketPlan {
         match &self.way {
             Some(way) => way,
-            None => plans.of(self.manner, self.v6),
+            None => plans.of(self.socket_mode, self.v6),
         }
     }
 }
 
 /// An event that needed no completion.
 #[derive(Clone, Copy)]
-pub(super) enum Known {
+pub(super) enum Immediate {
     Failed(During, i32),
     Closed,
 }
@@ -132,7 +134,7 @@ pub(super) enum Known {
 /// The operation that a completion speaks of.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Op {
+pub(super) enum RingOp {
     Socket,
     Option,
     Connect,
@@ -150,23 +152,23 @@ pub(super) enum Op {
 pub(super) const GENERATION_MASK: u32 = (1 << 24) - 1;
 
 /// Names a completion: the operation, the slot's life, the slot.
-pub(super) const fn tag(op: Op, generation: u32, slot: Slot) -> u64 {
+pub(super) const fn tag(op: RingOp, generation: u32, slot: Slot) -> u64 {
     (op as u64) << 56 | (generation as u64) << 32 | slot as u64
 }
 
-pub(super) const fn untag(user_data: u64) -> (Op, u32, Slot) {
+pub(super) const fn untag(user_data: u64) -> (RingOp, u32, Slot) {
     let op = match user_data >> 56 {
-        0 => Op::Socket,
-        1 => Op::Option,
-        2 => Op::Connect,
-        3 => Op::Send,
-        4 => Op::Receive,
-        5 => Op::Close,
-        6 => Op::Cancel,
-        7 => Op::Wake,
-        8 => Op::Reset,
-        9 => Op::Disconnect,
-        _ => Op::Look,
+        0 => RingOp::Socket,
+        1 => RingOp::Option,
+        2 => RingOp::Connect,
+        3 => RingOp::Send,
+        4 => RingOp::Receive,
+        5 => RingOp::Close,
+        6 => RingOp::Cancel,
+        7 => RingOp::Wake,
+        8 => RingOp::Reset,
+        9 => RingOp::Disconnect,
+        _ => RingOp::Look,
     };
     let generation = (user_data >> 32) as u32 & GENERATION_MASK;
     (op, generation, user_data as u32)

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use watchfire_probe_core::Egress;
-use watchfire_probe_core::engine::Manner;
+use watchfire_probe_core::engine::SocketMode;
 
 use super::socket::{Ports, SocketPlan, SocketPlans};
 use crate::limits::{PLANS_PER_WAY, WAYS_KEPT};
@@ -16,7 +16,7 @@ use crate::limits::{PLANS_PER_WAY, WAYS_KEPT};
 pub(crate) struct Ways(HashMap<Egress, HashMap<Sort, Arc<SocketPlan>>>);
 
 /// Manner, whether it is of IPv6, and the local ports, if not the usual ones.
-type Sort = (Manner, bool, Option<Ports>);
+type Sort = (SocketMode, bool, Option<Ports>);
 
 /// The way of a check that says nothing of it.
 static USUAL: Egress = Egress {
@@ -45,8 +45,8 @@ impl Ways {
             None => self.0.entry(egress.clone()).or_default(),
         };
         let plan = of_way.entry(sort).or_insert_with(|| {
-            let (manner, v6, ports) = sort;
-            Arc::new(plans.make(egress, ports, manner, v6))
+            let (socket_mode, v6, ports) = sort;
+            Arc::new(plans.make(egress, ports, socket_mode, v6))
         });
         let plan = Arc::clone(plan);
         debug_assert!(of_way.len() <= PLANS_PER_WAY);
@@ -77,8 +77,8 @@ mod tests {
                 if let Some((low, high)) = ports {
                     assert!(low <= high && !(low..=high).contains(&port), "{port}");
                 }
-                for manner in Manner::ALL {
-                    ways.plan(&plans, None, (manner, ip.is_ipv6(), ports));
+                for socket_mode in SocketMode::ALL {
+                    ways.plan(&plans, None, (socket_mode, ip.is_ipv6(), ports));
                 }
             }
         }

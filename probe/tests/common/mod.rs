@@ -17,7 +17,7 @@ use watchfire_probe::{
     Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Tenant,
 };
 use watchfire_probe_core::TlsSpec;
-use watchfire_probe_core::keys::Value;
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::stream::tls::TlsOptions;
 use watchfire_wire::Unmeasured;
 
@@ -46,7 +46,7 @@ pub(crate) fn backends() -> Vec<Backend> {
 pub(crate) fn check_of(
     name: &str,
     addr: SocketAddr,
-    keys: Vec<(&'static str, Value)>,
+    keys: Vec<(&'static str, KeyValue)>,
 ) -> CheckDraft {
     let mut keys = Given(keys);
     let read = Kind::read(name, &mut keys, &addr).expect("a kind");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use watchfire_probe::CheckDraft;
 use watchfire_probe_core::TlsSpec;
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
 
 /// A server that rustls cannot speak with.
@@ -160,25 +160,25 @@ pub(crate) fn authority(dir: &Path, name: &str) {
 }
 
 /// Keys as a configuration gives them.
-pub(crate) struct Given(pub(crate) Vec<(&'static str, Value)>);
+pub(crate) struct Given(pub(crate) Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
 }
 
-pub(crate) fn text(text: &str) -> Value {
-    Value::Text(text.to_owned())
+pub(crate) fn text(text: &str) -> KeyValue {
+    KeyValue::Text(text.to_owned())
 }
 
-pub(crate) fn file(dir: &Path, name: &str) -> Value {
-    Value::Text(std::fs::read_to_string(dir.join(name)).expect("it was made"))
+pub(crate) fn file(dir: &Path, name: &str) -> KeyValue {
+    KeyValue::Text(std::fs::read_to_string(dir.join(name)).expect("it was made"))
 }
 
 /// A check of this server with these keys, which verifies `origin.test`.
-pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, Value)>) -> CheckDraft {
+pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
     let options = TlsOptions::read(&mut Given(keys)).expect("good keys");
     CheckDraft {
         interval: Duration::from_secs(5),

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 
 use mutate::Mutator;
-use targets::Target;
+use targets::FuzzTarget;
 
 /// One input may take so long; a slower one is a finding.
 const SLOW: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         );
         return ExitCode::from(2);
     }
-    let wanted = |target: &&Target| {
+    let wanted = |target: &&FuzzTarget| {
         options.targets.is_empty() || options.targets.iter().any(|name| name == target.name)
     };
     let budget = Duration::from_secs(options.seconds);
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
 }
 
 /// Whether a target took everything for as long.
-fn run(target: &Target, budget: Duration, seed: u64) -> bool {
+fn run(target: &FuzzTarget, budget: Duration, seed: u64) -> bool {
     let mut mutator = Mutator::new(seed);
     let begun = Instant::now();
     let mut inputs = 0_u64;

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use watchfire_probe_core::engine::{Action, Config, Engine, Event, Pacing, ReportKind};
+use watchfire_probe_core::engine::{
+    Completion, Engine, EngineConfig, Pacing, ReportKind, SocketAction,
+};
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckSpec, Schedule};
@@ -10,9 +12,9 @@ use watchfire_wire::Time;
 
 /// Lets an origin say `input` on each connection of one probe, in pieces that
 /// its first byte tells, or as one datagram. The probe must end in one word and leave no slot.
-pub(crate) fn say(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]) {
+pub(crate) fn respond(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]) {
     let now = Time(5_000_000);
-    let config = Config {
+    let config = EngineConfig {
         slots: 4,
         pacing: Pacing::Scheduled,
         user_agent: "fuzz".to_owned(),
@@ -20,7 +22,7 @@ pub(crate) fn say(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]) {
         tls: Some(Arc::clone(tls)),
         seed: [7; 32],
     };
-    let size = if spec.manner().is_datagram() {
+    let size = if spec.socket_mode().is_datagram() {
         input.len().max(1)
     } else {
         usize::from(input.first().copied().unwrap_or(0)) * 16 + 1
@@ -37,17 +39,19 @@ pub(crate) fn say(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]) {
         }
         for &action in &actions {
             match action {
-                Action::Open(slot) => {
+                SocketAction::Open(slot) => {
                     pieces = input.chunks(size);
-                    engine.on_event(now, slot, Event::Connected);
+                    engine.on_event(now, slot, Completion::Connected);
                 }
-                Action::Exchange(slot) | Action::Receive(slot) | Action::Watch(slot) => {
+                SocketAction::Exchange(slot)
+                | SocketAction::Receive(slot)
+                | SocketAction::Watch(slot) => {
                     let _ = engine.outgoing(slot).len();
-                    let event = pieces.next().map_or(Event::Eof, Event::Received);
+                    let event = pieces.next().map_or(Completion::Eof, Completion::Received);
                     engine.on_event(now, slot, event);
                 }
-                Action::Close { slot, .. } => engine.on_event(now, slot, Event::Closed),
-                Action::Cancel(_) => {}
+                SocketAction::Close { slot, .. } => engine.on_event(now, slot, Completion::Closed),
+                SocketAction::Cancel(_) => {}
             }
         }
     }

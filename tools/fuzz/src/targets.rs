@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use watchfire_probe_core::keys::{Keys, Value};
+use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
@@ -14,7 +14,7 @@ use crate::origin;
 type Take = Box<dyn Fn(&[u8])>;
 
 /// One target.
-pub(crate) struct Target {
+pub(crate) struct FuzzTarget {
     pub(crate) name: &'static str,
     pub(crate) corpus: &'static [&'static [u8]],
     pub(crate) take: Take,
@@ -100,7 +100,7 @@ const KEYS: &[&[u8]] = &[
 ];
 
 /// Every target.
-pub(crate) fn all() -> Vec<Target> {
+pub(crate) fn all() -> Vec<FuzzTarget> {
     let tls = TlsContext::new([].into(), 1_700_000_000).expect("the libraries work");
     let tls = Arc::new(tls);
     let probe = |name, kind: &str, keys: &str, corpus| {
@@ -114,10 +114,10 @@ pub(crate) fn all() -> Vec<Target> {
         let tls = Arc::clone(&tls);
         let take = move |input: &[u8]| {
             for spec in &specs {
-                origin::say(spec, &tls, input);
+                origin::respond(spec, &tls, input);
             }
         };
-        Target {
+        FuzzTarget {
             name,
             corpus,
             take: Box::new(take),
@@ -154,7 +154,7 @@ pub(crate) fn all() -> Vec<Target> {
             DNS,
         ),
         probe("quic", "quic", "", QUIC),
-        Target {
+        FuzzTarget {
             name: "keys",
             corpus: KEYS,
             take: Box::new(|input| drop(check(&String::from_utf8_lossy(input)))),
@@ -166,26 +166,26 @@ pub(crate) fn all() -> Vec<Target> {
 struct Text(toml::Table);
 
 impl Keys for Text {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         self.0.remove(key).map(|value| of_toml(&value))
     }
 }
 
-fn of_toml(toml: &toml::Value) -> Value {
+fn of_toml(toml: &toml::Value) -> KeyValue {
     match toml {
-        toml::Value::String(text) => Value::Text(text.clone()),
-        toml::Value::Boolean(flag) => Value::Flag(*flag),
-        toml::Value::Integer(number) => Value::Number(*number),
+        toml::Value::String(text) => KeyValue::Text(text.clone()),
+        toml::Value::Boolean(flag) => KeyValue::Flag(*flag),
+        toml::Value::Integer(number) => KeyValue::Number(*number),
         toml::Value::Table(table) => {
             let parts = table.iter();
-            Value::Table(
+            KeyValue::Table(
                 parts
                     .map(|(name, part)| (name.clone(), of_toml(part)))
                     .collect(),
             )
         }
-        toml::Value::Array(list) => Value::List(list.iter().map(of_toml).collect()),
-        toml::Value::Float(_) | toml::Value::Datetime(_) => Value::List(Vec::new()),
+        toml::Value::Array(list) => KeyValue::List(list.iter().map(of_toml).collect()),
+        toml::Value::Float(_) | toml::Value::Datetime(_) => KeyValue::List(Vec::new()),
     }
 }
 
@@ -194,7 +194,7 @@ fn of_toml(toml: &toml::Value) -> Value {
 fn check(text: &str) -> Option<CheckSpec> {
     let mut keys = Text(text.parse().ok()?);
     let name = match keys.take("kind") {
-        Some(Value::Text(name)) => name,
+        Some(KeyValue::Text(name)) => name,
         _ => KINDS[0].names[0].to_owned(),
     };
     let target = SocketAddr::from(([192, 0, 2, 7], usual_port(&name).unwrap_or(80)));

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
 /// What a step does.
 #[derive(Clone, Debug, Deserialize)]
@@ -12,38 +12,38 @@ pub(crate) enum Act {
     Start {
         agents: Pick,
         #[serde(default)]
-        apart: Option<Span>,
+        apart: Option<Length>,
     },
     /// Waits until something is so; its metric is `s`, from the end of the last
     /// step that did something.
-    Wait { until: Until, within: Span },
+    Wait { until: Until, within: Length },
     /// Lets time pass.
     Sleep {
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
     /// Measures probes, packets, CPU and memory for a while.
     Measure {
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
     /// Looks who probes some of the checks for a while.
     Coverage {
         first: usize,
         checks: usize,
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
     /// Kills agents at once, and waits until everybody knows.
     Kill {
         agents: Pick,
-        within: Span,
+        within: Length,
         #[serde(default)]
         silent: Option<bool>,
     },
     /// Kills one agent, waits until everybody knows, starts it again, so many
     /// times.
-    Crashes { times: usize, within: Span },
+    Crashes { times: usize, within: Length },
     /// Kills agents without looking what becomes of it.
     Fell { agents: Pick },
     /// Ends agents by SIGTERM.
@@ -52,12 +52,12 @@ pub(crate) enum Act {
     /// the judged one again.
     Program { agents: Pick, other: bool },
     /// Ends by SIGTERM and starts again, one agent after the other.
-    Rolling { pause: Span },
+    Rolling { pause: Length },
     /// SIGSTOP, and SIGCONT after a while.
     Freeze {
         agents: Pick,
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
     /// Turns origins bad, and waits until all tables show it.
     Flip(Flip),
@@ -66,17 +66,17 @@ pub(crate) enum Act {
     Override {
         origins: Pick,
         #[serde(rename = "for")]
-        length: Option<Span>,
-        within: Span,
+        length: Option<Length>,
+        within: Length,
     },
     /// Waits until all tables show what was taken out without an end.
-    Kept { within: Span },
+    Kept { within: Length },
     /// Turns all origins good again.
-    Heal { within: Span },
+    Heal { within: Length },
     /// Drops so many of a hundred gossip packets from now on.
     Loss { percent: f64 },
     /// What becomes of the way to the origins, for all agents.
-    Uplink { how: Uplink },
+    Uplink { how: UplinkState },
     /// Cuts agents off from the others.
     Cut {
         agents: Pick,
@@ -87,9 +87,9 @@ pub(crate) enum Act {
     Mend,
     /// Delays, repeats and reorders gossip datagrams (layout "apart").
     Relay {
-        delay: Span,
+        delay: Length,
         #[serde(default)]
-        jitter: Option<Span>,
+        jitter: Option<Length>,
         #[serde(default)]
         repeat_percent: f64,
     },
@@ -97,7 +97,7 @@ pub(crate) enum Act {
     Busy {
         loops: usize,
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
     /// Lets agents have so many percent of a core from now on; 100 or more
     /// takes the limit away.
@@ -116,13 +116,13 @@ pub(crate) enum Act {
     Reload { agents: Pick },
     /// Writes the agents' key file: ids of the keys, the first one seals.
     Keys { agents: Pick, ids: Vec<u8> },
-    /// Sends agents what they must not heed.
+    /// Sends agents what they must not act on.
     Flood {
         kind: Flood,
         per_s: u64,
         agents: Pick,
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
         #[serde(default)]
         from: Whence,
     },
@@ -136,7 +136,7 @@ pub(crate) enum Act {
         crashes: usize,
         tags: usize,
         #[serde(rename = "for")]
-        length: Span,
+        length: Length,
     },
 }
 
@@ -146,8 +146,8 @@ pub(crate) enum Act {
 pub(crate) struct Flip {
     pub(crate) origins: Pick,
     #[serde(default)]
-    pub(crate) how: Failure,
-    pub(crate) within: Span,
+    pub(crate) how: OriginFailure,
+    pub(crate) within: Length,
     #[serde(default = "once")]
     pub(crate) times: usize,
     /// Whether they are turned good again, and that is waited for too.
@@ -175,7 +175,7 @@ pub(crate) enum Until {
 /// How an origin fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Failure {
+pub(crate) enum OriginFailure {
     /// It answers 503.
     #[default]
     Status,
@@ -233,7 +233,7 @@ pub(crate) enum Whence {
 /// What a packet to or from the origins meets behind the agents' servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Uplink {
+pub(crate) enum UplinkState {
     /// Nothing: it arrives.
     Alive,
     /// A router that does not forward, and does not say so.

@@ -16,8 +16,8 @@ use serde_json::Value;
 use crate::clock::{self, Us};
 use crate::faults::fakes;
 use crate::homes::{Homes, origin_name};
-use crate::net::{self, Net};
-use crate::scenario::Pop;
+use crate::net::{self, Namespaces};
+use crate::scenario::PopSpec;
 use crate::shell;
 
 /// Where a scenario has its agents listen for scrapes, on any address.
@@ -29,7 +29,7 @@ pub(crate) struct Agents {
     /// Another build, for scenarios that change it.
     other: Option<PathBuf>,
     dir: PathBuf,
-    net: Net,
+    net: Namespaces,
     /// Their files.
     pub(crate) homes: Homes,
     agents: Vec<Agent>,
@@ -63,8 +63,8 @@ impl Agents {
     pub(crate) fn prepare(
         (program, other): (&Path, Option<&Path>),
         dir: &Path,
-        net: &Net,
-        pop: &Pop,
+        net: &Namespaces,
+        pop: &PopSpec,
         spare: usize,
     ) -> Result<Self> {
         let agent = || Agent {

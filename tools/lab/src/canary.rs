@@ -14,7 +14,7 @@ use std::time::Duration;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::{Pid, gettid};
 
-use crate::analysis::span::Span;
+use crate::analysis::span::Stretch;
 use crate::clock::{self, Us};
 use crate::shell;
 
@@ -35,7 +35,7 @@ const STEAL_SHARE: f64 = 0.2;
 
 /// A run's canary.
 pub(crate) struct Canary {
-    voids: Arc<Mutex<Vec<Span>>>,
+    voids: Arc<Mutex<Vec<Stretch>>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -60,9 +60,9 @@ impl Canary {
     }
 
     /// When the machine stood still, so far.
-    pub(crate) fn voids(&self) -> Vec<Span> {
+    pub(crate) fn voids(&self) -> Vec<Stretch> {
         let voids = self.voids.lock().expect("the canary does not panic");
-        Span::merged(&voids)
+        Stretch::merged(&voids)
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn hurry(priority: &str) {
     let _ = shell::run(&["chrt", "-f", "-p", priority, &thread]);
 }
 
-fn sing(processor: usize, processors: usize, voids: &Mutex<Vec<Span>>, stop: &AtomicBool) {
+fn sing(processor: usize, processors: usize, voids: &Mutex<Vec<Stretch>>, stop: &AtomicBool) {
     let mut set = CpuSet::new();
     if set.set(processor).is_ok() {
         // On any processor it is a canary still.
@@ -98,7 +98,7 @@ fn sing(processor: usize, processors: usize, voids: &Mutex<Vec<Span>>, stop: &At
         let now = clock::now();
         let void = |from, to| {
             let mut voids = voids.lock().expect("the canary does not panic");
-            voids.push(Span { from, to });
+            voids.push(Stretch { from, to });
         };
         if now > due + LATE {
             void(due, now);

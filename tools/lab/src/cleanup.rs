@@ -60,7 +60,7 @@ pub(crate) fn reap(id: &str) {
 /// Removes everything of a run.
 pub(crate) fn remove(id: &str) {
     remove_cgroups(id);
-    net::Net::remove(id);
+    net::Namespaces::remove(id);
     let dir = Path::new(ROOM).join(id);
     for mount in mounts_under(&dir) {
         let mount = mount.display().to_string();

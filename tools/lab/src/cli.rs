@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use nix::unistd::geteuid;
 
 use crate::cleanup;
-use crate::report::{Machine, Report};
+use crate::report::{LabReport, Machine};
 use crate::runner::{self, Options, Run};
 use crate::scenario::{Layout, Scenario};
 use crate::soak;
@@ -29,11 +29,11 @@ use crate::soak;
 )]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: LabVerb,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum LabVerb {
     /// Play scenarios and hold what is measured against their bounds
     Run(RunOptions),
     /// Name the scenarios that come with the lab
@@ -115,20 +115,20 @@ struct Common {
 /// Reads the command line and does what it says.
 pub(crate) fn main() -> ExitCode {
     let done = match Cli::parse().verb {
-        Verb::Run(options) => run(&options),
-        Verb::Ci(common) => ci(&common),
-        Verb::Soak {
+        LabVerb::Run(options) => run(&options),
+        LabVerb::Ci(common) => ci(&common),
+        LabVerb::Soak {
             hours,
             agents,
             checks,
             common,
         } => soak(hours, agents, checks, &common),
-        Verb::List { json } => list(json).map(|()| true),
-        Verb::Clean { json } => {
+        LabVerb::List { json } => list(json).map(|()| true),
+        LabVerb::Clean { json } => {
             clean(json);
             Ok(true)
         }
-        Verb::Reap { id } => {
+        LabVerb::Reap { id } => {
             cleanup::reap(&id);
             Ok(true)
         }
@@ -208,7 +208,7 @@ fn play_by(
             };
             played.push(by(scenario, &options, seed));
         }
-        let report = Report::of(scenario, &machine, played);
+        let report = LabReport::of(scenario, &machine, played);
         for line in report.lines() {
             println!("{line}");
         }

@@ -10,7 +10,7 @@ use watchfire_wire::keys::KeyRing;
 
 use crate::analysis::lines::CHANGED_PATH;
 use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT};
-use crate::scenario::Pop;
+use crate::scenario::PopSpec;
 use crate::shell;
 
 /// Size of a table, names per name that is configured.
@@ -23,7 +23,7 @@ const LEAST_NAMES: usize = 1_024;
 pub(crate) struct Homes {
     program: PathBuf,
     dir: PathBuf,
-    pop: Pop,
+    pop: PopSpec,
     homes: Vec<Home>,
 }
 
@@ -36,7 +36,7 @@ struct Home {
 
 impl Homes {
     /// Writes the files of all agents, and of `spare` more.
-    pub(crate) fn prepare(program: &Path, dir: &Path, pop: &Pop, spare: usize) -> Result<Self> {
+    pub(crate) fn prepare(program: &Path, dir: &Path, pop: &PopSpec, spare: usize) -> Result<Self> {
         let mut homes = Self {
             program: program.to_owned(),
             dir: dir.to_owned(),

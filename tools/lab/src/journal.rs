@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::analysis::lines::{self, Line, Word};
-use crate::analysis::probes::Probe;
+use crate::analysis::lines::{self, LogLine, MemberEvent};
+use crate::analysis::probes::LoggedProbe;
 use crate::clock::{self, SECOND, Us};
 
 /// How often the files are read on.
@@ -24,18 +24,18 @@ const CLOCK_TRUST: Us = 5 * SECOND;
 
 /// Everything written down so far.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct Logged {
     /// Probes in the order in which they were answered.
-    pub(crate) probes: Vec<Probe>,
+    pub(crate) probes: Vec<LoggedProbe>,
     /// Per origin, who probes it at last.
     pub(crate) last: Vec<Option<LastProber>>,
     /// Which origins' definitions are the changed ones on all agents; nothing where
     /// agents differ.
     pub(crate) changed: Option<Range<usize>>,
     /// Members' changes as agents told them.
-    pub(crate) told: Vec<Told>,
+    pub(crate) told: Vec<MemberLine>,
     /// Per agent, what it thinks of the others.
-    pub(crate) views: Vec<View>,
+    pub(crate) views: Vec<AgentView>,
     /// Lines of agents that tell of a changed verdict to Down.
     pub(crate) downs_told: u64,
 }
@@ -55,7 +55,7 @@ pub(crate) struct LastProber {
 
 /// One agent's word on another.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told {
+pub(crate) struct MemberLine {
     /// When.
     pub(crate) at: Us,
     /// Who says so.
@@ -63,12 +63,12 @@ pub(crate) struct Told {
     /// Of whom.
     pub(crate) of: usize,
     /// What.
-    pub(crate) what: Word,
+    pub(crate) what: MemberEvent,
 }
 
 /// What an agent thinks of the others, by its text.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct AgentView {
     /// Since when each is a member.
     pub(crate) member: Vec<Option<Us>>,
     /// Who is suspected.
@@ -80,21 +80,21 @@ pub(crate) struct View {
 }
 
 /// The thread that reads the files, and what it has read.
-pub(crate) struct Journal {
-    record: Arc<Mutex<Record>>,
+pub(crate) struct LogReader {
+    record: Arc<Mutex<Logged>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Journal {
+impl LogReader {
     /// Begins to read these files, whether they are there yet or not.
     pub(crate) fn start(access_log: PathBuf, logs: Vec<PathBuf>, origins: usize) -> Self {
         let agents = logs.len();
-        let record = Arc::new(Mutex::new(Record {
+        let record = Arc::new(Mutex::new(Logged {
             last: vec![None; origins],
             changed: Some(0..0),
-            views: vec![View::of(agents, 0); agents],
-            ..Record::default()
+            views: vec![AgentView::of(agents, 0); agents],
+            ..Logged::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
@@ -109,7 +109,7 @@ impl Journal {
     }
 
     /// What was read so far.
-    pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
+    pub(crate) fn record(&self) -> MutexGuard<'_, Logged> {
         self.record.lock().expect("the reader does not panic")
     }
 
@@ -117,11 +117,11 @@ impl Journal {
     pub(crate) fn forget(&self, agent: usize, at: Us) {
         let mut record = self.record();
         let agents = record.views.len();
-        record.views[agent] = View::of(agents, at);
+        record.views[agent] = AgentView::of(agents, at);
     }
 }
 
-impl Drop for Journal {
+impl Drop for LogReader {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -131,7 +131,7 @@ impl Drop for Journal {
     }
 }
 
-impl View {
+impl AgentView {
     fn of(agents: usize, from: Us) -> Self {
         Self {
             member: vec![None; agents],
@@ -141,14 +141,14 @@ impl View {
     }
 }
 
-impl Record {
+impl Logged {
     /// Forgets what is older.
     pub(crate) fn forget_before(&mut self, at: Us) {
         self.probes.retain(|probe| probe.at >= at);
         self.told.retain(|told| told.at >= at);
     }
 
-    fn probe(&mut self, probe: Probe) {
+    fn probe(&mut self, probe: LoggedProbe) {
         if let Some(last) = self.last.get_mut(probe.origin as usize) {
             *last = Some(match *last {
                 Some(before) if (before.who, before.changed) == (probe.who, probe.changed) => {
@@ -168,7 +168,7 @@ impl Record {
         self.probes.push(probe);
     }
 
-    fn told(&mut self, told: Told) {
+    fn told(&mut self, told: MemberLine) {
         let Some(view) = self
             .views
             .get_mut(told.by)
@@ -180,11 +180,11 @@ impl Record {
             return;
         }
         match told.what {
-            Word::Joined => view.member[told.of] = Some(told.at),
-            Word::Died | Word::Left => view.member[told.of] = None,
-            Word::Suspected | Word::Refuted => {}
+            MemberEvent::Joined => view.member[told.of] = Some(told.at),
+            MemberEvent::Died | MemberEvent::Left => view.member[told.of] = None,
+            MemberEvent::Suspected | MemberEvent::Refuted => {}
         }
-        if told.what == Word::Suspected {
+        if told.what == MemberEvent::Suspected {
             view.suspects.insert(told.of);
         } else {
             view.suspects.remove(&told.of);
@@ -195,7 +195,7 @@ impl Record {
 }
 
 /// Reads on in all files until told to stop.
-fn follow(access_log: PathBuf, logs: Vec<PathBuf>, record: &Mutex<Record>, stop: &AtomicBool) {
+fn follow(access_log: PathBuf, logs: Vec<PathBuf>, record: &Mutex<Logged>, stop: &AtomicBool) {
     let mut access = Tail::of(access_log);
     let mut texts: Vec<Tail> = logs.into_iter().map(Tail::of).collect();
     loop {
@@ -212,8 +212,8 @@ fn follow(access_log: PathBuf, logs: Vec<PathBuf>, record: &Mutex<Record>, stop:
     }
 }
 
-fn read_probes(access: &mut Tail, record: &Mutex<Record>) {
-    let probes: Vec<Probe> = access.lines().lines().filter_map(lines::probe).collect();
+fn read_probes(access: &mut Tail, record: &Mutex<Logged>) {
+    let probes: Vec<LoggedProbe> = access.lines().lines().filter_map(lines::probe).collect();
     if !probes.is_empty() {
         let mut record = record.lock().expect("no holder panics");
         for probe in probes {
@@ -222,7 +222,7 @@ fn read_probes(access: &mut Tail, record: &Mutex<Record>) {
     }
 }
 
-fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Record>) {
+fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Logged>) {
     let read = text.lines();
     if read.is_empty() {
         return;
@@ -231,20 +231,20 @@ fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Record>) {
     let mut record = record.lock().expect("no holder panics");
     for line in read.lines() {
         match lines::agent(line) {
-            Some(Line::Member { at, of, what }) => {
+            Some(LogLine::Member { at, of, what }) => {
                 let at = if at.abs_diff(now) > CLOCK_TRUST {
                     now
                 } else {
                     at
                 };
-                record.told(Told {
+                record.told(MemberLine {
                     at,
                     by: agent,
                     of,
                     what,
                 });
             }
-            Some(Line::Down { origins }) => record.downs_told += origins,
+            Some(LogLine::Down { origins }) => record.downs_told += origins,
             None => {}
         }
     }

@@ -12,16 +12,16 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::agents::{Agents, Exit};
-use crate::analysis::probes::Log;
-use crate::analysis::span::Span;
+use crate::analysis::probes::AccessLog;
+use crate::analysis::span::Stretch;
 use crate::analysis::stats;
 use crate::canary::Canary;
 use crate::clock::{self, SECOND, Us};
 use crate::faults::Faults;
-use crate::journal::Journal;
-use crate::net::Net;
-use crate::observe::{Observer, Truth};
-use crate::origins::Origins;
+use crate::journal::LogReader;
+use crate::net::Namespaces;
+use crate::observe::{TableWatcher, Truth};
+use crate::origins::OriginServer;
 use crate::packets::Packets;
 use crate::places::ROOM;
 use crate::sampler::{Pids, Sampler};
@@ -43,14 +43,14 @@ const SPARE: usize = 1;
 pub(crate) struct Lab {
     pub(crate) scenario: Scenario,
     pub(crate) dir: PathBuf,
-    pub(crate) net: Net,
+    pub(crate) net: Namespaces,
     // In the order in which they must end: what asks before what is asked.
     sampler: Sampler,
     pub(crate) faults: Faults,
     pub(crate) agents: Agents,
-    pub(crate) origins: Origins,
-    pub(crate) observer: Observer,
-    pub(crate) journal: Journal,
+    pub(crate) origins: OriginServer,
+    pub(crate) observer: TableWatcher,
+    pub(crate) journal: LogReader,
     pub(crate) canary: Canary,
     pub(crate) packets: Packets,
     pids: Pids,
@@ -95,9 +95,9 @@ impl Lab {
         let dir = Path::new(ROOM).join(id);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let all = pop.agents + SPARE;
-        let net = Net::make(id, pop.layout, all)?;
+        let net = Namespaces::make(id, pop.layout, all)?;
         let packets = Packets::start(&net, all)?;
-        let origins = Origins::start(&net, &dir, pop.checks)?;
+        let origins = OriginServer::start(&net, &dir, pop.checks)?;
         let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE)?;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for (pick, offset) in &pop.clocks {
@@ -117,7 +117,7 @@ impl Lab {
         let tables = (0..all).map(|agent| agents.homes.table(agent)).collect();
         let logs = (0..all).map(|agent| agents.homes.log(agent)).collect();
         let pids: Pids = Arc::new(Mutex::new(vec![None; all]));
-        let observer = Observer::start(tables, pop.checks);
+        let observer = TableWatcher::start(tables, pop.checks);
         let configured = pop.configured.unwrap_or(pop.checks);
         observer.board().set_truth(
             configured..pop.checks,
@@ -129,7 +129,7 @@ impl Lab {
         );
         Ok(Self {
             sampler: Sampler::start(packets.clone(), pids.clone()),
-            journal: Journal::start(origins.log(), logs, pop.checks),
+            journal: LogReader::start(origins.log(), logs, pop.checks),
             observer,
             canary: Canary::start(),
             scenario: scenario.clone(),
@@ -155,7 +155,7 @@ impl Lab {
     }
 
     /// Says what happens, for whoever watches and for the report.
-    pub(crate) fn say(&mut self, text: impl Into<String>) {
+    pub(crate) fn log(&mut self, text: impl Into<String>) {
         let (now, text) = (clock::now(), text.into());
         eprintln!("  {:7.2} s  {text}", clock::seconds(now - self.begun));
         self.timeline.push((now, text));
@@ -228,7 +228,7 @@ impl Lab {
             if now > told + 10 * SECOND {
                 told = now;
                 let state = self.state();
-                self.say(format!("... {state}"));
+                self.log(format!("... {state}"));
             }
             std::thread::sleep(LOOK);
         }
@@ -246,7 +246,7 @@ impl Lab {
             return;
         }
         for exit in &exits {
-            self.say(format!(
+            self.log(format!(
                 "n{} ended by itself ({}): {}",
                 exit.agent, exit.how, exit.said
             ));
@@ -267,7 +267,7 @@ impl Lab {
             .map(|view| view.member.iter().flatten().count() + 1)
             .min()
             .unwrap_or(0);
-        let second = Span {
+        let second = Stretch {
             from: clock::now() - LAG - SECOND,
             to: clock::now() - LAG,
         };
@@ -291,8 +291,8 @@ impl Lab {
     }
 
     /// The origins' log so far.
-    pub(crate) fn log(&self) -> Log {
-        Log::new(self.scenario.pop.checks, &self.journal.record().probes)
+    pub(crate) fn access_log(&self) -> AccessLog {
+        AccessLog::new(self.scenario.pop.checks, &self.journal.record().probes)
     }
 
     /// Waits until everything up to now is in the origins' log.
@@ -301,7 +301,7 @@ impl Lab {
     }
 
     /// Whether the machine stood still in a span; counted if it did.
-    pub(crate) fn voids(&mut self, span: Span) -> bool {
+    pub(crate) fn voids(&mut self, span: Stretch) -> bool {
         let met = self.canary.voids().iter().any(|void| void.meets(span));
         self.voided += u64::from(met);
         met
@@ -313,7 +313,7 @@ impl Lab {
     }
 
     /// What was sampled once a second.
-    pub(crate) fn samples(&self) -> Vec<crate::sampler::Sample> {
+    pub(crate) fn samples(&self) -> Vec<crate::sampler::UsageSample> {
         self.sampler.samples()
     }
 }

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::act::Uplink;
+use crate::act::UplinkState;
 use crate::scenario::{CHECKS, Layout};
 use crate::shell;
 
@@ -55,7 +55,7 @@ const PER_NETWORK: usize = CHECKS / NETWORKS;
 
 /// The namespaces of one run.
 #[derive(Clone, Debug)]
-pub(crate) struct Net {
+pub(crate) struct Namespaces {
     id: String,
     layout: Layout,
 }
@@ -103,7 +103,7 @@ pub(crate) fn origin_of(address: Ipv4Addr) -> Option<usize> {
     (network < NETWORKS && place < PER_NETWORK).then(|| place * NETWORKS + network)
 }
 
-impl Net {
+impl Namespaces {
     /// Makes the namespaces for so many agents. `id` names the run.
     ///
     /// # Errors
@@ -239,21 +239,21 @@ impl Net {
     ///
     /// # Errors
     /// It cannot be set.
-    pub(crate) fn uplink(&self, how: Uplink) -> Result<()> {
+    pub(crate) fn uplink(&self, how: UplinkState) -> Result<()> {
         let router = self.router();
         let inside = ["ip", "netns", "exec", &router];
-        let forwards = u8::from(how != Uplink::Dead);
+        let forwards = u8::from(how != UplinkState::Dead);
         let forward = format!("net.ipv4.ip_forward={forwards}");
         shell::run(&[&inside[..], &["sysctl", "-qw", &forward]].concat())?;
-        let route = if how == Uplink::Unreachable {
+        let route = if how == UplinkState::Unreachable {
             format!("route replace unreachable {ORIGIN_NET}\n")
         } else {
             format!("route replace {ORIGIN_NET} via {ORIGINS_TO_ROUTER}\n")
         };
         batch(&router, &route)?;
         let loss = match how {
-            Uplink::Lossy => "numgen random mod 100 < 30 drop",
-            Uplink::Alive | Uplink::Dead | Uplink::Unreachable => "",
+            UplinkState::Lossy => "numgen random mod 100 < 30 drop",
+            UplinkState::Alive | UplinkState::Dead | UplinkState::Unreachable => "",
         };
         let rules = format!(
             "table ip uplink\n\

@@ -90,14 +90,14 @@ pub(crate) struct Awaited {
 }
 
 /// The thread that looks, and what it saw.
-pub(crate) struct Observer {
+pub(crate) struct TableWatcher {
     board: Arc<Mutex<Board>>,
     stop: Arc<AtomicBool>,
     cpu_ns: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Observer {
+impl TableWatcher {
     /// Begins to look at these tables, whether they are there yet or not.
     pub(crate) fn start(paths: Vec<PathBuf>, origins: usize) -> Self {
         let unsettled = Truth {
@@ -139,7 +139,7 @@ impl Observer {
     }
 }
 
-impl Drop for Observer {
+impl Drop for TableWatcher {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {

@@ -15,31 +15,31 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::act::Failure;
+use crate::act::OriginFailure;
 use crate::clock::{self, Us};
-use crate::net::{self, Net, ORIGIN_PORT};
+use crate::net::{self, Namespaces, ORIGIN_PORT};
 use crate::shell;
 
 /// nginx's priority among real-time threads, below the lab's own.
 const PRIORITY: &str = "5";
 
 /// One nginx and what it makes fail.
-pub(crate) struct Origins {
+pub(crate) struct OriginServer {
     dir: PathBuf,
     namespace: String,
     child: Child,
     /// How each origin fails now.
-    failing: Vec<Option<Failure>>,
+    failing: Vec<Option<OriginFailure>>,
     /// How many sets of bad origins were made so far.
     sets: usize,
 }
 
-impl Origins {
+impl OriginServer {
     /// Starts nginx, all origins good.
     ///
     /// # Errors
     /// nginx is missing or does not start.
-    pub(crate) fn start(net: &Net, dir: &Path, origins: usize) -> Result<Self> {
+    pub(crate) fn start(net: &Namespaces, dir: &Path, origins: usize) -> Result<Self> {
         let dir = dir.join("origins-nginx");
         fs::create_dir_all(dir.join("set-0"))?;
         std::os::unix::fs::symlink("set-0", dir.join("bad"))?;
@@ -106,7 +106,7 @@ impl Origins {
     }
 
     /// Makes origins fail, all at one moment, which is returned.
-    pub(crate) fn fail(&mut self, origins: &[usize], how: Failure) -> Result<Us> {
+    pub(crate) fn fail(&mut self, origins: &[usize], how: OriginFailure) -> Result<Us> {
         for &origin in origins {
             self.failing[origin] = Some(how);
         }
@@ -135,13 +135,16 @@ impl Origins {
         let name = format!("set-{}", self.sets);
         let set = self.dir.join(&name);
         fs::create_dir_all(&set)?;
-        for address in self.addresses(Failure::Status) {
+        for address in self.addresses(OriginFailure::Status) {
             fs::write(set.join(address.to_string()), "")?;
         }
         let link = self.dir.join("bad.new");
         std::os::unix::fs::symlink(&name, &link)?;
         let mut rules = String::new();
-        for (set, how) in [("silent", Failure::Silent), ("refuse", Failure::Refuse)] {
+        for (set, how) in [
+            ("silent", OriginFailure::Silent),
+            ("refuse", OriginFailure::Refuse),
+        ] {
             rules += &format!("flush set inet origins {set}\n");
             let list: Vec<String> = self.addresses(how).map(|a| a.to_string()).collect();
             if !list.is_empty() {
@@ -157,7 +160,7 @@ impl Origins {
         Ok(at)
     }
 
-    fn addresses(&self, how: Failure) -> impl Iterator<Item = Ipv4Addr> {
+    fn addresses(&self, how: OriginFailure) -> impl Iterator<Item = Ipv4Addr> {
         let failing = self.failing.iter().enumerate();
         failing
             .filter(move |(_, failure)| **failure == Some(how))
@@ -165,7 +168,7 @@ impl Origins {
     }
 }
 
-impl Drop for Origins {
+impl Drop for OriginServer {
     fn drop(&mut self) {
         // One that is gone already is as dead.
         let _ = self.child.kill();

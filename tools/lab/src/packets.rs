@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::act::Way;
-use crate::net::{self, AGENT_NET, Net};
+use crate::net::{self, AGENT_NET, Namespaces};
 use crate::scenario::Layout;
 use crate::shell;
 
@@ -78,7 +78,7 @@ impl Packets {
     ///
     /// # Errors
     /// nftables is missing or refuses.
-    pub(crate) fn start(net: &Net, agents: usize) -> Result<Self> {
+    pub(crate) fn start(net: &Namespaces, agents: usize) -> Result<Self> {
         let packets = Self {
             namespace: net.hub(),
             agents,

@@ -5,7 +5,7 @@ use std::fs;
 
 /// What one process used and holds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct ProcessUsage {
     /// CPU since its start by kind of thread, nanoseconds.
     pub(crate) cpu_ns: BTreeMap<String, u64>,
     /// Resident memory, bytes.
@@ -18,7 +18,7 @@ pub(crate) struct Usage {
     pub(crate) threads: usize,
 }
 
-impl Usage {
+impl ProcessUsage {
     /// Looks at a process; nothing if it is gone.
     pub(crate) fn of(pid: u32) -> Option<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -59,7 +59,7 @@ fn cpu(pid: u32) -> Option<BTreeMap<String, u64>> {
     Some(by_kind)
 }
 
-/// CPU of a whole process so far, nanoseconds: cheaper than [`Usage::of`].
+/// CPU of a whole process so far, nanoseconds: cheaper than [`ProcessUsage::of`].
 pub(crate) fn cpu_ns(pid: u32) -> Option<u64> {
     let mut total = 0;
     for task in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn this_process_can_be_looked_at() {
-        let own = Usage::of(std::process::id()).unwrap();
+        let own = ProcessUsage::of(std::process::id()).unwrap();
         assert!(own.rss_bytes > 0 && own.files > 0 && own.threads > 0);
     }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::Serialize;
 
-use crate::analysis::lines::Word;
-use crate::analysis::span::Span;
+use crate::analysis::lines::MemberEvent;
+use crate::analysis::span::Stretch;
 use crate::analysis::stats;
 use crate::cleanup::{self, Reaper};
 use crate::clock::{self, Us};
 use crate::lab::Lab;
 use crate::places::run_id;
-use crate::report::series::Series;
+use crate::report::series::Timelines;
 use crate::sampler;
 use crate::scenario::Scenario;
 use crate::steps;
@@ -35,23 +35,23 @@ pub(crate) struct Run {
     /// Whether the machine stood still so long that the run says nothing.
     pub(crate) void: bool,
     /// Every bound and what was measured.
-    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) verdicts: Vec<Judgement>,
     /// Everything that was measured.
     pub(crate) metrics: BTreeMap<String, f64>,
     /// What happened when, seconds from the beginning.
     pub(crate) timeline: Vec<(f64, String)>,
     /// When the machine stood still.
-    pub(crate) voids: Vec<Span>,
+    pub(crate) voids: Vec<Stretch>,
     /// Agents that ended by themselves: which, how, last words.
     pub(crate) exits: Vec<(usize, String, String)>,
     /// For the plots.
     #[serde(skip)]
-    pub(crate) series: Series,
+    pub(crate) series: Timelines,
 }
 
 /// One bound and what was measured.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Verdict {
+pub(crate) struct Judgement {
     /// The metric.
     pub(crate) metric: String,
     /// What it must be.
@@ -122,7 +122,7 @@ pub(crate) fn with_lab(
         timeline: Vec::new(),
         voids: Vec::new(),
         exits: Vec::new(),
-        series: Series::default(),
+        series: Timelines::default(),
     })
 }
 
@@ -159,15 +159,15 @@ fn judge(lab: &mut Lab, scenario: &Scenario, seed: u64, error: Option<String>) -
             .iter()
             .map(|exit| (exit.agent, exit.how.clone(), exit.said.clone()))
             .collect(),
-        series: Series::of(lab),
+        series: Timelines::of(lab),
     }
 }
 
 /// Holds what was measured against the bounds.
-fn verdicts(expect: &BTreeMap<String, Bound>, metrics: &BTreeMap<String, f64>) -> Vec<Verdict> {
+fn verdicts(expect: &BTreeMap<String, Bound>, metrics: &BTreeMap<String, f64>) -> Vec<Judgement> {
     let verdict = |(metric, bound): (&String, &Bound)| {
         let value = metrics.get(metric).copied();
-        Verdict {
+        Judgement {
             metric: metric.clone(),
             bound: bound.to_string(),
             value,
@@ -214,8 +214,8 @@ fn whole_run(lab: &mut Lab) {
         let record = lab.journal.record();
         let count = |word| record.told.iter().filter(|told| told.what == word).count() as f64;
         [
-            ("suspicions_told", count(Word::Suspected)),
-            ("deaths_told", count(Word::Died)),
+            ("suspicions_told", count(MemberEvent::Suspected)),
+            ("deaths_told", count(MemberEvent::Died)),
             ("downs_told", record.downs_told as f64),
             ("probes", record.probes.len() as f64),
         ]

@@ -15,7 +15,7 @@ const EVERY: Duration = Duration::from_secs(1);
 
 /// One look at all agents.
 #[derive(Clone, Debug)]
-pub(crate) struct Sample {
+pub(crate) struct UsageSample {
     /// When.
     pub(crate) at: Us,
     /// What each sent and received so far.
@@ -31,7 +31,7 @@ pub(crate) type Pids = Arc<Mutex<Vec<Option<u32>>>>;
 
 /// The thread that samples.
 pub(crate) struct Sampler {
-    samples: Arc<Mutex<Vec<Sample>>>,
+    samples: Arc<Mutex<Vec<UsageSample>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -60,7 +60,7 @@ impl Sampler {
     }
 
     /// All samples so far.
-    pub(crate) fn samples(&self) -> Vec<Sample> {
+    pub(crate) fn samples(&self) -> Vec<UsageSample> {
         self.samples.lock().expect("no holder panics").clone()
     }
 }
@@ -76,13 +76,13 @@ impl Drop for Sampler {
     }
 }
 
-fn sample(packets: &Packets, pids: &Pids) -> Option<Sample> {
+fn sample(packets: &Packets, pids: &Pids) -> Option<UsageSample> {
     // One that cannot be taken is one that is missing in a plot.
     let traffic = packets.read().ok()?;
     let at = clock::now();
     let pids = pids.lock().expect("no holder panics").clone();
     let cpu_ns = pids.iter().map(|pid| pid.and_then(procs::cpu_ns)).collect();
-    Some(Sample {
+    Some(UsageSample {
         at,
         traffic,
         cpu_ns,
@@ -106,7 +106,7 @@ pub(crate) struct Second {
 }
 
 /// The differences of a series.
-pub(crate) fn seconds(samples: &[Sample]) -> Vec<Second> {
+pub(crate) fn seconds(samples: &[UsageSample]) -> Vec<Second> {
     let pairs = samples.windows(2);
     pairs.map(|pair| difference(&pair[0], &pair[1])).collect()
 }
@@ -128,7 +128,7 @@ pub(crate) fn worst_ten(seconds: &[Second]) -> f64 {
     means.fold(0.0, f64::max)
 }
 
-fn difference(from: &Sample, to: &Sample) -> Second {
+fn difference(from: &UsageSample, to: &UsageSample) -> Second {
     let length = clock::seconds(to.at.saturating_sub(from.at)).max(0.001);
     let rate = |of: fn(&Traffic) -> u64| -> Vec<f64> {
         let pairs = from.traffic.iter().zip(&to.traffic);
@@ -158,12 +158,12 @@ mod tests {
     use super::*;
     use crate::packets::Count;
 
-    fn sample_of(at_s: u64, packets: u64, cpu_ns: u64, pid: u32) -> Sample {
+    fn sample_of(at_s: u64, packets: u64, cpu_ns: u64, pid: u32) -> UsageSample {
         let udp_out = Count {
             packets,
             bytes: packets * 100,
         };
-        Sample {
+        UsageSample {
             at: at_s * clock::SECOND,
             traffic: vec![Traffic {
                 udp_out,

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
 use crate::act::{Act, Whence};
-use crate::words::{Bound, Pick, Span};
+use crate::words::{Bound, Length, Pick};
 
 /// Most agents that a scenario may have: the addresses of one POP.
 pub(crate) const AGENTS: usize = 1_000;
@@ -33,10 +33,10 @@ pub(crate) struct Scenario {
     #[serde(default)]
     pub(crate) ci: bool,
     /// The agents and the checks.
-    pub(crate) pop: Pop,
+    pub(crate) pop: PopSpec,
     /// What is done, in order.
     #[serde(rename = "step")]
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ScenarioStep>,
     /// What must hold at the end, by metric.
     pub(crate) expect: BTreeMap<String, Bound>,
 }
@@ -44,19 +44,19 @@ pub(crate) struct Scenario {
 /// The agents and the checks.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Pop {
+pub(crate) struct PopSpec {
     /// How many agents.
     pub(crate) agents: usize,
     /// How many checks, each of an origin of its own.
     pub(crate) checks: usize,
     /// From one probe to the next.
-    pub(crate) interval: Span,
+    pub(crate) interval: Length,
     /// Longest probe.
     #[serde(default = "default_timeout")]
-    pub(crate) timeout: Span,
+    pub(crate) timeout: Length,
     /// Interval while outcomes contradict the verdict.
     #[serde(default = "default_fast_interval")]
-    pub(crate) fast_interval: Span,
+    pub(crate) fast_interval: Length,
     /// Failures in a row that make Down.
     #[serde(default = "default_fall")]
     pub(crate) fall: u8,
@@ -87,12 +87,12 @@ pub(crate) struct Pop {
     pub(crate) clocks: Vec<(Pick, String)>,
 }
 
-fn default_timeout() -> Span {
-    Span(Duration::from_millis(500))
+fn default_timeout() -> Length {
+    Length(Duration::from_millis(500))
 }
 
-fn default_fast_interval() -> Span {
-    Span(Duration::from_secs(1))
+fn default_fast_interval() -> Length {
+    Length(Duration::from_secs(1))
 }
 
 const fn default_fall() -> u8 {
@@ -122,14 +122,14 @@ pub(crate) enum Layout {
 
 /// One step. Its metrics are called by its name, or by its kind.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct ScenarioStep {
     /// What its metrics are called by.
     pub(crate) name: Option<String>,
     /// What is done.
     pub(crate) act: Act,
 }
 
-impl<'de> Deserialize<'de> for Step {
+impl<'de> Deserialize<'de> for ScenarioStep {
     /// The name is taken out by hand: a flattened enum would let keys pass that
     /// no step has.
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

@@ -15,9 +15,9 @@ use anyhow::{Context as _, Result};
 use crate::clock::{self, Us};
 use crate::lab::{Lab, Wait};
 use crate::net::{self, GOSSIP_PORT};
-use crate::procs::Usage;
+use crate::procs::ProcessUsage;
 use crate::shell;
-use crate::words::Span;
+use crate::words::Length;
 
 /// Where serf answers its own command line.
 const RPC_PORT: u16 = 7373;
@@ -77,7 +77,7 @@ pub(crate) fn play(
     agents: usize,
     crashes: usize,
     tags: usize,
-    length: Span,
+    length: Length,
 ) -> Result<()> {
     let mut serfs = Vec::new();
     let begun = clock::now();
@@ -98,12 +98,12 @@ pub(crate) fn play(
     match formed {
         Some(at) => {
             lab.metric(name, "formed_s", clock::seconds(at - begun));
-            lab.say(format!(
+            lab.log(format!(
                 "{name}: {agents} formed after {:.1} s",
                 clock::seconds(at - begun)
             ));
         }
-        None => lab.say(format!("{name}: {agents} did not form")),
+        None => lab.log(format!("{name}: {agents} did not form")),
     }
     lab.pass(Duration::from_secs(5))?;
     idle(lab, name, &serfs, length)?;
@@ -142,12 +142,12 @@ fn start(lab: &Lab, agent: usize) -> Result<Serf> {
 }
 
 /// What an idle serf costs.
-fn idle(lab: &mut Lab, name: &str, serfs: &[Serf], length: Span) -> Result<()> {
+fn idle(lab: &mut Lab, name: &str, serfs: &[Serf], length: Length) -> Result<()> {
     let look = |lab: &Lab| -> Result<_> {
         let usage: Vec<u64> = serfs
             .iter()
             .filter_map(|serf| serf.child.as_ref())
-            .map(|child| Usage::of(child.id()).map_or(0, |usage| usage.cpu_total_ns()))
+            .map(|child| ProcessUsage::of(child.id()).map_or(0, |usage| usage.cpu_total_ns()))
             .collect();
         Ok((clock::now(), lab.packets.read()?, usage))
     };
@@ -251,7 +251,7 @@ fn kills(lab: &mut Lab, name: &str, serfs: &mut [Serf], crashes: usize) -> Resul
         if all {
             first.extend(times.iter().copied().reduce(f64::min));
             last.extend(times.iter().copied().reduce(f64::max));
-            lab.say(format!(
+            lab.log(format!(
                 "{name}: a crash known to all after {:.1} s",
                 last[last.len() - 1]
             ));

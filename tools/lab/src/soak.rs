@@ -9,20 +9,20 @@ use std::time::Duration;
 use anyhow::Result;
 use watchfire_table::{Reader, monotonic_ns};
 
-use crate::act::{Act, Failure, Flip, Until, Way};
+use crate::act::{Act, Flip, OriginFailure, Until, Way};
 use crate::analysis::stats;
 use crate::clock::{self, SECOND, Us};
 use crate::lab::Lab;
-use crate::procs::Usage;
-use crate::scenario::{Scenario, Step};
+use crate::procs::ProcessUsage;
+use crate::scenario::{Scenario, ScenarioStep};
 use crate::steps;
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
 /// Agents that are never killed.
 const WITNESSES: usize = 3;
 
 /// How long the POP may take to be calm after a fault.
-const CALM: Span = Span(Duration::from_secs(60));
+const CALM: Length = Length(Duration::from_secs(60));
 
 /// What was written down is kept for so long; the figures of older rounds are
 /// in the metrics.
@@ -63,15 +63,15 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
     while clock::now() < end {
         rounds += 1;
         let fault = draw(lab);
-        lab.say(format!("round {rounds}"));
+        lab.log(format!("round {rounds}"));
         for act in fault {
             steps::play(lab, &step("fault", act))?;
         }
         not_calm += u64::from(!calm(lab)?);
-        let usage: Vec<Usage> = (0..WITNESSES)
-            .filter_map(|witness| Usage::of(lab.agents.pid(witness)?))
+        let usage: Vec<ProcessUsage> = (0..WITNESSES)
+            .filter_map(|witness| ProcessUsage::of(lab.agents.pid(witness)?))
             .collect();
-        let largest = |of: fn(&Usage) -> f64| usage.iter().map(of).fold(0.0, f64::max);
+        let largest = |of: fn(&ProcessUsage) -> f64| usage.iter().map(of).fold(0.0, f64::max);
         names.push(table_names(lab));
         heap.push(largest(|usage| usage.heap_bytes as f64 / 1e6));
         files.push(largest(|usage| usage.files as f64));
@@ -131,8 +131,8 @@ fn calm(lab: &mut Lab) -> Result<bool> {
     Ok(lab.metrics.contains_key("calm.s"))
 }
 
-fn step(name: &str, act: Act) -> Step {
-    Step {
+fn step(name: &str, act: Act) -> ScenarioStep {
+    ScenarioStep {
         name: Some(name.to_owned()),
         act,
     }
@@ -147,7 +147,7 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
         Pick::Range(agent, agent)
     };
     let seconds = |lab: &mut Lab, most: usize| {
-        Span(Duration::from_millis(500 + lab.below(most * 1_000) as u64))
+        Length(Duration::from_millis(500 + lab.below(most * 1_000) as u64))
     };
     let start = Act::Start {
         agents: Pick::All,
@@ -223,9 +223,13 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
 fn flip(lab: &mut Lab) -> Flip {
     let checks = lab.scenario.pop.checks;
     Flip {
-        how: [Failure::Status, Failure::Silent, Failure::Refuse][lab.below(3)],
+        how: [
+            OriginFailure::Status,
+            OriginFailure::Silent,
+            OriginFailure::Refuse,
+        ][lab.below(3)],
         origins: Pick::Random(1 + lab.below(checks / 4)),
-        within: Span(Duration::from_secs(60)),
+        within: Length(Duration::from_secs(60)),
         times: 1,
         and_back: true,
     }

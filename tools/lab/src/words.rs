@@ -8,9 +8,9 @@ use serde::Deserialize;
 
 /// A length of time, written like "1.5s" or "200ms".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span(pub(crate) Duration);
+pub(crate) struct Length(pub(crate) Duration);
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for Length {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
         let parsed = humantime::parse_duration(&text);
@@ -18,7 +18,7 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for Length {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}ms", self.0.as_millis())
     }

@@ -5,7 +5,7 @@ use core::ops::Range;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::fault::{Fault, Phase};
+use crate::fault::{ExchangeStage, OriginFault};
 
 /// What happens to a connection once all that was to be sent is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,56 +44,56 @@ pub(crate) struct Behaviour {
 impl Behaviour {
     /// What an origin with this fault does; without one it answers 200.
     ///
-    /// [`Fault::Refuse`] and [`Fault::Blackhole`] act before there is a
+    /// [`OriginFault::Refuse`] and [`OriginFault::Blackhole`] act before there is a
     /// connection, so what they say here is never seen.
-    pub(crate) fn of(fault: Option<Fault>) -> Self {
+    pub(crate) fn of(fault: Option<OriginFault>) -> Self {
         let healthy = Self::answering(status_head(200, BODY.len()), BODY);
         let Some(fault) = fault else { return healthy };
         match fault {
-            Fault::Refuse | Fault::Blackhole => healthy,
-            Fault::Hang => Self {
+            OriginFault::Refuse | OriginFault::Blackhole => healthy,
+            OriginFault::Hang => Self {
                 then: After::Hang,
                 ..Self::silent()
             },
-            Fault::Reset(phase) => healthy.cut(phase, After::Reset),
-            Fault::Close(phase) => healthy.cut(phase, After::Close),
-            Fault::HalfClose => Self {
+            OriginFault::Reset(phase) => healthy.cut(phase, After::Reset),
+            OriginFault::Close(phase) => healthy.cut(phase, After::Close),
+            OriginFault::HalfClose => Self {
                 then: After::HalfClose,
                 ..Self::silent()
             },
-            Fault::SlowFirstByte(ms) => Self {
+            OriginFault::SlowFirstByte(ms) => Self {
                 delay_ms: ms,
                 ..healthy
             },
-            Fault::Drip(ms) => Self {
+            OriginFault::Drip(ms) => Self {
                 every_ms: ms,
                 ..healthy
             },
-            Fault::Status(code @ (204 | 304)) => Self::answering(bare_head(code), b""),
-            Fault::Status(code) => Self::answering(status_head(code, BODY.len()), BODY),
-            Fault::BigHead(bytes) => Self::answering(padded_head(bytes as usize), BODY),
-            Fault::BigBody(bytes) => {
+            OriginFault::Status(code @ (204 | 304)) => Self::answering(bare_head(code), b""),
+            OriginFault::Status(code) => Self::answering(status_head(code, BODY.len()), BODY),
+            OriginFault::BigHead(bytes) => Self::answering(padded_head(bytes as usize), BODY),
+            OriginFault::BigBody(bytes) => {
                 let body = vec![b'x'; bytes as usize];
                 Self::answering(status_head(200, body.len()), &body)
             }
-            Fault::Junk => Self {
+            OriginFault::Junk => Self {
                 then: After::Close,
                 ..Self::answering(JUNK.to_vec(), b"")
             },
-            Fault::Informational => {
+            OriginFault::Informational => {
                 let mut head = EARLY_HINTS.to_vec();
                 head.extend_from_slice(&status_head(200, BODY.len()));
                 Self::answering(head, BODY)
             }
-            Fault::Chunked => Self::answering(
+            OriginFault::Chunked => Self::answering(
                 CHUNKED_HEAD.to_vec(),
                 b"2\r\nok\r\n1;x=y\r\n\n\r\n0\r\n\r\n",
             ),
-            Fault::BadChunked => Self {
+            OriginFault::BadChunked => Self {
                 then: After::Close,
                 ..Self::answering(CHUNKED_HEAD.to_vec(), b"2\r\nok\r\nzz\r\n\r\n0\r\n\r\n")
             },
-            Fault::CloseAfter(requests) => Self {
+            OriginFault::CloseAfter(requests) => Self {
                 responses_max: requests,
                 ..healthy
             },
@@ -120,15 +120,15 @@ impl Behaviour {
     }
 
     /// Gets as far as `phase`, then does `then`.
-    fn cut(mut self, phase: Phase, then: After) -> Self {
+    fn cut(mut self, phase: ExchangeStage, then: After) -> Self {
         let keep = match phase {
-            Phase::Accept => {
+            ExchangeStage::Accept => {
                 self.at_accept = Some(then);
                 0
             }
-            Phase::Request => 0,
-            Phase::Head => self.head_len / 2,
-            Phase::Body => self.head_len + (self.bytes.len() - self.head_len) / 2,
+            ExchangeStage::Request => 0,
+            ExchangeStage::Head => self.head_len / 2,
+            ExchangeStage::Body => self.head_len + (self.bytes.len() - self.head_len) / 2,
         };
         self.bytes.truncate(keep);
         self.head_len = self.head_len.min(keep);
@@ -140,7 +140,7 @@ impl Behaviour {
 /// Which origin has which fault, and what it does because of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviours {
-    faults: Vec<Option<Fault>>,
+    faults: Vec<Option<OriginFault>>,
     index: Vec<u32>,
     distinct: Vec<Arc<Behaviour>>,
 }
@@ -159,13 +159,13 @@ impl Behaviours {
         &self.distinct[self.index[origin as usize] as usize]
     }
 
-    pub(crate) fn fault(&self, origin: u32) -> Option<Fault> {
+    pub(crate) fn fault(&self, origin: u32) -> Option<OriginFault> {
         self.faults[origin as usize]
     }
 
     /// The same with another fault for `origins`. Behaviours that no origin
     /// has any more are forgotten, so a million changes take no memory.
-    pub(crate) fn with(&self, origins: Range<u32>, fault: Option<Fault>) -> Self {
+    pub(crate) fn with(&self, origins: Range<u32>, fault: Option<OriginFault>) -> Self {
         let mut faults = self.faults.clone();
         faults[origins.start as usize..origins.end as usize].fill(fault);
         let mut next = Self {
@@ -174,7 +174,7 @@ impl Behaviours {
             distinct: Vec::new(),
         };
         next.distinct.push(Arc::clone(&self.distinct[0]));
-        let mut seen: HashMap<Option<Fault>, u32> = HashMap::from([(None, 0)]);
+        let mut seen: HashMap<Option<OriginFault>, u32> = HashMap::from([(None, 0)]);
         for (origin, fault) in faults.iter().enumerate() {
             next.index[origin] = *seen.entry(*fault).or_insert_with(|| {
                 let known = self.fault(origin as u32) == *fault;
@@ -191,7 +191,7 @@ impl Behaviours {
     }
 
     /// The runs of neighbouring origins with this very fault.
-    pub(crate) fn runs_of(&self, fault: Fault) -> Vec<Range<u32>> {
+    pub(crate) fn runs_of(&self, fault: OriginFault) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for (origin, has) in (0..).zip(&self.faults) {
             if *has != Some(fault) {
@@ -249,9 +249,9 @@ mod tests {
     #[test]
     fn a_cut_ends_inside_its_phase() {
         let whole = Behaviour::of(None);
-        let head = Behaviour::of(Some(Fault::Reset(Phase::Head)));
+        let head = Behaviour::of(Some(OriginFault::Reset(ExchangeStage::Head)));
         assert!(!head.bytes.is_empty() && head.bytes.len() < whole.head_len);
-        let body = Behaviour::of(Some(Fault::Close(Phase::Body)));
+        let body = Behaviour::of(Some(OriginFault::Close(ExchangeStage::Body)));
         assert!(body.bytes.len() > whole.head_len && body.bytes.len() < whole.bytes.len());
         assert_eq!((head.then, body.then), (After::Reset, After::Close));
     }
@@ -267,13 +267,13 @@ mod tests {
     fn faults_come_go_and_leave_nothing_behind() {
         let mut table = Behaviours::healthy(10);
         for turn in 0..1_000 {
-            table = table.with(turn % 10..10, Some(Fault::SlowFirstByte(turn + 1)));
+            table = table.with(turn % 10..10, Some(OriginFault::SlowFirstByte(turn + 1)));
         }
         assert!(table.distinct.len() <= 11);
         table = table
-            .with(2..5, Some(Fault::Blackhole))
-            .with(7..8, Some(Fault::Blackhole));
-        assert_eq!(table.runs_of(Fault::Blackhole), vec![2..5, 7..8]);
+            .with(2..5, Some(OriginFault::Blackhole))
+            .with(7..8, Some(OriginFault::Blackhole));
+        assert_eq!(table.runs_of(OriginFault::Blackhole), vec![2..5, 7..8]);
         assert_eq!(table.with(0..10, None).distinct.len(), 1);
     }
 }

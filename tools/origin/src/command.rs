@@ -7,16 +7,16 @@ use core::str::FromStr;
 use thiserror::Error;
 
 use crate::farm::{Farm, FarmError};
-use crate::fault::{Fault, FaultError};
+use crate::fault::{FaultError, OriginFault};
 use crate::kernel::KernelCounts;
 
 /// A line of control.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum FarmCommand {
     /// `fault 0-99 reset-body`: these origins have this fault from now on.
-    Fault(Span, Fault),
+    Fault(OriginRange, OriginFault),
     /// `clear 0-99`: these origins are healthy again.
-    Clear(Span),
+    Clear(OriginRange),
     /// `stats`: counters of the farm and of the kernel, as JSON.
     Stats,
     /// `quit`: stop the farm.
@@ -25,7 +25,7 @@ pub enum Command {
 
 /// Some or all of a farm's origins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Span {
+pub enum OriginRange {
     /// All of them.
     All,
     /// These.
@@ -52,8 +52,8 @@ pub enum CommandError {
     Kernel(#[from] std::io::Error),
 }
 
-impl Command {
-    /// Does it, and returns what to say: one line. [`Command::Quit`] does
+impl FarmCommand {
+    /// Does it, and returns what to say: one line. [`FarmCommand::Quit`] does
     /// nothing here; ending is the caller's.
     ///
     /// # Errors
@@ -91,7 +91,7 @@ impl Command {
     }
 }
 
-impl FromStr for Command {
+impl FromStr for FarmCommand {
     type Err = CommandError;
 
     fn from_str(line: &str) -> Result<Self, CommandError> {
@@ -106,7 +106,7 @@ impl FromStr for Command {
     }
 }
 
-impl Span {
+impl OriginRange {
     fn range(&self, farm: &Farm) -> Range<u32> {
         match self {
             Self::All => 0..farm.count(),
@@ -115,7 +115,7 @@ impl Span {
     }
 }
 
-impl FromStr for Span {
+impl FromStr for OriginRange {
     type Err = CommandError;
 
     /// Reads `all`, `7`, or `0-99` with both ends in it.
@@ -136,20 +136,23 @@ impl FromStr for Span {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::Phase;
+    use crate::fault::ExchangeStage;
     use crate::options::FarmOptions;
 
     #[test]
     fn commands_are_understood() {
-        let parse = |line: &str| line.parse::<Command>().unwrap();
+        let parse = |line: &str| line.parse::<FarmCommand>().unwrap();
         assert_eq!(
             parse("fault 0-99 reset-body"),
-            Command::Fault(Span::Some(0..100), Fault::Reset(Phase::Body))
+            FarmCommand::Fault(
+                OriginRange::Some(0..100),
+                OriginFault::Reset(ExchangeStage::Body)
+            )
         );
-        assert_eq!(parse(" clear  all "), Command::Clear(Span::All));
+        assert_eq!(parse(" clear  all "), FarmCommand::Clear(OriginRange::All));
         assert_eq!(
             parse("fault 7 slow=20"),
-            Command::Fault(Span::Some(7..8), Fault::SlowFirstByte(20))
+            FarmCommand::Fault(OriginRange::Some(7..8), OriginFault::SlowFirstByte(20))
         );
         for wrong in [
             "",
@@ -159,7 +162,7 @@ mod tests {
             "fault 1 nothing",
             "stats now",
         ] {
-            assert!(wrong.parse::<Command>().is_err(), "{wrong}");
+            assert!(wrong.parse::<FarmCommand>().is_err(), "{wrong}");
         }
     }
 
@@ -171,11 +174,11 @@ mod tests {
         })
         .unwrap();
         let say = |line: &str| {
-            line.parse::<Command>()
+            line.parse::<FarmCommand>()
                 .and_then(|command| command.run(&farm))
         };
         assert_eq!(say("fault 1-2 hang").unwrap(), "origins 1-2: hang");
-        assert_eq!(farm.fault(2), Some(Fault::Hang));
+        assert_eq!(farm.fault(2), Some(OriginFault::Hang));
         assert_eq!(farm.fault(3), None);
         let error = say("fault 2-9 hang").unwrap_err().to_string();
         assert!(error.contains("below 4"), "{error}");

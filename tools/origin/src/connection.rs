@@ -14,11 +14,11 @@ use socket2::SockRef;
 
 use crate::behaviour::{After, Behaviour, Behaviours};
 use crate::counts::Counters;
-use crate::hits::{AgentCache, Agents, Hit, NOBODY, now_us};
+use crate::hits::{AgentCache, Hit, NOBODY, UserAgents, now_us};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::listen::deafen;
-use crate::options::Kind;
-use crate::request::Request;
+use crate::options::OriginKind;
+use crate::request::RequestHead;
 
 /// What the connections of one thread share.
 #[derive(Debug)]
@@ -26,12 +26,12 @@ pub(crate) struct Surroundings {
     pub(crate) registry: Registry,
     pub(crate) behaviours: Arc<Behaviours>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) agents: Arc<Agents>,
+    pub(crate) agents: Arc<UserAgents>,
     pub(crate) cache: AgentCache,
     /// Hits of this turn, on their way to the log.
     pub(crate) hits: Vec<Hit>,
     pub(crate) record: bool,
-    pub(crate) kind: Kind,
+    pub(crate) kind: OriginKind,
     /// When this turn began.
     pub(crate) now_us: u64,
 }
@@ -77,7 +77,7 @@ enum Doing {
 }
 
 /// What a step of an exchange led to.
-enum Step {
+enum Advance {
     /// There may be more to do.
     Again,
     /// Not before the kernel or the clock says so.
@@ -100,8 +100,8 @@ impl Connection {
             hit: Some((seen_us, NOBODY)),
             input: Vec::new(),
             doing: match around.kind {
-                Kind::Http => Doing::Reading,
-                Kind::Tcp => Doing::Parked,
+                OriginKind::Http => Doing::Reading,
+                OriginKind::Tcp => Doing::Parked,
             },
         }
     }
@@ -147,9 +147,9 @@ impl Connection {
                 Doing::Parked => self.wait(scratch),
             };
             match step {
-                Step::Again => {}
-                Step::Blocked if self.registered => return Fate::Open,
-                Step::Blocked => {
+                Advance::Again => {}
+                Advance::Blocked if self.registered => return Fate::Open,
+                Advance::Blocked => {
                     // Edge-triggered: what came since the attempt is reported
                     // at once.
                     let interest = Interest::READABLE | Interest::WRITABLE;
@@ -164,7 +164,7 @@ impl Connection {
                     self.end_hit(around);
                     return Fate::Closed;
                 }
-                Step::Over => {
+                Advance::Over => {
                     self.end_hit(around);
                     return Fate::Closed;
                 }
@@ -172,34 +172,34 @@ impl Connection {
         }
     }
 
-    fn read_request(&mut self, around: &mut Surroundings, scratch: &mut [u8]) -> Step {
+    fn read_request(&mut self, around: &mut Surroundings, scratch: &mut [u8]) -> Advance {
         if !self.input.is_empty() {
             let input = core::mem::take(&mut self.input);
             if self.take_request(&input, around) {
-                return Step::Again;
+                return Advance::Again;
             }
             self.input = input;
         }
         let n = match self.socket.read(scratch) {
-            Ok(0) => return Step::Over,
+            Ok(0) => return Advance::Over,
             Ok(n) => n,
             Err(error) => return blocked_or_over(&error),
         };
         if self.input.is_empty() && self.take_request(&scratch[..n], around) {
-            return Step::Again;
+            return Advance::Again;
         }
         self.input.extend_from_slice(&scratch[..n]);
         if self.input.len() > REQUEST_BYTES_MAX {
-            Step::Over
+            Advance::Over
         } else {
-            Step::Again
+            Advance::Again
         }
     }
 
     /// Begins to answer the request at the start of `bytes`, if it is whole,
     /// and keeps what follows it.
     fn take_request(&mut self, bytes: &[u8], around: &mut Surroundings) -> bool {
-        let Some(request) = Request::parse(bytes) else {
+        let Some(request) = RequestHead::parse(bytes) else {
             return false;
         };
         if around.record {
@@ -227,7 +227,7 @@ impl Connection {
     }
 
     /// Sends what is due.
-    fn answer(&mut self, around: &mut Surroundings) -> Step {
+    fn answer(&mut self, around: &mut Surroundings) -> Advance {
         let Doing::Answering {
             behaviour,
             len,
@@ -236,7 +236,7 @@ impl Connection {
             due_us,
         } = &mut self.doing
         else {
-            return Step::Again;
+            return Advance::Again;
         };
         let until = if behaviour.every_ms > 0 {
             (*sent + 1).min(*len)
@@ -251,7 +251,7 @@ impl Connection {
             }
             if *sent < *len {
                 *due_us = in_ms(behaviour.every_ms);
-                return Step::Again;
+                return Advance::Again;
             }
         }
         let then = match behaviour.then {
@@ -263,33 +263,33 @@ impl Connection {
             After::Keep => {
                 self.end_hit(around);
                 self.doing = Doing::Reading;
-                Step::Again
+                Advance::Again
             }
-            After::Close => Step::Over,
+            After::Close => Advance::Over,
             After::Reset => {
                 self.reset(around);
-                Step::Over
+                Advance::Over
             }
             After::HalfClose => {
                 self.doing = Doing::Parked;
                 match self.socket.shutdown(Shutdown::Write) {
-                    Ok(()) => Step::Again,
-                    Err(_) => Step::Over,
+                    Ok(()) => Advance::Again,
+                    Err(_) => Advance::Over,
                 }
             }
             After::Hang => {
                 self.doing = Doing::Parked;
-                Step::Again
+                Advance::Again
             }
         }
     }
 
     /// Reads only to notice that the client leaves. A client that ends its own
     /// direction and waits for the answer counts as one that has left.
-    fn wait(&mut self, scratch: &mut [u8]) -> Step {
+    fn wait(&mut self, scratch: &mut [u8]) -> Advance {
         match self.socket.read(scratch) {
-            Ok(0) => Step::Over,
-            Ok(_) => Step::Again,
+            Ok(0) => Advance::Over,
+            Ok(_) => Advance::Again,
             Err(error) => blocked_or_over(&error),
         }
     }
@@ -318,11 +318,11 @@ impl Connection {
     }
 }
 
-fn blocked_or_over(error: &io::Error) -> Step {
+fn blocked_or_over(error: &io::Error) -> Advance {
     match error.kind() {
-        ErrorKind::WouldBlock => Step::Blocked,
-        ErrorKind::Interrupted => Step::Again,
-        _ => Step::Over,
+        ErrorKind::WouldBlock => Advance::Blocked,
+        ErrorKind::Interrupted => Advance::Again,
+        _ => Advance::Over,
     }
 }
 

@@ -26,11 +26,11 @@ pub struct Counts {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Counters {
-    pub(crate) connections: Counter,
-    pub(crate) requests: Counter,
-    pub(crate) resets: Counter,
-    pub(crate) turned_away: Counter,
-    pub(crate) accept_errors: Counter,
+    pub(crate) connections: FarmCounter,
+    pub(crate) requests: FarmCounter,
+    pub(crate) resets: FarmCounter,
+    pub(crate) turned_away: FarmCounter,
+    pub(crate) accept_errors: FarmCounter,
 }
 
 impl Counters {
@@ -45,9 +45,9 @@ impl Counters {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
+pub(crate) struct FarmCounter(AtomicU64);
 
-impl Counter {
+impl FarmCounter {
     pub(crate) fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
     }

@@ -17,12 +17,12 @@ use thiserror::Error;
 use crate::behaviour::Behaviours;
 use crate::connection::Surroundings;
 use crate::counts::{Counters, Counts};
-use crate::fault::{Fault, FaultError};
-use crate::hits::{AgentCache, Agents, Hit, HitLog};
+use crate::fault::{FaultError, OriginFault};
+use crate::hits::{AgentCache, Hit, HitLog, UserAgents};
 use crate::limits::{DROPPED_RANGES_MAX, LISTENERS_MAX, PORT_TRIES};
 use crate::listen::Listener;
 use crate::options::FarmOptions;
-use crate::worker::{Order, Slab, WAKE, Worker};
+use crate::worker::{FarmWorker, Slab, WAKE, WorkerOrder};
 
 /// Why a farm did not do what it was told.
 #[derive(Debug, Error)]
@@ -73,7 +73,7 @@ pub struct Farm {
     behaviours: Mutex<Arc<Behaviours>>,
     counters: Vec<Arc<Counters>>,
     log: Arc<HitLog>,
-    agents: Arc<Agents>,
+    agents: Arc<UserAgents>,
     threads: Vec<Thread>,
 }
 
@@ -95,7 +95,7 @@ impl Farm {
             behaviours: Mutex::new(Arc::new(Behaviours::healthy(options.count))),
             counters: Vec::new(),
             log: Arc::new(HitLog::default()),
-            agents: Arc::new(Agents::new()),
+            agents: Arc::new(UserAgents::new()),
             threads: Vec::new(),
         };
         for (index, listeners) in listeners.into_iter().enumerate() {
@@ -139,7 +139,7 @@ impl Farm {
     /// # Errors
     ///
     /// [`FarmError`], which says whether anything changed.
-    pub fn set_fault(&self, origins: Range<u32>, fault: Fault) -> Result<(), FarmError> {
+    pub fn set_fault(&self, origins: Range<u32>, fault: OriginFault) -> Result<(), FarmError> {
         self.change(origins, Some(fault.check()?))
     }
 
@@ -158,7 +158,7 @@ impl Farm {
     ///
     /// If there is no such origin.
     #[must_use]
-    pub fn fault(&self, origin: u32) -> Option<Fault> {
+    pub fn fault(&self, origin: u32) -> Option<OriginFault> {
         self.current().fault(origin)
     }
 
@@ -214,7 +214,7 @@ impl Farm {
             kind: options.kind,
             now_us: 0,
         };
-        let mut worker = Worker {
+        let mut worker = FarmWorker {
             poll,
             listeners,
             around,
@@ -226,7 +226,7 @@ impl Farm {
             timers: BinaryHeap::new(),
             backlogged: Vec::new(),
             starved: false,
-            scratch: Worker::scratch(),
+            scratch: FarmWorker::scratch(),
         };
         worker.register_all()?;
         let core = options.first_core.map(|core| core + index);
@@ -246,7 +246,7 @@ impl Farm {
         Ok(())
     }
 
-    fn change(&self, origins: Range<u32>, fault: Option<Fault>) -> Result<(), FarmError> {
+    fn change(&self, origins: Range<u32>, fault: Option<OriginFault>) -> Result<(), FarmError> {
         if origins.start >= origins.end || origins.end > self.count {
             let Range { start, end } = origins;
             return Err(FarmError::NoSuchOrigins {
@@ -255,7 +255,7 @@ impl Farm {
                 count: self.count,
             });
         }
-        if fault == Some(Fault::Refuse) && self.shared_sockets {
+        if fault == Some(OriginFault::Refuse) && self.shared_sockets {
             return Err(FarmError::CannotRefuse);
         }
         let mut current = self
@@ -263,14 +263,14 @@ impl Farm {
             .lock()
             .expect("no thread panics while it holds them");
         let next = Arc::new(current.with(origins, fault));
-        if self.shared_sockets && next.runs_of(Fault::Blackhole).len() > DROPPED_RANGES_MAX {
+        if self.shared_sockets && next.runs_of(OriginFault::Blackhole).len() > DROPPED_RANGES_MAX {
             return Err(FarmError::TooManyRanges);
         }
         *current = Arc::clone(&next);
         // All threads are told before the first one is waited for.
         let (done, results) = sync_channel(self.threads.len());
         for thread in &self.threads {
-            let order = Order::Behave(Arc::clone(&next), done.clone());
+            let order = WorkerOrder::Behave(Arc::clone(&next), done.clone());
             thread.orders.send(order).map_err(|_| FarmError::Stopped)?;
             thread.waker.wake()?;
         }
@@ -295,7 +295,7 @@ impl Drop for Farm {
     fn drop(&mut self) {
         for thread in &self.threads {
             // A thread that has ended hears nothing, and need not.
-            let _ = thread.orders.send(Order::Stop);
+            let _ = thread.orders.send(WorkerOrder::Stop);
             let _ = thread.waker.wake();
         }
         for thread in &mut self.threads {
@@ -308,7 +308,7 @@ impl Drop for Farm {
 
 #[derive(Debug)]
 struct Thread {
-    orders: Sender<Order>,
+    orders: Sender<WorkerOrder>,
     waker: Waker,
     handle: Option<JoinHandle<()>>,
 }

@@ -9,7 +9,7 @@ use crate::limits::{ANSWER_BYTES_MAX, DELAY_MS_MAX};
 
 /// How far an exchange gets before something happens to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Phase {
+pub enum ExchangeStage {
     /// Right after the connection was accepted, before a byte was read.
     Accept,
     /// When the whole request was read, before a byte was answered.
@@ -23,10 +23,10 @@ pub enum Phase {
 /// What is wrong with an origin.
 ///
 /// In a TCP farm only those make a difference that act before the request is
-/// read: [`Fault::Refuse`], [`Fault::Blackhole`], and a reset or close at
-/// [`Phase::Accept`].
+/// read: [`OriginFault::Refuse`], [`OriginFault::Blackhole`], and a reset or close at
+/// [`ExchangeStage::Accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Fault {
+pub enum OriginFault {
     /// The kernel answers a SYN with a reset: nobody listens.
     Refuse,
     /// The SYN is dropped: a host that is gone.
@@ -34,9 +34,9 @@ pub enum Fault {
     /// Accepts, reads the request, and never answers.
     Hang,
     /// Resets the connection.
-    Reset(Phase),
+    Reset(ExchangeStage),
     /// Closes the connection in good order, too early.
-    Close(Phase),
+    Close(ExchangeStage),
     /// After the request, ends its own direction without a byte and keeps
     /// reading: the connection stays half open.
     HalfClose,
@@ -67,7 +67,7 @@ pub enum Fault {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FaultError {
     /// No fault has this name.
-    #[error("no fault is called {0:?}; the faults are: {names}", names = Fault::SYNTAX)]
+    #[error("no fault is called {0:?}; the faults are: {names}", names = OriginFault::SYNTAX)]
     Unknown(String),
     /// The number behind the name is missing or no number.
     #[error("{0:?} wants a number behind it, as in {0}={1}")]
@@ -86,7 +86,7 @@ pub enum FaultError {
     },
 }
 
-impl Fault {
+impl OriginFault {
     /// Every fault as it is written on a command line.
     pub const SYNTAX: &'static str = "refuse, blackhole, hang, reset-accept, reset-request, \
         reset-head, reset-body, close-accept, close-request, close-head, close-body, half-close, \
@@ -98,14 +98,14 @@ impl Fault {
         Self::Refuse,
         Self::Blackhole,
         Self::Hang,
-        Self::Reset(Phase::Accept),
-        Self::Reset(Phase::Request),
-        Self::Reset(Phase::Head),
-        Self::Reset(Phase::Body),
-        Self::Close(Phase::Accept),
-        Self::Close(Phase::Request),
-        Self::Close(Phase::Head),
-        Self::Close(Phase::Body),
+        Self::Reset(ExchangeStage::Accept),
+        Self::Reset(ExchangeStage::Request),
+        Self::Reset(ExchangeStage::Head),
+        Self::Reset(ExchangeStage::Body),
+        Self::Close(ExchangeStage::Accept),
+        Self::Close(ExchangeStage::Request),
+        Self::Close(ExchangeStage::Head),
+        Self::Close(ExchangeStage::Body),
         Self::HalfClose,
         Self::SlowFirstByte(300),
         Self::Drip(100),
@@ -149,14 +149,14 @@ impl Fault {
             Self::Refuse => "refuse",
             Self::Blackhole => "blackhole",
             Self::Hang => "hang",
-            Self::Reset(Phase::Accept) => "reset-accept",
-            Self::Reset(Phase::Request) => "reset-request",
-            Self::Reset(Phase::Head) => "reset-head",
-            Self::Reset(Phase::Body) => "reset-body",
-            Self::Close(Phase::Accept) => "close-accept",
-            Self::Close(Phase::Request) => "close-request",
-            Self::Close(Phase::Head) => "close-head",
-            Self::Close(Phase::Body) => "close-body",
+            Self::Reset(ExchangeStage::Accept) => "reset-accept",
+            Self::Reset(ExchangeStage::Request) => "reset-request",
+            Self::Reset(ExchangeStage::Head) => "reset-head",
+            Self::Reset(ExchangeStage::Body) => "reset-body",
+            Self::Close(ExchangeStage::Accept) => "close-accept",
+            Self::Close(ExchangeStage::Request) => "close-request",
+            Self::Close(ExchangeStage::Head) => "close-head",
+            Self::Close(ExchangeStage::Body) => "close-body",
             Self::HalfClose => "half-close",
             Self::SlowFirstByte(_) => "slow",
             Self::Drip(_) => "drip",
@@ -197,7 +197,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for OriginFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())?;
         match self.number() {
@@ -207,7 +207,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl FromStr for Fault {
+impl FromStr for OriginFault {
     type Err = FaultError;
 
     fn from_str(text: &str) -> Result<Self, FaultError> {
@@ -238,16 +238,16 @@ mod tests {
 
     #[test]
     fn every_fault_reads_back_as_it_is_written() {
-        for fault in Fault::EXAMPLES {
+        for fault in OriginFault::EXAMPLES {
             assert_eq!(fault.to_string().parse(), Ok(*fault));
         }
     }
 
     #[test]
     fn the_syntax_names_every_fault() {
-        for fault in Fault::EXAMPLES {
+        for fault in OriginFault::EXAMPLES {
             assert!(
-                Fault::SYNTAX
+                OriginFault::SYNTAX
                     .split(", ")
                     .any(|word| word.split('=').next() == Some(fault.name())),
                 "{fault} is missing"
@@ -257,12 +257,12 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_with_advice() {
-        let number = "drip".parse::<Fault>().unwrap_err();
+        let number = "drip".parse::<OriginFault>().unwrap_err();
         assert_eq!(number, FaultError::Number("drip", 100));
-        assert!("status=70000".parse::<Fault>().is_err());
-        assert!("slow=0".parse::<Fault>().is_err());
-        assert!("hang=3".parse::<Fault>().is_err());
-        let unknown = "explode".parse::<Fault>().unwrap_err().to_string();
+        assert!("status=70000".parse::<OriginFault>().is_err());
+        assert!("slow=0".parse::<OriginFault>().is_err());
+        assert!("hang=3".parse::<OriginFault>().is_err());
+        let unknown = "explode".parse::<OriginFault>().unwrap_err().to_string();
         assert!(unknown.contains("bad-chunked"), "{unknown}");
     }
 }

@@ -79,11 +79,11 @@ impl HitLog {
 
 /// The user agents seen so far, by index.
 #[derive(Debug)]
-pub(crate) struct Agents {
+pub(crate) struct UserAgents {
     known: Mutex<Vec<String>>,
 }
 
-impl Agents {
+impl UserAgents {
     pub(crate) fn new() -> Self {
         Self {
             known: Mutex::new(vec!["-".to_owned(), "(others)".to_owned()]),
@@ -124,7 +124,7 @@ pub(crate) struct AgentCache {
 }
 
 impl AgentCache {
-    pub(crate) fn index_of(&mut self, agents: &Agents, agent: &[u8]) -> u32 {
+    pub(crate) fn index_of(&mut self, agents: &UserAgents, agent: &[u8]) -> u32 {
         if agent.is_empty() {
             return NOBODY;
         }
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn agents_keep_their_index_and_their_number_is_bounded() {
-        let agents = Agents::new();
+        let agents = UserAgents::new();
         let mut cache = AgentCache::default();
         let a = cache.index_of(&agents, b"a");
         let b = cache.index_of(&agents, b"b");

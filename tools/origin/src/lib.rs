@@ -7,10 +7,10 @@
 //! answers every request of an origin in the same way.
 //!
 //! ```
-//! use watchfire_origin::{Farm, FarmOptions, Fault};
+//! use watchfire_origin::{Farm, FarmOptions, OriginFault};
 //!
 //! let farm = Farm::start(FarmOptions { count: 10, ..FarmOptions::default() })?;
-//! farm.set_fault(0..3, Fault::Status(503))?;
+//! farm.set_fault(0..3, OriginFault::Status(503))?;
 //! assert_eq!(farm.address(9).port(), farm.address(0).port());
 //! farm.stop();
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -30,10 +30,10 @@ mod options;
 mod request;
 mod worker;
 
-pub use command::{Command, CommandError, Span};
+pub use command::{CommandError, FarmCommand, OriginRange};
 pub use counts::Counts;
 pub use farm::{Farm, FarmError};
-pub use fault::{Fault, FaultError, Phase};
+pub use fault::{ExchangeStage, FaultError, OriginFault};
 pub use hits::{Hit, now_us};
 pub use kernel::{KernelCounts, raise_open_files};
-pub use options::{FarmOptions, Kind, Listen};
+pub use options::{FarmOptions, Listen, OriginKind};

@@ -17,7 +17,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use mio::net::TcpListener;
 use socket2::{Domain, Protocol, SockAddr, SockFilter, SockRef, Socket, Type};
 
-use crate::fault::Fault;
+use crate::fault::OriginFault;
 use crate::limits::{BACKLOG, DROPPED_RANGES_MAX};
 
 /// A listening socket of one thread.
@@ -67,8 +67,8 @@ impl Listener {
     }
 
     /// Makes the socket of one origin fit its fault.
-    pub(crate) fn suit(&mut self, fault: Option<Fault>) -> io::Result<Changed> {
-        if fault == Some(Fault::Refuse) {
+    pub(crate) fn suit(&mut self, fault: Option<OriginFault>) -> io::Result<Changed> {
+        if fault == Some(OriginFault::Refuse) {
             self.socket = None;
             self.drops = false;
             return Ok(Changed::No);
@@ -79,7 +79,7 @@ impl Listener {
         } else {
             Changed::No
         };
-        self.set_drops(fault == Some(Fault::Blackhole), &[DROP_ALL])?;
+        self.set_drops(fault == Some(OriginFault::Blackhole), &[DROP_ALL])?;
         Ok(changed)
     }
 

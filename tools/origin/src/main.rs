@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use watchfire_origin::{Command, Farm, FarmOptions, Kind, Listen, limits, raise_open_files};
+use watchfire_origin::{
+    Farm, FarmCommand, FarmOptions, Listen, OriginKind, limits, raise_open_files,
+};
 
 /// An origin farm on loopback addresses, with faults that change while it runs.
 #[derive(Debug, Parser)]
@@ -109,8 +111,8 @@ fn run(options: Options) -> io::Result<()> {
         count: options.count,
         port: options.port,
         kind: match options.kind {
-            KindName::Http => Kind::Http,
-            KindName::Tcp => Kind::Tcp,
+            KindName::Http => OriginKind::Http,
+            KindName::Tcp => OriginKind::Tcp,
         },
         threads: options.threads,
         record: options.log.is_some(),
@@ -198,8 +200,8 @@ fn obey(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut to: imp
             Ok(_) if line.trim().is_empty() => continue,
             Ok(_) => {}
         }
-        let command = line.parse::<Command>();
-        let quits = matches!(command, Ok(Command::Quit));
+        let command = line.parse::<FarmCommand>();
+        let quits = matches!(command, Ok(FarmCommand::Quit));
         let said = command.and_then(|command| command.run(farm));
         let answer = match said {
             Ok(text) if json && !text.starts_with('{') => {

@@ -15,7 +15,7 @@ pub struct FarmOptions {
     /// The port of all of them; 0 chooses a free one.
     pub port: u16,
     /// What they speak.
-    pub kind: Kind,
+    pub kind: OriginKind,
     /// Threads that serve them.
     pub threads: usize,
     /// Keep a log of hits, for [`Farm::take_hits`](crate::Farm::take_hits).
@@ -28,7 +28,7 @@ pub struct FarmOptions {
 
 /// What an origin speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub enum OriginKind {
     /// HTTP/1.1 with persistent connections: `200 OK` to everything.
     #[default]
     Http,
@@ -57,7 +57,7 @@ impl Default for FarmOptions {
             first: Ipv4Addr::new(127, 20, 0, 1),
             count: 1,
             port: 0,
-            kind: Kind::Http,
+            kind: OriginKind::Http,
             threads: 1,
             record: false,
             listen: Listen::Auto,

@@ -4,7 +4,7 @@
 
 /// A whole request's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Request<'a> {
+pub(crate) struct RequestHead<'a> {
     /// Bytes up to and with the empty line.
     pub(crate) len: usize,
     /// The client wants no body.
@@ -15,7 +15,7 @@ pub(crate) struct Request<'a> {
     pub(crate) agent: &'a [u8],
 }
 
-impl<'a> Request<'a> {
+impl<'a> RequestHead<'a> {
     /// The request at the start of `bytes`, if all of it is there.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = bytes;
@@ -72,9 +72,9 @@ mod tests {
     fn a_request_is_whole_or_not_there() {
         let text = b"GET /health HTTP/1.1\r\nHost: a\r\nUser-Agent: watchfire/n1\r\n\r\n";
         for cut in 0..text.len() {
-            assert_eq!(Request::parse(&text[..cut]), None);
+            assert_eq!(RequestHead::parse(&text[..cut]), None);
         }
-        let request = Request::parse(text).unwrap();
+        let request = RequestHead::parse(text).unwrap();
         assert_eq!(request.len, text.len());
         assert_eq!(request.agent, b"watchfire/n1");
         assert!(!request.last && !request.is_head);
@@ -82,11 +82,15 @@ mod tests {
 
     #[test]
     fn the_end_of_a_connection_is_understood() {
-        let last = |text: &str| Request::parse(text.as_bytes()).unwrap().last;
+        let last = |text: &str| RequestHead::parse(text.as_bytes()).unwrap().last;
         assert!(last("GET / HTTP/1.0\r\n\r\n"));
         assert!(!last("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"));
         assert!(last("GET / HTTP/1.1\r\nconnection: close\r\n\r\n"));
         assert!(!last("GET / HTTP/1.1\nConnections: close\n\n"));
-        assert!(Request::parse(b"HEAD / HTTP/1.1\r\n\r\n").unwrap().is_head);
+        assert!(
+            RequestHead::parse(b"HEAD / HTTP/1.1\r\n\r\n")
+                .unwrap()
+                .is_head
+        );
     }
 }

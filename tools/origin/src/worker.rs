@@ -14,7 +14,7 @@ use mio::{Events, Interest, Poll, Token};
 
 use crate::behaviour::{After, Behaviours};
 use crate::connection::{Connection, Fate, Surroundings};
-use crate::fault::Fault;
+use crate::fault::OriginFault;
 use crate::hits::{HitLog, now_us};
 use crate::limits::{
     ACCEPTS_PER_TURN, CONNECTIONS_MAX, EVENTS_PER_TURN, REQUEST_BYTES_MAX, TIMERS_MAX,
@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::listen::{Changed, Listener};
 
 /// What a farm tells its threads.
-pub(crate) enum Order {
+pub(crate) enum WorkerOrder {
     /// Behave like this from now on, and say so once it is done.
     Behave(Arc<Behaviours>, SyncSender<io::Result<()>>),
     /// Close everything and end.
@@ -32,11 +32,11 @@ pub(crate) enum Order {
 /// The token of the waker that announces orders.
 pub(crate) const WAKE: Token = Token(usize::MAX - 1);
 
-pub(crate) struct Worker {
+pub(crate) struct FarmWorker {
     pub(crate) poll: Poll,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) around: Surroundings,
-    pub(crate) orders: Receiver<Order>,
+    pub(crate) orders: Receiver<WorkerOrder>,
     pub(crate) log: Arc<HitLog>,
     pub(crate) first: Ipv4Addr,
     pub(crate) count: u32,
@@ -56,7 +56,7 @@ pub(crate) struct Slab {
     free: Vec<usize>,
 }
 
-impl Worker {
+impl FarmWorker {
     pub(crate) fn scratch() -> Box<[u8]> {
         vec![0; REQUEST_BYTES_MAX].into_boxed_slice()
     }
@@ -164,8 +164,8 @@ impl Worker {
         let connection = Connection::new(stream, token, origin, &self.around);
         let at_accept = match self.around.behaviours.fault(origin) {
             // These came in just before the fault did.
-            Some(Fault::Refuse) => Some(After::Reset),
-            Some(Fault::Blackhole) => connection.set_deaf(true).err().map(|_| After::Reset),
+            Some(OriginFault::Refuse) => Some(After::Reset),
+            Some(OriginFault::Blackhole) => connection.set_deaf(true).err().map(|_| After::Reset),
             Some(_) => self.around.behaviours.get(origin).at_accept,
             None => None,
         };
@@ -228,12 +228,12 @@ impl Worker {
     fn obey(&mut self) -> bool {
         loop {
             match self.orders.try_recv() {
-                Ok(Order::Behave(behaviours, done)) => {
+                Ok(WorkerOrder::Behave(behaviours, done)) => {
                     let result = self.behave(behaviours);
                     // Whoever asked may have given up waiting.
                     let _ = done.send(result);
                 }
-                Ok(Order::Stop) | Err(TryRecvError::Disconnected) => return false,
+                Ok(WorkerOrder::Stop) | Err(TryRecvError::Disconnected) => return false,
                 Err(TryRecvError::Empty) => return true,
             }
         }
@@ -261,7 +261,7 @@ impl Worker {
                 Ok(())
             }
             None => {
-                let dropped = self.around.behaviours.runs_of(Fault::Blackhole);
+                let dropped = self.around.behaviours.runs_of(OriginFault::Blackhole);
                 let first = self.first.to_bits();
                 let dropped: Vec<_> = dropped
                     .iter()
@@ -282,12 +282,12 @@ impl Worker {
         if was == is {
             return Ok(());
         }
-        if was == Some(Fault::Blackhole) {
+        if was == Some(OriginFault::Blackhole) {
             connection.set_deaf(false)?;
         }
         match is {
-            Some(Fault::Blackhole) => connection.set_deaf(true)?,
-            Some(Fault::Refuse) => {
+            Some(OriginFault::Blackhole) => connection.set_deaf(true)?,
+            Some(OriginFault::Refuse) => {
                 let gone = self.connections.slots[slot]
                     .take()
                     .expect("it was there just now");

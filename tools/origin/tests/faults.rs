@@ -4,7 +4,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use watchfire_origin::{Farm, FarmError, FarmOptions, Fault, Kind, Listen, Phase};
+use watchfire_origin::{
+    ExchangeStage, Farm, FarmError, FarmOptions, Listen, OriginFault, OriginKind,
+};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET /health HTTP/1.1\r\nHost: test\r\nUser-Agent: plain\r\n\r\n";
@@ -24,7 +26,7 @@ impl Seen {
 }
 
 /// Farms of both ways to listen, each with one thing wrong at origin 3.
-fn farms(fault: Fault) -> Vec<Farm> {
+fn farms(fault: OriginFault) -> Vec<Farm> {
     [Listen::Each, Listen::Wildcard]
         .into_iter()
         .map(|listen| {
@@ -143,7 +145,7 @@ fn refuse_is_refused_resets_the_living_and_heals() {
     .unwrap();
     let mut kept = TcpStream::connect(farm.address(3)).unwrap();
     ask_on(&mut kept, b"ok\n");
-    farm.set_fault(3..5, Fault::Refuse).unwrap();
+    farm.set_fault(3..5, OriginFault::Refuse).unwrap();
     assert_eq!(
         connect_error(farm.address(3), PATIENCE),
         ErrorKind::ConnectionRefused
@@ -166,18 +168,18 @@ fn shared_sockets_say_that_they_cannot_refuse() {
         ..FarmOptions::default()
     };
     let farm = Farm::start(options).unwrap();
-    let error = farm.set_fault(0..1, Fault::Refuse).unwrap_err();
+    let error = farm.set_fault(0..1, OriginFault::Refuse).unwrap_err();
     assert!(matches!(error, FarmError::CannotRefuse), "{error}");
     assert!(ask(farm.address(0), true).text().ends_with("ok\n"));
 }
 
 #[test]
 fn blackhole_answers_no_syn_swallows_the_living_and_heals() {
-    for farm in farms(Fault::Hang) {
+    for farm in farms(OriginFault::Hang) {
         farm.clear_fault(0..8).unwrap();
         let mut kept = TcpStream::connect(farm.address(3)).unwrap();
         ask_on(&mut kept, b"ok\n");
-        farm.set_fault(3..4, Fault::Blackhole).unwrap();
+        farm.set_fault(3..4, OriginFault::Blackhole).unwrap();
         let short = Duration::from_millis(150);
         assert_eq!(connect_error(farm.address(3), short), ErrorKind::TimedOut);
         kept.write_all(REQUEST).unwrap();
@@ -199,7 +201,7 @@ fn blackhole_answers_no_syn_swallows_the_living_and_heals() {
 
 #[test]
 fn hang_reads_and_never_answers() {
-    for farm in farms(Fault::Hang) {
+    for farm in farms(OriginFault::Hang) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
         client.write_all(REQUEST).unwrap();
         client
@@ -216,12 +218,12 @@ fn hang_reads_and_never_answers() {
 #[test]
 fn resets_come_at_their_phase() {
     for (phase, least) in [
-        (Phase::Accept, ""),
-        (Phase::Request, ""),
-        (Phase::Head, "HTTP/1.1"),
-        (Phase::Body, "\r\n\r\no"),
+        (ExchangeStage::Accept, ""),
+        (ExchangeStage::Request, ""),
+        (ExchangeStage::Head, "HTTP/1.1"),
+        (ExchangeStage::Body, "\r\n\r\no"),
     ] {
-        for farm in farms(Fault::Reset(phase)) {
+        for farm in farms(OriginFault::Reset(phase)) {
             let seen = ask(farm.address(3), false);
             let end = seen.end.unwrap_err();
             assert!(
@@ -237,36 +239,36 @@ fn resets_come_at_their_phase() {
 #[test]
 fn early_closes_come_at_their_phase() {
     for (phase, least) in [
-        (Phase::Request, ""),
-        (Phase::Head, "HTTP/1.1"),
-        (Phase::Body, "\r\n\r\no"),
+        (ExchangeStage::Request, ""),
+        (ExchangeStage::Head, "HTTP/1.1"),
+        (ExchangeStage::Body, "\r\n\r\no"),
     ] {
-        for farm in farms(Fault::Close(phase)) {
+        for farm in farms(OriginFault::Close(phase)) {
             let seen = ask(farm.address(3), false);
             assert_eq!(seen.end, Ok(()), "{phase:?}");
             check_cut(phase, least, &seen);
         }
     }
-    for farm in farms(Fault::Close(Phase::Accept)) {
+    for farm in farms(OriginFault::Close(ExchangeStage::Accept)) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
         client.set_read_timeout(Some(PATIENCE)).unwrap();
         assert_eq!(client.read(&mut [0; 8]).unwrap(), 0);
     }
 }
 
-fn check_cut(phase: Phase, least: &str, seen: &Seen) {
+fn check_cut(phase: ExchangeStage, least: &str, seen: &Seen) {
     let text = seen.text();
     assert!(text.contains(least), "{phase:?}: {text:?}");
     match phase {
-        Phase::Accept | Phase::Request => assert_eq!(text, ""),
-        Phase::Head => assert!(!text.contains("\r\n\r\n"), "{text:?}"),
-        Phase::Body => assert!(!text.ends_with("ok\n"), "{text:?}"),
+        ExchangeStage::Accept | ExchangeStage::Request => assert_eq!(text, ""),
+        ExchangeStage::Head => assert!(!text.contains("\r\n\r\n"), "{text:?}"),
+        ExchangeStage::Body => assert!(!text.ends_with("ok\n"), "{text:?}"),
     }
 }
 
 #[test]
 fn half_close_ends_one_direction_only() {
-    for farm in farms(Fault::HalfClose) {
+    for farm in farms(OriginFault::HalfClose) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
         client.set_read_timeout(Some(PATIENCE)).unwrap();
         client.write_all(REQUEST).unwrap();
@@ -282,7 +284,7 @@ fn half_close_ends_one_direction_only() {
 
 #[test]
 fn slow_first_byte_is_slow_and_whole() {
-    for farm in farms(Fault::SlowFirstByte(120)) {
+    for farm in farms(OriginFault::SlowFirstByte(120)) {
         let seen = ask(farm.address(3), true);
         assert!(seen.took >= Duration::from_millis(120), "{seen:?}");
         assert!(seen.text().ends_with("ok\n"));
@@ -291,7 +293,7 @@ fn slow_first_byte_is_slow_and_whole() {
 
 #[test]
 fn drip_comes_byte_by_byte() {
-    for farm in farms(Fault::Drip(2)) {
+    for farm in farms(OriginFault::Drip(2)) {
         let seen = ask(farm.address(3), true);
         assert!(seen.text().ends_with("ok\n"));
         let least = 2 * (seen.bytes.len() as u64 - 1);
@@ -306,7 +308,8 @@ fn a_client_that_leaves_a_slow_answer_frees_it() {
         ..FarmOptions::default()
     })
     .unwrap();
-    farm.set_fault(0..1, Fault::SlowFirstByte(60_000)).unwrap();
+    farm.set_fault(0..1, OriginFault::SlowFirstByte(60_000))
+        .unwrap();
     let mut client = TcpStream::connect(farm.address(0)).unwrap();
     client.write_all(REQUEST).unwrap();
     std::thread::sleep(Duration::from_millis(20));
@@ -323,7 +326,7 @@ fn a_client_that_leaves_a_slow_answer_frees_it() {
 #[test]
 fn statuses_are_as_told() {
     for (code, body) in [(503, "ok\n"), (204, ""), (301, "ok\n")] {
-        for farm in farms(Fault::Status(code)) {
+        for farm in farms(OriginFault::Status(code)) {
             let text = ask(farm.address(3), true).text();
             assert!(text.starts_with(&format!("HTTP/1.1 {code} ")), "{text}");
             assert!(text.ends_with(&format!("\r\n\r\n{body}")), "{text}");
@@ -333,12 +336,12 @@ fn statuses_are_as_told() {
 
 #[test]
 fn big_heads_and_bodies_have_the_size_asked_for() {
-    for farm in farms(Fault::BigHead(70_000)) {
+    for farm in farms(OriginFault::BigHead(70_000)) {
         let seen = ask(farm.address(3), true);
         assert_eq!(seen.bytes.len(), 70_003);
         assert_eq!(seen.text().find("\r\n\r\n"), Some(70_000 - 4));
     }
-    for farm in farms(Fault::BigBody(3_000_000)) {
+    for farm in farms(OriginFault::BigBody(3_000_000)) {
         let seen = ask(farm.address(3), true);
         let head = seen.text().find("\r\n\r\n").unwrap() + 4;
         assert_eq!(seen.bytes.len() - head, 3_000_000);
@@ -348,22 +351,22 @@ fn big_heads_and_bodies_have_the_size_asked_for() {
 
 #[test]
 fn junk_informational_and_chunked_bytes_are_as_told() {
-    for farm in farms(Fault::Junk) {
+    for farm in farms(OriginFault::Junk) {
         let seen = ask(farm.address(3), false);
         assert_eq!(seen.end, Ok(()));
         assert!(!seen.bytes.is_empty() && !seen.text().starts_with("HTTP/"));
     }
-    for farm in farms(Fault::Informational) {
+    for farm in farms(OriginFault::Informational) {
         let text = ask(farm.address(3), true).text();
         let (first, second) = text.split_once("\r\n\r\n").unwrap();
         assert!(first.starts_with("HTTP/1.1 103 ") && second.starts_with("HTTP/1.1 200 "));
     }
-    for farm in farms(Fault::Chunked) {
+    for farm in farms(OriginFault::Chunked) {
         let text = ask(farm.address(3), true).text();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains("Transfer-Encoding: chunked") && body.ends_with("0\r\n\r\n"));
     }
-    for farm in farms(Fault::BadChunked) {
+    for farm in farms(OriginFault::BadChunked) {
         let seen = ask(farm.address(3), false);
         assert_eq!(seen.end, Ok(()));
         assert!(seen.text().contains("\r\nzz\r\n"));
@@ -372,7 +375,7 @@ fn junk_informational_and_chunked_bytes_are_as_told() {
 
 #[test]
 fn close_after_keeps_its_word_and_no_longer() {
-    for farm in farms(Fault::CloseAfter(2)) {
+    for farm in farms(OriginFault::CloseAfter(2)) {
         let mut kept = TcpStream::connect(farm.address(3)).unwrap();
         ask_on(&mut kept, b"ok\n");
         ask_on(&mut kept, b"ok\n");
@@ -385,7 +388,7 @@ fn faults_change_under_a_kept_connection() {
     let farm = Farm::start(FarmOptions::default()).unwrap();
     let mut kept = TcpStream::connect(farm.address(0)).unwrap();
     ask_on(&mut kept, b"ok\n");
-    farm.set_fault(0..1, Fault::Status(500)).unwrap();
+    farm.set_fault(0..1, OriginFault::Status(500)).unwrap();
     kept.write_all(REQUEST).unwrap();
     let mut first = [0; 12];
     kept.read_exact(&mut first).unwrap();
@@ -395,13 +398,14 @@ fn faults_change_under_a_kept_connection() {
 #[test]
 fn a_tcp_farm_accepts_and_says_nothing() {
     let options = FarmOptions {
-        kind: Kind::Tcp,
+        kind: OriginKind::Tcp,
         count: 4,
         ..FarmOptions::default()
     };
     let farm = Farm::start(options).unwrap();
-    farm.set_fault(0..1, Fault::Reset(Phase::Accept)).unwrap();
-    farm.set_fault(1..2, Fault::Refuse).unwrap();
+    farm.set_fault(0..1, OriginFault::Reset(ExchangeStage::Accept))
+        .unwrap();
+    farm.set_fault(1..2, OriginFault::Refuse).unwrap();
     // It may come before connecting has come to its end.
     let reset = TcpStream::connect(farm.address(0)).and_then(|mut it| it.read(&mut [0; 8]));
     assert_eq!(reset.unwrap_err().kind(), ErrorKind::ConnectionReset);

@@ -5,7 +5,7 @@ use watchfire_core::overrides::Op;
 
 use crate::faults::Fault;
 use crate::uplink::Uplink;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 
 /// Actions in order of time, microseconds.
 pub(crate) type Plan = Vec<(u64, Action)>;
@@ -51,7 +51,7 @@ pub(crate) enum Action {
     /// Origins change.
     Origins {
         checks: Vec<u32>,
-        health: Health,
+        health: OriginHealth,
         why: Option<Fault>,
     },
     /// A node's path to the origins dies or comes back.
@@ -86,7 +86,7 @@ pub(crate) enum Action {
     },
     /// A load that tried the POP begins or ends.
     Load { on: bool },
-    /// Strangers and recordings trouble a node.
+    /// Outsiders and recordings trouble a node.
     Mischief,
     /// An operator decides about a name, by its number.
     Decide {
@@ -109,7 +109,7 @@ pub(crate) enum Action {
     LieOn,
     /// It dies, or is put out of the POP.
     EndLies { evict: bool },
-    /// Nobody goes by a dead liar's word against a living one's.
+    /// Nobody goes by a dead liar's slot against a living one's.
     JudgeDead,
     /// Nothing of it is left.
     JudgeLies,

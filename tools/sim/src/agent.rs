@@ -4,12 +4,14 @@
 use core::net::SocketAddr;
 use std::sync::Arc;
 
-use watchfire_core::gate::Keys;
+use watchfire_core::gate::Sealing;
 use watchfire_core::io::Input;
 pub use watchfire_core::mutations::Mutation;
 use watchfire_core::mutations::Mutations;
 use watchfire_core::node::{Node, NodeConfig};
-use watchfire_core::overrides::{Decided, Decision, Kept, POP, Refused, Request};
+use watchfire_core::overrides::{
+    Decided, Decision, DecisionError, DecisionRequest, KeptOverrides, POP,
+};
 use watchfire_core::swim::State;
 use watchfire_host::{Effect, Host, OriginChange};
 use watchfire_probe_core::engine::Report;
@@ -29,7 +31,7 @@ pub struct Boot {
     /// The epoch on its disk; 0 if there is none.
     pub persisted_epoch: u64,
     /// The decisions of operators on its disk.
-    pub overrides: Kept,
+    pub overrides: KeptOverrides,
     /// The wall clock at monotonic zero, milliseconds since 1970.
     pub wall_at_zero_ms: u64,
     /// Where to join.
@@ -44,7 +46,7 @@ pub struct Boot {
     pub sealed: bool,
     /// The highest protocol version that it understands.
     pub protocol_max: u8,
-    /// Words on checks that nobody configures that it takes of one name; as many
+    /// Slots on checks that nobody configures that it takes of one name; as many
     /// as ever unless said.
     pub foreign_least: Option<usize>,
     /// A bug to be found.
@@ -55,12 +57,12 @@ pub struct Boot {
 
 /// The keys of all agents.
 #[must_use]
-pub fn keys(sealed: bool) -> Keys {
+pub fn keys(sealed: bool) -> Sealing {
     if !sealed {
-        return Keys::Insecure;
+        return Sealing::Insecure;
     }
     let id = KeyId::new(1).expect("1 is a key's id");
-    Keys::Sealed(KeyRing::of(id, Key::from_bytes(&[7; 32])))
+    Sealing::Sealed(KeyRing::of(id, Key::from_bytes(&[7; 32])))
 }
 
 /// Whether this build can plant bugs.
@@ -139,7 +141,11 @@ impl Agent {
     ///
     /// # Errors
     /// What cannot be decided.
-    pub fn decide(&mut self, now: Time, request: Request) -> Result<Decided, Refused> {
+    pub fn decide(
+        &mut self,
+        now: Time,
+        request: DecisionRequest,
+    ) -> Result<Decided, DecisionError> {
         self.host.decide(now, request)
     }
 

@@ -8,7 +8,7 @@ use crate::agent::Agent;
 use crate::course;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::trace::Trace;
+use crate::trace::History;
 use crate::world::World;
 
 /// From one start to the next, microseconds: long enough to join and to write.
@@ -54,7 +54,7 @@ pub fn restarts(restarts: u64, seed: u64) -> Endurance {
         at_us += LIFE_US;
     }
     plan.push((at_us + FADE_US, Action::Phase(Phase::Turmoil)));
-    let mut world = World::new(options, seed, Trace::default());
+    let mut world = World::new(options, seed, History::default());
     let mut worst = Vec::new();
     let mut after = Vec::new();
     course::run_watched(&mut world, plan, &mut |world| {

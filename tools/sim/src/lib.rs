@@ -9,12 +9,12 @@
 //! queue of events; between them the `oracle`s look. All of that happens to the `world`, which is
 //! state alone and does nothing.
 //!
-//! [`options::Options`] say what a run is, and [`run::Verdict`] what became of it:
+//! [`options::Options`] say what a run is, and [`run::SeedResult`] what became of it:
 //!
 //! ```
 //! use watchfire_sim::options::Options;
 //! use watchfire_sim::run;
-//! use watchfire_sim::trace::Trace;
+//! use watchfire_sim::trace::History;
 //!
 //! let options = Options { nodes: 4, checks: 12, quiet_s: 5, ..Options::default() };
 //! let [first, again] = [7, 7].map(|seed| run::one(options, seed, Trace::default()).0);

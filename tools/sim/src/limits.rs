@@ -34,7 +34,7 @@ pub const CONVERGENCE_BOUND_US: u64 = 15_000_000;
 /// last: 168 of them with 5,000 checks take some 32 seconds, microseconds.
 pub const FORMING_US: u64 = 40_000_000;
 
-/// A verdict on which no newer word has come is in every table that can be
+/// A verdict on which no newer slot has come is in every table that can be
 /// reached at the latest so long after it was written, microseconds.
 pub const SPREAD_BOUND_US: u64 = 10_000_000;
 
@@ -65,7 +65,7 @@ pub const EXCESS_WRITES_DIVISOR: u64 = 10;
 
 /// A member that runs, and one that holds it for dead, count as healthy once
 /// nobody has been stopped or held back for this long, microseconds: before
-/// that, somebody's wrong word may still be on its way.
+/// that, somebody's wrong slot may still be on its way.
 pub const HEALTHY_AFTER_US: u64 = 10_000_000;
 
 /// Highest local health score of a node when a peer is really dead, on a
@@ -74,7 +74,7 @@ pub const HEALTHY_AFTER_US: u64 = 10_000_000;
 pub const HEALTH_SCORE: u32 = 1;
 
 /// Bytes that an address which is no member's may draw beyond what it sent.
-pub const STRANGER_EXCESS_BYTES: u64 = 0;
+pub const OUTSIDER_EXCESS_BYTES: u64 = 0;
 
 /// Datagrams that wait in the socket of a stopped process. At the limit newer
 /// ones are lost, as the kernel would lose them.
@@ -83,7 +83,7 @@ pub const SOCKET_DATAGRAMS: usize = 2_000;
 /// Nothing of a liar is left so long after its end, microseconds.
 pub const LIES_END_US: u64 = 30_000_000;
 
-/// Words on checks that nobody configures, of one name, that agents take where
+/// Slots on checks that nobody configures, of one name, that agents take where
 /// somebody lies.
 pub const FOREIGN_LEAST: usize = 100;
 

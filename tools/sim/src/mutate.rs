@@ -4,13 +4,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::agent::Mutation;
-use crate::cpu::turn::Order;
+use crate::cpu::turn::TurnOrder;
 use crate::cpu::{Cores, Costs};
 use crate::faults::{Fault, FaultSet};
 use crate::options::{CpuOptions, Options};
 use crate::run;
-use crate::storm::{self, Scenario, Storm};
-use crate::trace::Trace;
+use crate::storm::{self, Storm, Trial};
+use crate::trace::History;
 use crate::uplink::Uplink;
 
 /// How a bug is looked for.
@@ -108,13 +108,13 @@ pub fn hunt(mutation: Mutation) -> Hunt {
 pub fn storm(mutation: Mutation) -> Option<Storm> {
     // Each in the trial in which the rule that it breaks is the only one that holds the POP.
     let (scenario, nodes, checks, until_s) = match mutation {
-        Mutation::UnboundedDatagrams => (Scenario::ColdStart, 48, 960, 25),
-        Mutation::LateAnswersDropped => (Scenario::SlowNetwork, 16, 320, 25),
-        Mutation::SocketsFirst => (Scenario::Reload, 8, 6_000, 35),
+        Mutation::UnboundedDatagrams => (Trial::ColdStart, 24, 480, 25),
+        Mutation::LateAnswersDropped => (Trial::SlowNetwork, 16, 320, 25),
+        Mutation::SocketsFirst => (Trial::Reload, 8, 6_000, 35),
         Mutation::EveryRankProbesWithoutEvidence
         | Mutation::SilenceIsANo
-        | Mutation::BackupWithoutBudget => (Scenario::PullsLost, 16, 320, 60),
-        Mutation::WeakWordOpensTheDoor => (Scenario::NoPorts, 16, 320, 120),
+        | Mutation::BackupWithoutBudget => (Trial::PullsLost, 16, 320, 60),
+        Mutation::WeakSlotOpensTheDoor => (Trial::NoPorts, 16, 320, 120),
         _ => return None,
     };
     Some(Storm {
@@ -132,9 +132,9 @@ pub fn storm(mutation: Mutation) -> Option<Storm> {
             cores: Cores::Own,
             costs: Costs::default(),
             order: if mutation == Mutation::SocketsFirst {
-                Order::SocketsFirst
+                TurnOrder::SocketsFirst
             } else {
-                Order::default()
+                TurnOrder::default()
             },
         },
         start_within_us: 400_000,
@@ -176,10 +176,10 @@ pub fn find(mutation: Mutation) -> Catch {
 fn find_in_storms(sick: &Storm, seeds: u64) -> Option<(u64, String)> {
     let mut healthy = *sick;
     healthy.options.mutation = None;
-    healthy.cpu.order = Order::default();
+    healthy.cpu.order = TurnOrder::default();
     (0..seeds).find_map(|seed| {
-        let (weathered, _) = storm::run(sick, seed, Trace::default());
-        if weathered.is_well() || !storm::run(&healthy, seed, Trace::default()).0.is_well() {
+        let (weathered, _) = storm::run(sick, seed, History::default());
+        if weathered.is_well() || !storm::run(&healthy, seed, History::default()).0.is_well() {
             return None;
         }
         let words = match weathered.broken.first() {
@@ -198,7 +198,7 @@ fn find_in_runs(hunt: &Hunt) -> Option<(u64, String)> {
     };
     (0..hunt.seeds).find_map(|seed| {
         let words = given_away(hunt.options, seed)?;
-        let (control, _) = run::one(healthy, seed, Trace::default());
+        let (control, _) = run::one(healthy, seed, History::default());
         control.violations.is_empty().then_some((seed + 1, words))
     })
 }
@@ -206,7 +206,7 @@ fn find_in_runs(hunt: &Hunt) -> Option<(u64, String)> {
 /// What gives a bug away in one run: a broken invariant, or an assertion of the core's own,
 /// where those are built in.
 fn given_away(options: Options, seed: u64) -> Option<String> {
-    let run = || run::one(options, seed, Trace::default()).0;
+    let run = || run::one(options, seed, History::default()).0;
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(verdict) => {
             let first = verdict.violations.into_iter().next()?;

@@ -4,7 +4,7 @@ use crate::agent::Mutation;
 use crate::clock::SECOND_US;
 use crate::cpu::costs::Costs;
 use crate::cpu::machine::Cores;
-use crate::cpu::turn::Order;
+use crate::cpu::turn::TurnOrder;
 use crate::faults::FaultSet;
 use crate::uplink::Uplink;
 
@@ -102,7 +102,7 @@ pub struct CpuOptions {
     /// What work costs.
     pub costs: Costs,
     /// What comes first in a turn of the gossip thread.
-    pub order: Order,
+    pub order: TurnOrder,
 }
 
 impl CpuOptions {
@@ -112,7 +112,7 @@ impl CpuOptions {
         Self {
             cores,
             costs: Costs::default(),
-            order: Order::default(),
+            order: TurnOrder::default(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::compare::net::Weather;
+use crate::compare::net::LinkQuality;
 use crate::compare::scenario::Slowness;
 use crate::compare::{Contestant, change, scenario};
 use crate::faults::{Fault, FaultSet};
@@ -315,7 +315,7 @@ impl Report<'_> {
             let mut cells = String::new();
             for (who, line) in Contestant::ALL.iter().zip(&mut series) {
                 (self.step)(&format!("{n} idle members, {}", who.as_str()));
-                let idle = who.idle(n, Weather::default(), 0);
+                let idle = who.idle(n, LinkQuality::default(), 0);
                 line.points.push((n as f64, idle.bytes_per_s));
                 let _ = write!(
                     cells,
@@ -347,7 +347,7 @@ impl Report<'_> {
         let mut series = Vec::new();
         for who in Contestant::ALL {
             (self.step)(&format!("{crashes} crashes, {}", who.as_str()));
-            let found = who.detection(n, Weather::default(), 0..crashes);
+            let found = who.detection(n, LinkQuality::default(), 0..crashes);
             self.line(&format!(
                 "| {} | {} | {} | {} |",
                 who.as_str(),
@@ -391,11 +391,11 @@ impl Report<'_> {
                     blocked_us: SLOW.0,
                     running_us: SLOW.1,
                 };
-                let weather = Weather {
+                let impairment = LinkQuality {
                     loss,
-                    ..Weather::default()
+                    ..LinkQuality::default()
                 };
-                let found: scenario::Mistakes = who.mistakes(n, weather, slowness, seconds, 0);
+                let found: scenario::Mistakes = who.mistakes(n, impairment, slowness, seconds, 0);
                 let _ = write!(cells, " {} ({}) |", found.false_positives, found.at_healthy);
                 if loss == 0.0 {
                     line.points

@@ -12,13 +12,13 @@ use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::Violation;
 use crate::stats::Sample;
-use crate::trace::Trace;
+use crate::trace::History;
 use crate::world::World;
 use crate::{course, workload};
 
 /// What one seed came to.
 #[derive(Clone, Debug)]
-pub struct Verdict {
+pub struct SeedResult {
     /// The seed.
     pub seed: u64,
     /// What did not hold.
@@ -33,11 +33,11 @@ pub struct Verdict {
 
 /// Runs one seed to its end.
 #[must_use]
-pub fn one(options: Options, seed: u64, trace: Trace) -> (Verdict, Trace) {
+pub fn one(options: Options, seed: u64, trace: History) -> (SeedResult, History) {
     let plan = workload::plan(&options, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     course::run(&mut world, plan);
-    let verdict = Verdict {
+    let verdict = SeedResult {
         seed,
         violations: world.oracles.violations,
         measures: world.measures,
@@ -54,8 +54,8 @@ pub fn many(
     options: Options,
     seeds: std::ops::Range<u64>,
     threads: usize,
-    done: &(dyn Fn(&Verdict) -> bool + Sync),
-) -> Vec<Verdict> {
+    done: &(dyn Fn(&SeedResult) -> bool + Sync),
+) -> Vec<SeedResult> {
     let next = AtomicU64::new(seeds.start);
     let verdicts = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -66,7 +66,7 @@ pub fn many(
                     if seed >= seeds.end {
                         return;
                     }
-                    let (verdict, _) = one(options, seed, Trace::default());
+                    let (verdict, _) = one(options, seed, History::default());
                     if !done(&verdict) {
                         next.store(seeds.end, Ordering::Relaxed);
                     }
@@ -111,7 +111,7 @@ pub struct Summary {
 impl Summary {
     /// Adds up.
     #[must_use]
-    pub fn of(options: &Options, verdicts: &[Verdict]) -> Self {
+    pub fn of(options: &Options, verdicts: &[SeedResult]) -> Self {
         let mut summary = Self {
             seeds: verdicts.len(),
             measures: Measures::default(),

@@ -16,17 +16,17 @@ use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::course;
 use crate::faults::Fault;
-use crate::load::{Broken, KINDS, Row};
+use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
 use crate::options::{CpuOptions, Options};
 use crate::oracle::Violation;
-use crate::trace::Trace;
-use crate::world::origin::Health;
+use crate::trace::History;
+use crate::world::origin::OriginHealth;
 
 use crate::world::World;
 
 /// How a POP is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scenario {
+pub enum Trial {
     /// Not at all: agents start one after another, as a script starts them.
     Start,
     /// All agents start within a tenth of a second.
@@ -56,7 +56,7 @@ pub enum Scenario {
     SlowNetwork,
 }
 
-impl Scenario {
+impl Trial {
     /// All of them.
     pub const ALL: [Self; 13] = [
         Self::Start,
@@ -99,13 +99,13 @@ impl Scenario {
     }
 }
 
-impl fmt::Display for Scenario {
+impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Scenario {
+impl FromStr for Trial {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -121,12 +121,12 @@ impl FromStr for Scenario {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Storm {
     /// How the POP is tried.
-    pub scenario: Scenario,
+    pub scenario: Trial,
     /// Nodes, checks, interval, fast interval, timeout.
     pub options: Options,
     /// How the processors are.
     pub cpu: CpuOptions,
-    /// From the first start to the last in [`Scenario::Start`] and before
+    /// From the first start to the last in [`Trial::Start`] and before
     /// every other trial, microseconds.
     pub start_within_us: u64,
     /// When the trial begins, seconds.
@@ -149,7 +149,7 @@ const TROUBLE_US: u64 = 20 * SECOND_US;
 
 /// What became of it.
 #[derive(Clone, Debug, Serialize)]
-pub struct Weathered {
+pub struct StormResult {
     /// When everybody knew everybody, seconds after the first start.
     pub formed_s: Option<f64>,
     /// Since when all is calm, to the end: nobody suspected, one prober per
@@ -160,11 +160,11 @@ pub struct Weathered {
     /// Windows of ten seconds.
     pub rows: Vec<Row>,
     /// Bounds that did not hold.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<BrokenBound>,
     /// Other invariants that did not hold, how often each, and the first of
     /// them.
     pub violations: Vec<(String, u64)>,
-    /// See [`Weathered::violations`].
+    /// See [`StormResult::violations`].
     pub first_violations: Vec<Violation>,
     /// Datagrams of each kind, per agent and second over the whole run.
     pub kinds: Vec<(&'static str, f64)>,
@@ -176,7 +176,7 @@ pub struct Weathered {
     pub fingerprint: u64,
 }
 
-impl Weathered {
+impl StormResult {
     /// No bound was broken, and all was calm in the end.
     #[must_use]
     pub fn is_well(&self) -> bool {
@@ -186,10 +186,10 @@ impl Weathered {
 
 /// Runs one.
 #[must_use]
-pub fn run(storm: &Storm, seed: u64, trace: Trace) -> (Weathered, Trace) {
+pub fn run(storm: &Storm, seed: u64, trace: History) -> (StormResult, History) {
     let options = Options {
         cpu: Some(storm.cpu),
-        hogs: if storm.scenario == Scenario::Hogs {
+        hogs: if storm.scenario == Trial::Hogs {
             HOGS
         } else {
             0
@@ -206,18 +206,18 @@ pub fn run(storm: &Storm, seed: u64, trace: Trace) -> (Weathered, Trace) {
     weathered(world, storm)
 }
 
-fn weathered(world: World, storm: &Storm) -> (Weathered, Trace) {
+fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
     let seconds = |us: u64| us as f64 / SECOND_US as f64;
     let load = &world.load;
     let agent_s = storm.until_s as f64 * storm.options.nodes as f64;
-    let kinds = KINDS.iter().zip(load.by_kind);
+    let kinds = MESSAGE_KINDS.iter().zip(load.by_kind);
     let mut counters = std::collections::BTreeMap::<&'static str, u64>::new();
     for agent in world.agents() {
         for (name, count) in agent.node().counters() {
             *counters.entry(name).or_default() += count;
         }
     }
-    let weathered = Weathered {
+    let weathered = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),
         trial_ended_s: load.loaded.and_then(|(_, ended)| ended).map(seconds),
@@ -244,7 +244,7 @@ fn plan(storm: &Storm, rng: &mut SeededRng) -> Plan {
     let nodes = storm.options.nodes;
     let mut plan = vec![(0, Action::Phase(Phase::Settle))];
     let within_us = match storm.scenario {
-        Scenario::ColdStart => SECOND_US / 10,
+        Trial::ColdStart => SECOND_US / 10,
         _ => storm.start_within_us,
     };
     let checks = storm.options.checks as u32;
@@ -272,12 +272,12 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
         plan.push((to_us, Action::Load { on: false }));
     };
     match storm.scenario {
-        Scenario::Start | Scenario::ColdStart => {}
-        Scenario::SlowAll | Scenario::SlowHalf | Scenario::SlowOne => {
+        Trial::Start | Trial::ColdStart => {}
+        Trial::SlowAll | Trial::SlowHalf | Trial::SlowOne => {
             trial(at_us, at_us + SLOW_US);
             let hosts: Vec<usize> = match storm.scenario {
-                Scenario::SlowAll => (0..nodes).collect(),
-                Scenario::SlowHalf => rng.sample(nodes, nodes / 2),
+                Trial::SlowAll => (0..nodes).collect(),
+                Trial::SlowHalf => rng.sample(nodes, nodes / 2),
                 _ => vec![rng.index(nodes)],
             };
             for (at_us, times) in [(at_us, SLOW_TIMES), (at_us + SLOW_US, 1.0)] {
@@ -285,11 +285,11 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
                 plan.push((at_us, Action::Slow { hosts, times }));
             }
         }
-        Scenario::Hogs => {
+        Trial::Hogs => {
             trial(at_us, at_us + HOG_US);
             plan.push((at_us, Action::Hog { for_us: HOG_US }));
         }
-        Scenario::RestartAll => {
+        Trial::RestartAll => {
             // Fifteen seconds are for the joining.
             trial(at_us, at_us + 15 * SECOND_US);
             for host in 0..nodes {
@@ -300,33 +300,33 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
                 plan.push((up_us, Action::Boot { host }));
             }
         }
-        Scenario::Reload => {
+        Trial::Reload => {
             trial(at_us, at_us + 100_000);
             reload(storm, rng, plan);
         }
-        Scenario::PullsLost => {
+        Trial::PullsLost => {
             trial(at_us, at_us + TROUBLE_US);
             plan.push((at_us, Action::LosePulls(true)));
             plan.push((at_us + TROUBLE_US, Action::LosePulls(false)));
             reload(storm, rng, plan);
         }
         // No bound on calm: who gave a check up takes it back half a minute later.
-        Scenario::NoPorts => {
+        Trial::NoPorts => {
             plan.push((at_us, Action::NobodyMeasures(true)));
             plan.push((at_us + TROUBLE_US, Action::NobodyMeasures(false)));
         }
-        Scenario::SlowNetwork => {
+        Trial::SlowNetwork => {
             trial(0, storm.start_within_us + storm.options.interval_us);
             plan.push((0, Action::Delay { us: SLOW_DELAY_US }));
         }
-        Scenario::KillThird => {
+        Trial::KillThird => {
             trial(at_us, at_us + 5 * SECOND_US);
             for host in rng.sample(nodes, nodes / 3) {
                 let why = Fault::Crash;
                 plan.push((at_us, Action::Kill { host, why }));
             }
         }
-        Scenario::HalfDown => {
+        Trial::HalfDown => {
             trial(at_us, at_us + TROUBLE_US);
             turn_half(storm, rng, plan);
         }
@@ -334,7 +334,7 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
 }
 
 /// All definitions change on all, within a tenth of a second.
-fn reload(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
+fn reload(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
     for host in 0..storm.options.nodes {
         let take = (0..checks).collect();
@@ -345,12 +345,12 @@ fn reload(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
 }
 
 /// Half of all origins refuse for a while.
-fn turn_half(storm: &Storm, rng: &mut Rng, plan: &mut Plan) {
+fn turn_half(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
     let half: Vec<u32> = (0..checks).filter(|_| rng.chance(0.5)).collect();
     let states = [
-        (at_us, Health::Refusing),
-        (at_us + TROUBLE_US, Health::Good),
+        (at_us, OriginHealth::Refusing),
+        (at_us + TROUBLE_US, OriginHealth::Good),
     ];
     for (at_us, health) in states {
         let (checks, why) = (half.clone(), None);

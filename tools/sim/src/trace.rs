@@ -5,13 +5,13 @@ use std::fmt;
 use std::io::{self, Write};
 
 /// Where a run's history goes.
-pub struct Trace {
+pub struct History {
     sink: Option<Box<dyn Write + Send>>,
     failed: Option<io::Error>,
     fingerprint: u64,
 }
 
-impl fmt::Debug for Trace {
+impl fmt::Debug for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trace")
             .field("fingerprint", &self.fingerprint)
@@ -19,7 +19,7 @@ impl fmt::Debug for Trace {
     }
 }
 
-impl Default for Trace {
+impl Default for History {
     fn default() -> Self {
         Self {
             sink: None,
@@ -29,7 +29,7 @@ impl Default for Trace {
     }
 }
 
-impl Trace {
+impl History {
     /// A trace that writes every line.
     #[must_use]
     pub fn to(sink: Box<dyn Write + Send>) -> Self {

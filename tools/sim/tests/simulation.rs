@@ -2,8 +2,8 @@
 
 use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::options::Options;
-use watchfire_sim::run::{self, Verdict};
-use watchfire_sim::trace::Trace;
+use watchfire_sim::run::{self, SeedResult};
+use watchfire_sim::trace::History;
 
 fn small() -> Options {
     Options {
@@ -14,12 +14,12 @@ fn small() -> Options {
     }
 }
 
-fn run(options: Options, seed: u64) -> Verdict {
-    run::one(options, seed, Trace::default()).0
+fn run(options: Options, seed: u64) -> SeedResult {
+    run::one(options, seed, History::default()).0
 }
 
 /// Fails with what went wrong and how to see it again.
-fn expect_peace(options: Options, seed: u64) -> Verdict {
+fn expect_peace(options: Options, seed: u64) -> SeedResult {
     let verdict = run(options, seed);
     assert!(
         verdict.violations.is_empty(),

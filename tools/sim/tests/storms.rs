@@ -2,10 +2,10 @@
 
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::options::{CpuOptions, Options};
-use watchfire_sim::storm::{self, Scenario, Storm, Weathered};
-use watchfire_sim::trace::Trace;
+use watchfire_sim::storm::{self, Storm, StormResult, Trial};
+use watchfire_sim::trace::History;
 
-fn storm(scenario: Scenario, cores: Cores) -> Storm {
+fn storm(scenario: Trial, cores: Cores) -> Storm {
     Storm {
         scenario,
         options: Options {
@@ -20,25 +20,21 @@ fn storm(scenario: Scenario, cores: Cores) -> Storm {
         start_within_us: 400_000,
         at_s: 15,
         // What was given up is taken back after half a minute or a whole one.
-        until_s: if scenario == Scenario::NoPorts {
-            120
-        } else {
-            50
-        },
+        until_s: if scenario == Trial::NoPorts { 120 } else { 50 },
     }
 }
 
-fn run(storm: &Storm) -> Weathered {
-    storm::run(storm, 1, Trace::default()).0
+fn run(storm: &Storm) -> StormResult {
+    storm::run(storm, 1, History::default()).0
 }
 
 #[test]
 fn a_small_pop_rides_out_every_trial() {
-    for scenario in Scenario::ALL {
+    for scenario in Trial::ALL {
         for cores in [Cores::Own, Cores::Shared(2)] {
             let weathered = run(&storm(scenario, cores));
             assert!(weathered.formed_s.is_some(), "{scenario}");
-            let calm_again = scenario == Scenario::KillThird || weathered.calm_since_s.is_some();
+            let calm_again = scenario == Trial::KillThird || weathered.calm_since_s.is_some();
             assert!(calm_again, "{scenario} on {cores}: {weathered:#?}");
             assert_eq!(
                 weathered
@@ -53,13 +49,13 @@ fn a_small_pop_rides_out_every_trial() {
 
 #[test]
 fn a_storm_is_one_history() {
-    let trial = storm(Scenario::SlowHalf, Cores::Shared(2));
+    let trial = storm(Trial::SlowHalf, Cores::Shared(2));
     assert_eq!(run(&trial).fingerprint, run(&trial).fingerprint);
 }
 
 #[test]
 fn a_processor_that_cannot_keep_up_shows() {
-    let mut trial = storm(Scenario::Start, Cores::Shared(1));
+    let mut trial = storm(Trial::Start, Cores::Shared(1));
     let mut costs = Costs::default();
     costs.machine.shared_times = 60.0;
     trial.cpu.costs = costs;

@@ -51,7 +51,7 @@ pub enum Body {
     /// ping larger.
     Replica(#[rkyv(with = AsBox)] replica::Replica),
     /// Operators' decisions.
-    Overrides(#[rkyv(with = AsBox)] overrides::Overrides),
+    Overrides(#[rkyv(with = AsBox)] overrides::OverridesBody),
 }
 
 /// The most that a packet without rumors and lists takes in its frame, bytes.

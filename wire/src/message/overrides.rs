@@ -12,9 +12,9 @@ use crate::ids::Actor;
 
 /// A body about decisions.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
-pub enum Overrides {
+pub enum OverridesBody {
     /// "Our states differ: do our decisions?" Answered by a
-    /// [`Overrides::Compare`] if this digest is not the receiver's.
+    /// [`OverridesBody::Compare`] if this digest is not the receiver's.
     Digest {
         /// Of all decisions that the sender holds.
         digest: u64,

@@ -78,23 +78,23 @@ pub enum Replica {
         opinions: Vec<Opinion>,
     },
     /// A person wants to know: "probe this check once and tell me all of it".
-    Look {
+    Query {
         /// Which.
         question: Question,
     },
-    /// The answer to [`Replica::Look`].
-    Seen {
+    /// The answer to [`Replica::Query`].
+    QueryResponse {
         /// The question's number.
-        look: u64,
+        query: u64,
         /// What was asked about.
         check: CheckId,
         /// What the probe found.
-        sight: Sight,
+        summary: ProbeSummary,
     },
     /// How this node's probes fare, while much fails here or elsewhere.
-    Weather {
+    Failures {
         /// The figures, of IPv4 addresses and of IPv6.
-        weather: [Weather; 2],
+        failure_share: [FailureShare; 2],
     },
     /// "Your set of checks is not mine: which of yours are in the buckets that
     /// differ?"
@@ -126,7 +126,7 @@ pub enum Replica {
 /// were good before. In thousandths of a check, or of a network; a network
 /// counts one, however many of its checks a node probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Weather {
+pub struct FailureShare {
     /// Length of the window, milliseconds.
     pub window_ms: u32,
     /// Checks that were probed.
@@ -144,7 +144,7 @@ pub struct Weather {
 /// What one probe found, as far as it goes into a line for people. Times are from
 /// the probe's start on, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Sight {
+pub struct ProbeSummary {
     /// The code of a [`Reason`](crate::Reason) or an [`Unmeasured`](crate::Unmeasured).
     pub cause: Cause,
     /// It passed, and showed a sign of trouble all the same.
@@ -161,7 +161,7 @@ pub struct Sight {
     pub total_us: u32,
 }
 
-impl Sight {
+impl ProbeSummary {
     /// One that says nothing but this code.
     #[must_use]
     pub const fn of(cause: Cause) -> Self {
@@ -256,7 +256,7 @@ pub struct Delta {
     pub slots: Vec<Slot>,
 }
 
-/// One actor's latest word on one check.
+/// One actor's latest record on one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Slot {
     /// On what.
@@ -311,7 +311,7 @@ pub struct Value {
     pub agreed: u8,
     /// Answers that dissented.
     pub dissented: u8,
-    /// Latency of the probe that led to this word, microseconds.
+    /// Latency of the probe that led to this slot, microseconds.
     pub latency_us: u32,
     /// Since when, on the first writer's wall clock, milliseconds since 1970.
     pub since_ms: u64,

@@ -3,7 +3,9 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::replica::{ArchivedReplica, Opinion, Question, Sight, Weather};
+use watchfire_wire::message::replica::{
+    ArchivedReplica, FailureShare, Opinion, ProbeSummary, Question,
+};
 use watchfire_wire::message::{ArchivedBody, ArchivedPacket};
 use watchfire_wire::{Actor, CheckId, Time};
 
@@ -11,7 +13,7 @@ use super::Node;
 use super::evict::evictions_of;
 use crate::io::{BulkEvent, ConnId, Output};
 use crate::limits;
-use crate::ownership::Duties;
+use crate::ownership::Ownership;
 use crate::replica::Peer;
 
 impl Node {
@@ -58,9 +60,9 @@ impl Node {
                 for eviction in evictions_of(&self.own.profile.name, body.get()) {
                     self.overrides.hear_own(now, &eviction, &mut self.out);
                 }
-                self.counters.strangers += 1;
+                self.counters.non_member_messages += 1;
             }
-            (ArchivedBody::Replica(_), None) => self.counters.strangers += 1,
+            (ArchivedBody::Replica(_), None) => self.counters.non_member_messages += 1,
         }
     }
 
@@ -70,41 +72,45 @@ impl Node {
         match body {
             ArchivedReplica::Ask { questions } => {
                 let questions = rkyv::deserialize::<Vec<Question>, Failure>(questions);
-                self.with_duties(now, |duties, ctx| {
+                self.with_ownership(now, |ownership, ctx| {
                     for question in questions.unwrap_or_default() {
-                        duties.asked(ctx, peer.actor, question);
+                        ownership.asked(ctx, peer.actor, question);
                     }
                 });
             }
             ArchivedReplica::Opinion { opinions } => {
                 let opinions = rkyv::deserialize::<Vec<Opinion>, Failure>(opinions);
-                self.with_duties(now, |duties, ctx| {
+                self.with_ownership(now, |ownership, ctx| {
                     for opinion in opinions.unwrap_or_default() {
-                        duties.opinion(ctx, node, opinion);
+                        ownership.opinion(ctx, node, opinion);
                     }
                 });
             }
-            ArchivedReplica::Look { question } => {
+            ArchivedReplica::Query { question } => {
                 if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
                     let check = question.check;
-                    let able = self.prober_healthy && self.duties.checks().is_able(check);
-                    if let Some(ask) = self.looks.asked(now, peer.actor, question, able) {
+                    let able = self.prober_healthy && self.ownership.checks().is_able(check);
+                    if let Some(ask) = self.queries.asked(now, peer.actor, question, able) {
                         self.out.push_back(Output::Ask { check, ask });
                     }
                 }
             }
-            ArchivedReplica::Seen { look, check, sight } => {
+            ArchivedReplica::QueryResponse {
+                query,
+                check,
+                summary,
+            } => {
                 let check = rkyv::deserialize::<CheckId, Failure>(check);
-                let sight = rkyv::deserialize::<Sight, Failure>(sight);
-                if let (Ok(check), Ok(sight)) = (check, sight) {
-                    self.looks.seen(node, look.to_native(), check, sight);
+                let summary = rkyv::deserialize::<ProbeSummary, Failure>(summary);
+                if let (Ok(check), Ok(summary)) = (check, summary) {
+                    self.queries.seen(node, query.to_native(), check, summary);
                 }
             }
-            ArchivedReplica::Weather { weather } => {
-                let weather = rkyv::deserialize::<[Weather; 2], Failure>(weather);
-                if let Ok(weather) = weather {
-                    self.with_duties(now, |duties, ctx| {
-                        duties.hear_weather(ctx, node, weather);
+            ArchivedReplica::Failures { failure_share } => {
+                let failure_share = rkyv::deserialize::<[FailureShare; 2], Failure>(failure_share);
+                if let Ok(failure_share) = failure_share {
+                    self.with_ownership(now, |ownership, ctx| {
+                        ownership.hear_failures(ctx, node, failure_share);
                     });
                 }
             }
@@ -112,7 +118,7 @@ impl Node {
                 let most = limits::prefixes_per_part(self.config.datagram_bytes);
                 let sums: Vec<u64> = sums.iter().map(|sum| sum.to_native()).collect();
                 let (set, from) = (set.to_native(), from.to_native());
-                let holdings = self.duties.holdings_mut();
+                let holdings = self.ownership.holdings_mut();
                 holdings.asked(now, node, set, from, &sums, most);
             }
             ArchivedReplica::SetPart {
@@ -125,9 +131,9 @@ impl Node {
                 let prefixes: Vec<u64> = prefixes.iter().map(|prefix| prefix.to_native()).collect();
                 let (set, from) = (set.to_native(), from.to_native());
                 let (last, differ) = (last.to_native(), differ.to_native());
-                let holdings = self.duties.holdings_mut();
+                let holdings = self.ownership.holdings_mut();
                 holdings.answered(now, set, from, last, differ, &prefixes);
-                self.with_duties(now, Duties::settle_holdings);
+                self.with_ownership(now, Ownership::settle_holdings);
             }
             body => self
                 .replicator
@@ -156,7 +162,7 @@ impl Node {
                     .handle_bulk(now, conn, peer, body.get(), &mut self.replica_out);
             }
             _ => {
-                self.counters.strangers += 1;
+                self.counters.non_member_messages += 1;
                 self.replicator.refuse_bulk(conn, &mut self.replica_out);
             }
         }

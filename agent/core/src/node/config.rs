@@ -5,9 +5,9 @@ use core::time::Duration;
 
 use watchfire_wire::limits::DATAGRAM_BYTES;
 
-use crate::gate::Keys;
+use crate::gate::Sealing;
 use crate::mutations::Mutations;
-use crate::overrides::Kept;
+use crate::overrides::KeptOverrides;
 use crate::ownership::OwnershipConfig;
 use crate::replica::ReplicaConfig;
 use crate::swim::SwimConfig;
@@ -29,13 +29,13 @@ pub struct NodeConfig {
     /// Something keeps the wall clock right.
     pub wall_synchronised: bool,
     /// The decisions that an earlier start wrote to disk.
-    pub overrides: Kept,
+    pub overrides: KeptOverrides,
     /// Where to join, for ever. A node without any is alone until others come.
     pub seeds: Vec<SocketAddr>,
     /// Its weight in rendezvous hashing; 0 owns nothing.
     pub capacity: u16,
     /// How frames are sealed.
-    pub keys: Keys,
+    pub keys: Sealing,
     /// A node that nobody lets in probes alone after this.
     pub join_patience: Duration,
     /// A node that was let in begins once no further member came for this long.
@@ -110,10 +110,10 @@ impl NodeConfig {
             persisted_epoch: 0,
             wall_at_zero_ms: 0,
             wall_synchronised: true,
-            overrides: Kept::default(),
+            overrides: KeptOverrides::default(),
             seeds: Vec::new(),
             capacity: 100,
-            keys: Keys::Insecure,
+            keys: Sealing::Insecure,
             join_patience: Duration::from_secs(3),
             join_calm: Duration::from_millis(400),
             datagram_bytes: DATAGRAM_BYTES,

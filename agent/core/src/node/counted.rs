@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::budget::Class;
-use crate::counters::{Counter, Family};
+use crate::counters::{Counter, MetricFamily};
 use crate::replica::ReplicaCounters;
 
 impl Node {
@@ -11,7 +11,7 @@ impl Node {
     pub fn counted(&self) -> Vec<Counter> {
         let withheld = self.transport.budget.withheld();
         let withheld = Class::ALL.map(|class| Counter {
-            family: Some(Family {
+            family: Some(MetricFamily {
                 name: "datagrams_withheld",
                 label: "class",
                 value: class.as_str(),
@@ -43,8 +43,8 @@ impl Node {
             .chain(self.transport.gate.counters().each())
             .chain(self.swim.counters().each())
             .chain(self.replicator.counters().each())
-            .chain(self.duties_counters.each())
-            .chain(self.duties.holdings().counters().each())
+            .chain(self.ownership_counters.each())
+            .chain(self.ownership.holdings().counters().each())
             .chain(self.overrides.counters().each())
             .collect()
     }

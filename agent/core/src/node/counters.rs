@@ -26,7 +26,7 @@ crate::counters::counters! {
     /// What the node did with it.
     pub struct NodeCounters as "" {
         /// Authentic replication bodies of others than living members, dropped.
-        pub strangers: u64,
+        pub non_member_messages: u64,
         /// Datagrams of members that were put out of the POP, dropped.
         pub evicted: u64 as "datagrams_of_evicted",
         /// Epochs taken after the first.

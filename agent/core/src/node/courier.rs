@@ -8,23 +8,23 @@ use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::transport::{Datagram, Transport};
+use super::transport::{Datagram, SealedTransport};
 use crate::budget::Class;
 use crate::io::Output;
 use crate::limits;
-use crate::look::Looks;
-use crate::ownership::Duties;
+use crate::ownership::Ownership;
+use crate::query::PopQueries;
 use crate::replica::{Frame, Replicator};
 use crate::rng::Rng;
-use crate::swim::Swim;
+use crate::swim::Membership;
 
 /// The way out at one moment: it knows who sends and where members listen, and changes
 /// nothing but what is left to be sent.
 pub(super) struct Courier<'a> {
     pub(super) now: Time,
     pub(super) me: Actor,
-    pub(super) swim: &'a Swim,
-    pub(super) transport: &'a mut Transport,
+    pub(super) swim: &'a Membership,
+    pub(super) transport: &'a mut SealedTransport,
     pub(super) out: &'a mut VecDeque<Output>,
 }
 
@@ -44,8 +44,8 @@ impl Courier<'_> {
 
     /// Questions and answers for second opinions: the first at once, what comes before `open_at`
     /// together.
-    pub(super) fn opinions(&mut self, duties: &mut Duties, open_at: &mut Time) {
-        if self.now < *open_at || !duties.has_questions() {
+    pub(super) fn opinions(&mut self, ownership: &mut Ownership, open_at: &mut Time) {
+        if self.now < *open_at || !ownership.has_questions() {
             return;
         }
         let spare = self.transport.spare(self.now);
@@ -55,38 +55,47 @@ impl Courier<'_> {
             return;
         }
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
-        for (peer, questions) in duties.take_questions() {
+        for (peer, questions) in ownership.take_questions() {
             for questions in questions.chunks(most).map(<[_]>::to_vec) {
                 self.tell(peer, Class::Opinion, Replica::Ask { questions });
             }
         }
-        for (asker, opinions) in duties.take_answers() {
+        for (asker, opinions) in ownership.take_answers() {
             for opinions in opinions.chunks(most).map(<[_]>::to_vec) {
                 self.tell(asker.node, Class::Opinion, Replica::Opinion { opinions });
             }
         }
     }
 
-    /// What waits of looks, and to the shell those that are over.
-    pub(super) fn looks(&mut self, looks: &mut Looks) {
-        for (asker, look, check, sight) in looks.take_answers() {
+    /// What waits of queries, and to the shell those that are over.
+    pub(super) fn queries(&mut self, queries: &mut PopQueries) {
+        for (asker, query, check, summary) in queries.take_answers() {
             self.tell(
                 asker.node,
                 Class::Opinion,
-                Replica::Seen { look, check, sight },
+                Replica::QueryResponse {
+                    query,
+                    check,
+                    summary,
+                },
             );
         }
-        if let Some((node, question)) = looks.take_question(self.now) {
-            self.tell(node, Class::Opinion, Replica::Look { question });
+        if let Some((node, question)) = queries.take_question(self.now) {
+            self.tell(node, Class::Opinion, Replica::Query { question });
         }
-        for (look, said) in looks.take_over(self.now) {
-            self.out.push_back(Output::Looked { look, said });
+        for (query, said) in queries.take_over(self.now) {
+            self.out.push_back(Output::Queried { query, said });
         }
     }
 
     /// How this node's probes fare, to so many members.
-    pub(super) fn weather(&mut self, duties: &mut Duties, members: usize, rng: &mut Rng) {
-        let Some(weather) = duties.take_weather() else {
+    pub(super) fn failure_share(
+        &mut self,
+        ownership: &mut Ownership,
+        members: usize,
+        rng: &mut Rng,
+    ) {
+        let Some(failure_share) = ownership.take_failures() else {
             return;
         };
         let living = self.swim.living_ids();
@@ -97,13 +106,13 @@ impl Courier<'_> {
             .skip(first)
             .take(members.min(living.len()))
         {
-            self.tell(node, Class::Opinion, Replica::Weather { weather });
+            self.tell(node, Class::Opinion, Replica::Failures { failure_share });
         }
     }
 
     /// Questions and answers about who configures what.
-    pub(super) fn holdings(&mut self, duties: &mut Duties) {
-        for (node, body) in duties.holdings_mut().take_out() {
+    pub(super) fn holdings(&mut self, ownership: &mut Ownership) {
+        for (node, body) in ownership.holdings_mut().take_out() {
             self.tell(node, Class::Pull, body);
         }
     }

@@ -1,7 +1,7 @@
 //! Members that operators put out of the POP.
 //!
 //! What they send is dropped behind the gate, whatever it is, and nothing that
-//! others say of them counts; their words are forgotten. A name that is to be
+//! others say of them counts; their slots are forgotten. A name that is to be
 //! forgotten is put out for a moment, so that nobody who has not heard of it yet
 //! brings it back. Whoever holds a key can still speak in another's name: against
 //! that only other keys help.
@@ -13,15 +13,17 @@ use std::sync::Arc;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::message::Body;
-use watchfire_wire::message::overrides::{ArchivedOverrides, Decision as Said};
+use watchfire_wire::message::overrides::{ArchivedOverridesBody, Decision as Said};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::bar::Bar;
 use super::transport::Datagram;
 use crate::budget::Class;
 use crate::mutations::{Mutation, Mutations};
-use crate::overrides::{Decision, Op, Overrides, Refused, Request, member_key, member_of};
-use crate::swim::Swim;
+use crate::overrides::{
+    Decision, DecisionError, DecisionRequest, Op, Overrides, member_key, member_of,
+};
+use crate::swim::Membership;
 
 /// A name that is forgotten is put out for so long: by then all have heard of it.
 const FORGETTING: Duration = Duration::from_secs(10);
@@ -73,18 +75,22 @@ impl Evictions {
     }
 
     /// Whether this can be decided here.
-    pub(super) fn may_decide(&self, request: &Request, swim: &Swim) -> Result<(), Refused> {
+    pub(super) fn may_decide(
+        &self,
+        request: &DecisionRequest,
+        swim: &Membership,
+    ) -> Result<(), DecisionError> {
         if self.own.is_some() {
-            return Err(Refused::Evicted);
+            return Err(DecisionError::Evicted);
         }
         for name in request.names.iter().filter_map(|key| member_of(key)) {
             let node = NodeId::of_name(name);
             let is_me = node == swim.actor().node;
             if request.op == Op::Evict && is_me {
-                return Err(Refused::Itself(name.to_owned()));
+                return Err(DecisionError::Itself(name.to_owned()));
             }
             if request.op == Op::Forget && (is_me || swim.living_ids().contains(&node)) {
-                return Err(Refused::Lives(name.to_owned()));
+                return Err(DecisionError::Lives(name.to_owned()));
             }
         }
         Ok(())
@@ -95,7 +101,7 @@ impl Evictions {
         &mut self,
         now: Time,
         overrides: &mut Overrides,
-        swim: &Swim,
+        swim: &Membership,
     ) -> Vec<BarChange> {
         let (me, mut changes) = (swim.actor(), Vec::new());
         for (key, decision, in_force) in overrides.take_members() {
@@ -140,7 +146,7 @@ impl Evictions {
 
     /// Nothing of this sender is heard: it was put out, or is where one was that
     /// was put out and where no member is.
-    pub(super) fn bars(&self, sender: NodeId, from: SocketAddr, swim: &Swim) -> bool {
+    pub(super) fn bars(&self, sender: NodeId, from: SocketAddr, swim: &Membership) -> bool {
         let is_taken = || {
             swim.members()
                 .any(|it| it.addr == from && it.state.is_living())
@@ -176,8 +182,8 @@ impl Evictions {
 
 /// The evictions of this name among what a message holds. That is all that a node takes from
 /// somebody who is no member to it, for once it is out nobody else answers.
-pub(super) fn evictions_of(name: &str, body: &ArchivedOverrides) -> Vec<Said> {
-    let ArchivedOverrides::Decisions { decisions, .. } = body else {
+pub(super) fn evictions_of(name: &str, body: &ArchivedOverridesBody) -> Vec<Said> {
+    let ArchivedOverridesBody::Decisions { decisions, .. } = body else {
         return Vec::new();
     };
     let key = member_key(name).to_string();

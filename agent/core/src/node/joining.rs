@@ -1,7 +1,7 @@
 //! When a node that has started begins to take part in probing.
 //!
 //! As soon as it knows who is there and what they know; or alone, if nobody
-//! answers. Who begins alone probes everything, and writes a word on each check, so
+//! answers. Who begins alone probes everything, and writes a slot on each check, so
 //! nothing is worse for a POP that is short of time than nodes that take late
 //! answers for none: they would keep it short. So a node that somebody answers, or
 //! that is late itself, waits longer.
@@ -14,7 +14,7 @@ use crate::limits::JOIN_PATIENCE_TIMES;
 
 /// A node on its way into the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Joining {
+pub(super) struct Startup {
     started: Time,
     /// No further member came since then.
     calm_since: Time,
@@ -28,7 +28,7 @@ pub(super) struct Joining {
 
 /// What it knows of the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct StartupFacts {
     /// It was let in, and has compared all claims with a member; or it is alone
     /// because that is how it is configured.
     pub(super) all: bool,
@@ -36,7 +36,7 @@ pub(super) struct Known {
     pub(super) answer_expected: bool,
 }
 
-impl Joining {
+impl Startup {
     pub(super) fn new(now: Time, patience: Duration) -> Self {
         Self {
             started: now,
@@ -68,7 +68,7 @@ impl Joining {
     pub(super) fn is_over(
         &mut self,
         now: Time,
-        known: Known,
+        known: StartupFacts,
         calm: Duration,
         patience: Duration,
         again: Duration,
@@ -107,8 +107,8 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(3);
     const AGAIN: Duration = Duration::from_millis(200);
 
-    fn is_over(joining: &mut Joining, ms: u64, all: bool, answer_expected: bool) -> bool {
-        let known = Known {
+    fn is_over(joining: &mut Startup, ms: u64, all: bool, answer_expected: bool) -> bool {
+        let known = StartupFacts {
             all,
             answer_expected,
         };
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn who_knows_all_begins_in_the_calm_and_does_not_wait_for_it_for_ever() {
-        let mut joining = Joining::new(Time::ZERO, PATIENCE);
+        let mut joining = Startup::new(Time::ZERO, PATIENCE);
         assert!(!is_over(&mut joining, 399, true, true));
         assert!(is_over(&mut joining, 400, true, true));
         joining.came(Time::from_millis(2_900));
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn patience_counts_from_the_first_turn() {
-        let mut joining = Joining::new(Time::ZERO, PATIENCE);
+        let mut joining = Startup::new(Time::ZERO, PATIENCE);
         joining.turn(Time::from_millis(5_000), PATIENCE);
         assert!(!is_over(&mut joining, 5_000, false, false));
         joining.turn(Time::from_millis(7_999), PATIENCE);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn who_hears_nothing_begins_alone_and_who_is_answered_waits_longer_but_not_for_ever() {
-        let mut joining = Joining::new(Time::ZERO, PATIENCE);
+        let mut joining = Startup::new(Time::ZERO, PATIENCE);
         assert!(!is_over(&mut joining, 2_999, false, false));
         assert!(is_over(&mut joining, 3_000, false, false));
         assert!(!is_over(&mut joining, 3_000, false, true));

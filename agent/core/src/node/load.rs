@@ -12,7 +12,7 @@ use crate::limits::{LATE, LATE_HOLD, LATE_LONG};
 
 /// This node's own lateness.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Load {
+pub(super) struct LoadMeter {
     late_until: Option<Time>,
     late_since: Time,
     /// When the first of that was due which came late since then.
@@ -22,7 +22,7 @@ pub(super) struct Load {
     episodes: u64,
 }
 
-impl Load {
+impl LoadMeter {
     /// Something of this node's own was late by so much: a timer, a turn, a
     /// datagram in the socket, a probe. True if that is to count against its
     /// health now, at most once in [`LATE_HOLD`].
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn lateness_lasts_a_while_and_counts_once_in_it() {
-        let mut load = Load::default();
+        let mut load = LoadMeter::default();
         let at = Time::from_millis;
         assert!(!load.note(at(0), LATE - Duration::from_micros(1)));
         assert!(!load.is_late(at(0)));

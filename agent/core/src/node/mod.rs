@@ -21,7 +21,7 @@ mod transport;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::replica::Sight;
+use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::message::swim::Profile;
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
 
@@ -29,32 +29,32 @@ pub use self::bar::Bar;
 pub use self::config::{NodeConfig, Retention};
 pub use self::counters::{NodeCounters, TransportCounters};
 pub use self::evict::Evictions;
-use self::joining::Joining;
-use self::load::Load;
+use self::joining::Startup;
+use self::load::LoadMeter;
 use self::retention::Collector;
-use self::transport::Transport;
+use self::transport::SealedTransport;
 use crate::budget::Budget;
-use crate::gate::{Gate, Keys};
+use crate::gate::{Gate, Sealing};
 use crate::io::{CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
 use crate::limits;
-use crate::look::{Looks, TooManyLooks};
 use crate::mutations::Mutation;
-use crate::overrides::{Decided, Kept, Overrides, Refused, Request, Wall};
-use crate::ownership::{Duties, OwnershipCounters};
+use crate::overrides::{Decided, DecisionError, DecisionRequest, KeptOverrides, Overrides, Wall};
+use crate::ownership::{Ownership, OwnershipCounters};
+use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
 use crate::rng::Rng;
-use crate::swim::{self, Member, State, Swim};
+use crate::swim::{self, Member, Membership, State};
 
 /// One agent's part of the POP. A clone goes on from here by itself.
 #[derive(Clone, Debug)]
 pub struct Node {
     config: NodeConfig,
-    transport: Transport,
-    swim: Swim,
+    transport: SealedTransport,
+    swim: Membership,
     replicator: Replicator,
-    duties: Duties,
-    duties_counters: OwnershipCounters,
-    looks: Looks,
+    ownership: Ownership,
+    ownership_counters: OwnershipCounters,
+    queries: PopQueries,
     overrides: Overrides,
     evictions: Evictions,
     rng: Rng,
@@ -67,7 +67,7 @@ pub struct Node {
     collector: Collector,
     /// How far this node's own log had grown when others were last told.
     own_seq: u64,
-    load: Load,
+    load: LoadMeter,
     /// Members came or went since the others were told who there is.
     peers_changed: bool,
     /// Questions and answers that come before this wait for it.
@@ -82,7 +82,7 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// It has not begun to take part in probing.
-    Joining(Joining),
+    Joining(Startup),
     /// It takes part.
     Ready,
     /// It hands over, until then at the latest.
@@ -108,7 +108,7 @@ impl Node {
         let mut swim_config = config.swim.clone();
         swim_config.datagram_bytes = config.datagram_bytes;
         swim_config.mutations = config.mutations;
-        let swim = Swim::new(
+        let swim = Membership::new(
             swim_config,
             me,
             profile.clone(),
@@ -124,7 +124,7 @@ impl Node {
         };
         let mut kept = core::mem::take(&mut config.overrides);
         if config.mutations.on(Mutation::OverrideLostAtRestart) {
-            kept = Kept::default();
+            kept = KeptOverrides::default();
         }
         let overrides = Overrides::new(
             &kept,
@@ -135,7 +135,7 @@ impl Node {
             Rng::from_seed(config.rng_seed.map(|byte| !byte)),
         );
         let mut node = Self {
-            transport: Transport::new(
+            transport: SealedTransport::new(
                 Gate::new(config.keys.clone(), rng.split()),
                 config.datagram_bytes,
                 config.mutations,
@@ -143,10 +143,10 @@ impl Node {
             ),
             swim,
             replicator,
-            duties: Duties::new(me),
-            duties_counters: OwnershipCounters::default(),
+            ownership: Ownership::new(me),
+            ownership_counters: OwnershipCounters::default(),
             overrides,
-            looks: Looks::numbered_from(me.boot >> 2),
+            queries: PopQueries::numbered_from(me.boot >> 2),
             evictions: Evictions::new(config.mutations),
             own: Member {
                 actor: me,
@@ -158,10 +158,10 @@ impl Node {
             },
             prober_healthy: true,
             draining: false,
-            phase: Phase::Joining(Joining::new(now, config.join_patience)),
+            phase: Phase::Joining(Startup::new(now, config.join_patience)),
             collector: Collector::new(config.retention.clone(), now),
             own_seq: 0,
-            load: Load::default(),
+            load: LoadMeter::default(),
             peers_changed: false,
             questions_open_at: now,
             out: VecDeque::new(),
@@ -193,15 +193,15 @@ impl Node {
             }
             Input::Bulk { conn, event } => self.bulk(now, conn, event),
             Input::Checks { add, remove, more } => {
-                self.duties.holdings_mut().expect_more(now, more);
-                self.with_duties(now, |duties, ctx| duties.change(ctx, add, remove));
+                self.ownership.holdings_mut().expect_more(now, more);
+                self.with_ownership(now, |ownership, ctx| ownership.change(ctx, add, remove));
             }
             Input::Report(Report {
-                kind: ReportKind::Sight { ask, sight },
+                kind: ReportKind::Summary { ask, summary },
                 ..
-            }) => self.looks.probed(ask, sight),
+            }) => self.queries.probed(ask, summary),
             Input::Report(report) => {
-                self.with_duties(now, |duties, ctx| duties.report(ctx, &report));
+                self.with_ownership(now, |ownership, ctx| ownership.report(ctx, &report));
             }
             Input::ProberHealthy(healthy) => {
                 self.prober_healthy = healthy;
@@ -233,7 +233,11 @@ impl Node {
     ///
     /// # Errors
     /// What cannot be decided; then nothing changed.
-    pub fn decide(&mut self, now: Time, request: Request) -> Result<Decided, Refused> {
+    pub fn decide(
+        &mut self,
+        now: Time,
+        request: DecisionRequest,
+    ) -> Result<Decided, DecisionError> {
         self.prepare(now);
         self.evictions.may_decide(&request, &self.swim)?;
         let me = self.own.actor;
@@ -256,27 +260,27 @@ impl Node {
     }
 
     /// Every living member probes this check once and says what it found, because
-    /// a person asks: [`Output::Looked`] brings it all, under the number that is
+    /// a person asks: [`Output::Queried`] brings it all, under the number that is
     /// given here. Call [`handle`](Self::handle) next.
     ///
     /// # Errors
     /// Too many are being looked at; then nothing happens.
-    pub fn look(
+    pub fn query(
         &mut self,
         now: Time,
         check: CheckId,
         timeout: Duration,
-    ) -> Result<u64, TooManyLooks> {
+    ) -> Result<u64, TooManyQueries> {
         let me = self.own.actor.node;
         let others = self.swim.living_ids().iter().copied();
-        let (look, ask) = self.looks.begin(now, check, timeout, me, others)?;
-        if self.duties.checks().is_able(check) {
+        let (query, ask) = self.queries.begin(now, check, timeout, me, others)?;
+        if self.ownership.checks().is_able(check) {
             self.out.push_back(Output::Ask { check, ask });
         } else {
-            self.looks
-                .probed(ask, Sight::of(Unmeasured::NotYet.cause()));
+            self.queries
+                .probed(ask, ProbeSummary::of(Unmeasured::NotYet.cause()));
         }
-        Ok(look)
+        Ok(query)
     }
 
     /// Whom operators have put out of the POP.
@@ -304,14 +308,14 @@ impl Node {
         self.swim
             .next_timeout()
             .min(self.replicator.next_timeout())
-            .min(self.duties.next_timeout())
+            .min(self.ownership.next_timeout())
             .min(self.overrides.next_timeout())
-            .min(self.looks.next_timeout())
+            .min(self.queries.next_timeout())
             .min(self.evictions.next_timeout())
             .min(self.collector.next())
             .min(self.next_step())
             .min(self.replicator.next_answer())
-            .min(if self.duties.has_questions() {
+            .min(if self.ownership.has_questions() {
                 self.questions_open_at
             } else {
                 Time::NEVER
@@ -325,7 +329,7 @@ impl Node {
 
     /// The keys that this node seals and opens with.
     #[must_use]
-    pub const fn keys(&self) -> &Keys {
+    pub const fn keys(&self) -> &Sealing {
         self.transport.gate.keys()
     }
 
@@ -382,43 +386,43 @@ impl Node {
     /// How many checks this node probes.
     #[must_use]
     pub const fn checks_probed(&self) -> usize {
-        self.duties.probing()
+        self.ownership.probing()
     }
 
     /// The checks that this node probes.
     pub fn checks_owned(&self) -> impl Iterator<Item = CheckId> + '_ {
-        self.duties.checks().probed()
+        self.ownership.checks().probed()
     }
 
     /// Does this node probe the check?
     #[must_use]
     pub fn is_probing(&self, check: CheckId) -> bool {
-        self.duties.checks().is_probed(check)
+        self.ownership.checks().is_probed(check)
     }
 
     /// What this node knows of a configured check.
     #[must_use]
     pub fn meta(&self, check: CheckId) -> Option<CheckMeta> {
-        self.duties.checks().meta(check)
+        self.ownership.checks().meta(check)
     }
 
     /// What the table was told of a configured check.
     #[must_use]
     pub fn winner(&self, check: CheckId) -> Option<Published> {
-        self.duties.checks().published(check)
+        self.ownership.checks().published(check)
     }
 
     /// The eligible members in the order of their ranks for a configured
     /// check. Costs a score each.
     #[must_use]
     pub fn ranks(&self, check: CheckId) -> Vec<NodeId> {
-        (self.duties.checks())
+        (self.ownership.checks())
             .ix(check)
-            .map(|ix| self.duties.ranks().order(ix))
+            .map(|ix| self.ownership.ranks().order(ix))
             .unwrap_or_default()
     }
 
-    /// Digest of the replicated state: words on checks, and operators'
+    /// Digest of the replicated state: slots on checks, and operators'
     /// decisions.
     #[must_use]
     pub fn digest(&self) -> u64 {
@@ -443,20 +447,20 @@ impl Node {
     /// This node thinks that its own path to the origins is dead.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
-        self.duties.is_blind()
+        self.ownership.is_blind()
     }
 
     /// For how long this node has held new Downs back, and for how many checks
     /// it does.
     #[must_use]
     pub fn braked(&self, now: Time) -> Option<(Duration, usize)> {
-        let lasts = self.duties.brake().held_for(now)?;
-        Some((lasts, self.duties.held()))
+        let lasts = self.ownership.brake().held_for(now)?;
+        Some((lasts, self.ownership.held()))
     }
 
     /// The gate, membership: for metrics and oracles.
     #[must_use]
-    pub const fn swim(&self) -> &Swim {
+    pub const fn swim(&self) -> &Membership {
         &self.swim
     }
 

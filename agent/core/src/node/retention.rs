@@ -7,9 +7,9 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::config::Retention;
 use crate::limits;
-use crate::ownership::Duties;
+use crate::ownership::Ownership;
 use crate::replica::{Collect, Replicator, Store};
-use crate::swim::Swim;
+use crate::swim::Membership;
 
 /// What was kept since when.
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ impl Collector {
     }
 
     /// This node left that life of its own behind.
-    pub(super) fn left_behind(&mut self, now: Time, life: Actor) {
-        self.departed.insert(life, now);
+    pub(super) fn left_behind(&mut self, now: Time, actor: Actor) {
+        self.departed.insert(actor, now);
         self.marks.clear();
     }
 
@@ -57,16 +57,16 @@ impl Collector {
         now: Time,
         me: Actor,
         replicator: &mut Replicator,
-        duties: &Duties,
-        swim: &Swim,
+        ownership: &Ownership,
+        swim: &Membership,
     ) -> u64 {
         self.next = now + self.config.every;
-        self.collect_released(now, me, replicator.store_mut(), duties);
+        self.collect_released(now, me, replicator.store_mut(), ownership);
         self.collect_departed(now, me, replicator, swim)
     }
 
     /// Collects this node's own releases.
-    fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, duties: &Duties) {
+    fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
         let own_seq = |store: &Store| store.claim(me).map_or(0, |(seq, _)| seq);
         let mut overtaken = 0;
@@ -93,7 +93,7 @@ impl Collector {
             return;
         }
         self.collected_at = now;
-        let checks = duties.checks();
+        let checks = ownership.checks();
         store.collect(|slot, wins| {
             if wins && slot.seq <= orphaned {
                 if checks.ix(slot.check).is_some() {
@@ -117,7 +117,7 @@ impl Collector {
         now: Time,
         me: Actor,
         replicator: &mut Replicator,
-        swim: &Swim,
+        swim: &Membership,
     ) -> u64 {
         let claims = replicator.store().claims().map(|(actor, _)| actor);
         let logs: Vec<Actor> = claims
@@ -153,7 +153,7 @@ impl Collector {
         actor: Actor,
         me: Actor,
         replicator: &Replicator,
-        swim: &Swim,
+        swim: &Membership,
     ) -> bool {
         let since = self.departed.get(&actor).copied().unwrap_or(now);
         let gone = now.since(since);

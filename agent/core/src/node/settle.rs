@@ -7,12 +7,12 @@ use watchfire_wire::{NodeId, Time};
 
 use super::courier::Courier;
 use super::evict::BarChange;
-use super::joining::Known;
+use super::joining::StartupFacts;
 use super::{Node, Phase};
 use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::ownership::{Ctx, Duties, Load, View};
+use crate::ownership::{Candidacy, Ctx, Load, Ownership};
 use crate::replica::{Out, Peer};
 use crate::swim::{self, Member, State};
 
@@ -56,7 +56,7 @@ impl Node {
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.in_doubt_since(now)
                 && self.prober_healthy
-                && self.duties.reaches_origins(now, since)
+                && self.ownership.reaches_origins(now, since)
             {
                 self.swim.set_reaches_origins();
             }
@@ -65,8 +65,8 @@ impl Node {
         if self.replicator.next_timeout() <= now {
             self.replicator.tick(now, &mut self.replica_out);
         }
-        if self.duties.next_timeout() <= now {
-            self.with_duties(now, Duties::tick);
+        if self.ownership.next_timeout() <= now {
+            self.with_ownership(now, Ownership::tick);
         }
         if self.collector.next() <= now {
             self.forget(now);
@@ -76,14 +76,18 @@ impl Node {
     /// Forgets what nobody needs any more.
     fn forget(&mut self, now: Time) {
         let me = self.own.actor;
-        let (replicator, duties) = (&mut self.replicator, &self.duties);
-        let collected = (self.collector).collect(now, me, replicator, duties, &self.swim);
+        let (replicator, ownership) = (&mut self.replicator, &self.ownership);
+        let collected = (self.collector).collect(now, me, replicator, ownership, &self.swim);
         self.counters.logs_collected += collected;
         // Ownership forgets whom membership has forgotten.
         let known = |&node: &NodeId| node == me.node || self.swim.member(node).is_some();
-        let forgotten: Vec<NodeId> = self.duties.members().filter(|node| !known(node)).collect();
+        let forgotten: Vec<NodeId> = self
+            .ownership
+            .members()
+            .filter(|node| !known(node))
+            .collect();
         for node in forgotten {
-            self.with_duties(now, |duties, ctx| duties.set_member(ctx, node, None));
+            self.with_ownership(now, |ownership, ctx| ownership.set_member(ctx, node, None));
         }
     }
 
@@ -103,14 +107,14 @@ impl Node {
             }
             let changed = self.replicator.store_mut().take_changed();
             if !changed.is_empty() {
-                self.with_duties(now, |duties, ctx| duties.changed(ctx, &changed));
+                self.with_ownership(now, |ownership, ctx| ownership.changed(ctx, &changed));
             }
-            if self.duties.next_timeout() <= now {
-                self.with_duties(now, Duties::take_members);
+            if self.ownership.next_timeout() <= now {
+                self.with_ownership(now, Ownership::take_members);
             }
-            let healthy = self.prober_healthy && !self.duties.is_blind();
-            let braked = self.duties.brake().is_held();
-            let checks = self.duties.holdings_mut().to_tell(now);
+            let healthy = self.prober_healthy && !self.ownership.is_blind();
+            let braked = self.ownership.brake().is_held();
+            let checks = self.ownership.holdings_mut().to_tell(now);
             let said = &self.own.profile;
             let same = healthy == said.prober_healthy && braked == said.braked;
             if !same || checks != said.checks {
@@ -159,7 +163,7 @@ impl Node {
                     joining.next_sync = now + self.config.swim.period;
                 }
                 let patience = self.config.join_patience;
-                let known = Known {
+                let known = StartupFacts {
                     all,
                     // It has hardly lived: one late turn, and answers are late too.
                     answer_expected: self.load.episodes() > 0
@@ -168,15 +172,15 @@ impl Node {
                 let (calm, again) = (self.config.join_calm, self.config.swim.period);
                 if joining.is_over(now, known, calm, patience, again) {
                     self.phase = Phase::Ready;
-                    self.with_duties(now, Duties::set_ready);
+                    self.with_ownership(now, Ownership::set_ready);
                 } else {
                     self.phase = Phase::Joining(joining);
                 }
             }
             Phase::HandingOver { until } => {
-                let nobody = !self.duties.has_successor();
-                if self.duties.probing() == 0 || nobody || until <= now {
-                    self.with_duties(now, Duties::release_all);
+                let nobody = !self.ownership.has_successor();
+                if self.ownership.probing() == 0 || nobody || until <= now {
+                    self.with_ownership(now, Ownership::release_all);
                     self.phase = Phase::Leaving;
                     // What was released goes out before the goodbye does: after
                     // it nobody listens to this node any more.
@@ -216,19 +220,25 @@ impl Node {
         let mut profile = self.own.profile.clone();
         profile.capacity = self.config.capacity;
         profile.draining = self.draining;
-        profile.prober_healthy = self.prober_healthy && !self.duties.is_blind();
-        profile.braked = self.duties.brake().is_held();
-        profile.checks = self.duties.holdings_mut().to_tell(now);
+        profile.prober_healthy = self.prober_healthy && !self.ownership.is_blind();
+        profile.braked = self.ownership.brake().is_held();
+        profile.checks = self.ownership.holdings_mut().to_tell(now);
         profile.keys = self.transport.gate.keys().ids();
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
         let view = view_of(&self.own);
         let me = self.own.actor.node;
-        self.with_duties(now, |duties, ctx| duties.set_member(ctx, me, Some(view)));
+        self.with_ownership(now, |ownership, ctx| {
+            ownership.set_member(ctx, me, Some(view))
+        });
     }
 
-    pub(super) fn with_duties(&mut self, now: Time, act: impl FnOnce(&mut Duties, &mut Ctx<'_>)) {
+    pub(super) fn with_ownership(
+        &mut self,
+        now: Time,
+        act: impl FnOnce(&mut Ownership, &mut Ctx<'_>),
+    ) {
         let mut ctx = Ctx {
             now,
             wall_ms: self.wall_ms(now),
@@ -240,9 +250,9 @@ impl Node {
             config: &self.config.ownership,
             store: self.replicator.store_mut(),
             out: &mut self.out,
-            counters: &mut self.duties_counters,
+            counters: &mut self.ownership_counters,
         };
-        act(&mut self.duties, &mut ctx);
+        act(&mut self.ownership, &mut ctx);
     }
 
     /// The time of day as the POP has it: this server's clock may be wrong, or be set.
@@ -363,8 +373,8 @@ impl Node {
         self.out
             .push_back(Output::Event(Event::EpochTaken(me.epoch)));
         let view = view_of(&self.own);
-        self.with_duties(now, |duties, ctx| {
-            duties.set_member(ctx, me.node, Some(view));
+        self.with_ownership(now, |ownership, ctx| {
+            ownership.set_member(ctx, me.node, Some(view));
         });
     }
 
@@ -375,7 +385,7 @@ impl Node {
         }
         self.peers_changed = true;
         let view = self.swim.member(node).map(view_of);
-        self.with_duties(now, |duties, ctx| duties.set_member(ctx, node, view));
+        self.with_ownership(now, |ownership, ctx| ownership.set_member(ctx, node, view));
     }
 
     /// Tells replication who there is, once for all that changed.
@@ -412,11 +422,11 @@ impl Node {
         for send in self.overrides.take_sends() {
             courier.send(send.class, send.to, Body::Overrides(send.body), Vec::new());
         }
-        courier.opinions(&mut self.duties, &mut self.questions_open_at);
-        courier.looks(&mut self.looks);
+        courier.opinions(&mut self.ownership, &mut self.questions_open_at);
+        courier.queries(&mut self.queries);
         let members = self.config.ownership.brake.peers;
-        courier.weather(&mut self.duties, members, &mut self.rng);
-        courier.holdings(&mut self.duties);
+        courier.failure_share(&mut self.ownership, members, &mut self.rng);
+        courier.holdings(&mut self.ownership);
         courier.frames(&mut self.replicator);
     }
 
@@ -462,8 +472,8 @@ impl Node {
 }
 
 /// What ownership needs to know of it.
-fn view_of(member: &Member) -> View {
-    View {
+fn view_of(member: &Member) -> Candidacy {
+    Candidacy {
         actor: member.actor,
         living: member.state.is_living(),
         suspect: member.state == State::Suspect,

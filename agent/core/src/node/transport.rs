@@ -10,14 +10,14 @@ use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
 use crate::budget::{Budget, Class, Spare};
-use crate::gate::{Gate, Refused};
+use crate::gate::{FrameRefused, Gate};
 use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
 /// The way to the other members and back.
 #[derive(Clone, Debug)]
-pub(super) struct Transport {
+pub(super) struct SealedTransport {
     pub(super) gate: Gate,
     pub(super) budget: Budget,
     counters: TransportCounters,
@@ -39,7 +39,7 @@ pub(super) struct Datagram {
     pub(super) rumors: Vec<Rumor>,
 }
 
-impl Transport {
+impl SealedTransport {
     pub(super) fn new(gate: Gate, datagram_bytes: usize, mutations: Mutations, now: Time) -> Self {
         Self {
             gate,
@@ -93,8 +93,8 @@ impl Transport {
             .ok()
     }
 
-    fn refused(&mut self, now: Time, refused: Refused, out: &mut VecDeque<Output>) {
-        if let Refused::UnknownKey { id, due: true } = refused
+    fn refused(&mut self, now: Time, refused: FrameRefused, out: &mut VecDeque<Output>) {
+        if let FrameRefused::UnknownKey { id, due: true } = refused
             && now >= self.next_key_named
         {
             self.next_key_named = now + limits::KEY_NAMED_EVERY;

@@ -114,7 +114,7 @@ impl Decision {
 
 /// What an operator asks of one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct DecisionRequest {
     /// What is decided.
     pub op: Op,
     /// Of which names; [`POP`] for the POP.
@@ -135,13 +135,13 @@ pub struct Decided {
     /// On how many clocks its end rests.
     pub clocks: usize,
     /// What has to be on disk for it to outlive this agent; see
-    /// [`Kept::version`].
+    /// [`KeptOverrides::version`].
     pub version: u64,
 }
 
 /// Why a request was refused. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum DecisionError {
     /// About nothing.
     #[error("the decision names no origin")]
     Nothing,
@@ -179,7 +179,7 @@ pub enum Refused {
 
 /// Everything that must be on disk, to start from again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct KeptOverrides {
     /// Grows with every change in one life of an agent.
     pub version: u64,
     /// The greatest counter ever seen.

@@ -19,7 +19,7 @@ use crate::mutations::{Mutation, Mutations};
 /// The last decision about each name.
 #[derive(Clone, Debug)]
 pub struct Map {
-    entries: BTreeMap<Arc<str>, Entry>,
+    entries: BTreeMap<Arc<str>, Latest>,
     /// Who gives way first: what has ended, the oldest of it first.
     order: BTreeSet<(bool, DecisionId, Arc<str>)>,
     /// What is still to end, by when.
@@ -33,7 +33,7 @@ pub struct Map {
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct Latest {
     decision: Arc<Decision>,
     in_force: bool,
 }
@@ -217,7 +217,7 @@ impl Map {
         if let Some(until) = decision.until_ms.filter(|_| in_force) {
             self.ends.insert((until, Arc::clone(name)));
         }
-        let entry = Entry {
+        let entry = Latest {
             decision: Arc::clone(decision),
             in_force,
         };

@@ -18,12 +18,15 @@ use std::sync::Arc;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
-use watchfire_wire::message::overrides::{ArchivedOverrides, Decision as Said, Overrides as Body};
+use watchfire_wire::message::overrides::{
+    ArchivedOverridesBody, Decision as Said, OverridesBody as Body,
+};
 use watchfire_wire::{Actor, NodeId, Time};
 
 pub use self::clock::{CLOCKS, PopClock, Wall};
 pub use self::decision::{
-    Decided, Decision, DecisionId, Kept, Op, POP, Refused, Request, member_key, member_of,
+    Decided, Decision, DecisionError, DecisionId, DecisionRequest, KeptOverrides, Op, POP,
+    member_key, member_of,
 };
 pub use self::map::{Joined, Map};
 use self::repair::Repair;
@@ -69,7 +72,7 @@ struct Early {
 pub struct Overrides {
     map: Map,
     clock: PopClock,
-    news: tell::News,
+    news: tell::DecisionPushes,
     peers: Vec<Peer>,
     datagram_bytes: usize,
     repair: Repair,
@@ -94,7 +97,7 @@ impl Overrides {
     /// That of a node that starts now, from what was on its disk.
     #[must_use]
     pub fn new(
-        kept: &Kept,
+        kept: &KeptOverrides,
         own: Wall,
         datagram_bytes: usize,
         mutations: Mutations,
@@ -110,7 +113,7 @@ impl Overrides {
         }
         Self {
             clock: PopClock::new(own, now),
-            news: tell::News::default(),
+            news: tell::DecisionPushes::default(),
             peers: Vec::new(),
             datagram_bytes,
             repair: Repair::new(now),
@@ -169,13 +172,13 @@ impl Overrides {
 
     /// Everything that must be on disk.
     #[must_use]
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> KeptOverrides {
         let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision, _) in self.map.all() {
             let names = by_decision.entry(decision).or_default();
             names.push(Arc::clone(name));
         }
-        Kept {
+        KeptOverrides {
             version: self.version,
             counter: self.map.greatest(),
             decisions: by_decision
@@ -220,10 +223,10 @@ impl Overrides {
         &mut self,
         now: Time,
         me: Actor,
-        request: Request,
+        request: DecisionRequest,
         out: &mut VecDeque<Output>,
-    ) -> Result<Decided, Refused> {
-        let Request {
+    ) -> Result<Decided, DecisionError> {
+        let DecisionRequest {
             op,
             mut names,
             for_ms,
@@ -233,7 +236,7 @@ impl Overrides {
         names.sort_unstable();
         names.dedup();
         if for_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_LONGEST) {
-            return Err(Refused::Long);
+            return Err(DecisionError::Long);
         }
         let pop_ms = self.clock.guess_ms(now);
         let trusted_ms = self.clock.trusted_ms(now);
@@ -249,22 +252,22 @@ impl Overrides {
             why: why.as_str().into(),
         };
         if names.is_empty() {
-            return Err(Refused::Nothing);
+            return Err(DecisionError::Nothing);
         }
         if names.len() > NAMES_PER_DECISION {
-            return Err(Refused::TooMany(names.len()));
+            return Err(DecisionError::TooMany(names.len()));
         }
         if let Some(name) = names.iter().find(|name| !decision.suits(name)) {
-            return Err(Refused::Name(name.to_string()));
+            return Err(DecisionError::Name(name.to_string()));
         }
         if why.len() > WHY_BYTES {
-            return Err(Refused::Why(why.len()));
+            return Err(DecisionError::Why(why.len()));
         }
         if why.chars().any(char::is_control) {
-            return Err(Refused::Unprintable);
+            return Err(DecisionError::Unprintable);
         }
         if !self.map.has_room(names.iter()) {
-            return Err(Refused::Full);
+            return Err(DecisionError::Full);
         }
         self.counters.given += 1;
         let decision = Arc::new(decision);
@@ -329,16 +332,16 @@ impl Overrides {
         &mut self,
         now: Time,
         from: Peer,
-        body: &ArchivedOverrides,
+        body: &ArchivedOverridesBody,
         out: &mut VecDeque<Output>,
     ) {
         match body {
-            ArchivedOverrides::Digest { digest } => {
+            ArchivedOverridesBody::Digest { digest } => {
                 if digest.to_native() != self.map.digest() && self.repair.take_answer(now) {
                     self.compare(from, false);
                 }
             }
-            ArchivedOverrides::Compare { sums, answer } => {
+            ArchivedOverridesBody::Compare { sums, answer } => {
                 if sums.len() == OVERRIDE_BUCKETS {
                     let mut theirs = [0; OVERRIDE_BUCKETS];
                     for (sum, sent) in theirs.iter_mut().zip(sums.iter()) {
@@ -347,7 +350,7 @@ impl Overrides {
                     self.compared(now, from, &theirs, *answer);
                 }
             }
-            ArchivedOverrides::Decisions { hops, decisions } => {
+            ArchivedOverridesBody::Decisions { hops, decisions } => {
                 let Ok(decisions) = rkyv::deserialize::<Vec<Said>, Failure>(decisions) else {
                     return;
                 };

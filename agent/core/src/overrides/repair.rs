@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use watchfire_wire::Time;
-use watchfire_wire::message::overrides::Overrides as Body;
+use watchfire_wire::message::overrides::OverridesBody as Body;
 
 use super::decision::Decision;
 use super::map::Map;

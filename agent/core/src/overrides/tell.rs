@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use watchfire_wire::limits::BUFFER_ALIGN;
 use watchfire_wire::message::overrides::{
-    ArchivedDecision, ArchivedOverrides, Decision as Said, Overrides as Body,
+    ArchivedDecision, ArchivedOverridesBody, Decision as Said, OverridesBody as Body,
 };
 use watchfire_wire::message::{self};
 use watchfire_wire::{NodeId, Time};
@@ -51,11 +51,11 @@ struct Telling {
 
 /// Decisions that are still being told.
 #[derive(Clone, Debug, Default)]
-pub(super) struct News {
+pub(super) struct DecisionPushes {
     told: Vec<Telling>,
 }
 
-impl News {
+impl DecisionPushes {
     /// These names were learnt of, by news that has travelled so far.
     pub(super) fn learn(
         &mut self,
@@ -127,7 +127,7 @@ pub(super) fn pack<'a>(
     hops: u8,
     datagram_bytes: usize,
 ) -> Vec<Body> {
-    let fixed = message::PACKET_BYTES + size_of::<ArchivedOverrides>() + 2 * BUFFER_ALIGN;
+    let fixed = message::PACKET_BYTES + size_of::<ArchivedOverridesBody>() + 2 * BUFFER_ALIGN;
     let room = datagram_bytes.saturating_sub(fixed);
     let mut bodies = Vec::new();
     let mut decisions: Vec<Said> = Vec::new();
@@ -181,7 +181,7 @@ mod tests {
 
     use super::super::decision::DecisionId;
     use super::*;
-    use crate::gate::{Gate, Keys};
+    use crate::gate::{Gate, Sealing};
     use crate::rng::Rng;
 
     fn decision(counter: u64, words: usize) -> Arc<Decision> {
@@ -229,7 +229,7 @@ mod tests {
                 }
                 let from = Actor { node: NodeId(1), epoch: 2, boot: 3 };
                 let packet = Packet { from, body: AnyBody::Overrides(body), rumors: Vec::new() };
-                let mut gate = Gate::new(Keys::Insecure, Rng::from_seed([0; 32]));
+                let mut gate = Gate::new(Sealing::Insecure, Rng::from_seed([0; 32]));
                 prop_assert!(gate.seal(&packet, datagram_bytes).is_ok());
             }
             let expected: Vec<_> = all

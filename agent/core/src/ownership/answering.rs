@@ -43,7 +43,7 @@ struct Pending {
 
 /// What became of a question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum Intake {
     /// Probe its check once, under this number.
     Probe(u64),
     /// It is being probed, was answered, or nobody waits for it.
@@ -54,7 +54,7 @@ pub(super) enum Taken {
 
 /// Whose question a probe was for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum For {
+pub(super) enum AskedBy {
     /// A peer's, which has its answer.
     Peer,
     /// This node's own.
@@ -92,7 +92,7 @@ impl Answering {
         question: Question,
         able: bool,
         linger: Duration,
-    ) -> Taken {
+    ) -> Intake {
         let Question {
             ask,
             check,
@@ -102,23 +102,23 @@ impl Answering {
             Some(Some(answer)) => {
                 let answer = *answer;
                 self.answer(from, ask, check, answer);
-                return Taken::Known;
+                return Intake::Known;
             }
-            Some(None) => return Taken::Known,
-            None if self.is_spent(from, ask) => return Taken::Known,
+            Some(None) => return Intake::Known,
+            None if self.is_spent(from, ask) => return Intake::Known,
             None => {}
         }
         let full = self.by_time.len() >= limits::OPINIONS;
         if !able || full || !self.rate.take(now) {
             self.answer(from, ask, check, Vote::Silent);
-            return Taken::Refused;
+            return Intake::Refused;
         }
         let pending = Pending {
             asker: Some((from, ask)),
             check,
             expires: now + Duration::from_millis(u64::from(wait_ms)),
         };
-        Taken::Probe(self.add(pending, linger))
+        Intake::Probe(self.add(pending, linger))
     }
 
     /// This node asks itself: the number of the probe.
@@ -138,14 +138,14 @@ impl Answering {
     }
 
     /// A probe thread answers. Whose question that was, if anybody still waits.
-    pub(super) fn probed(&mut self, id: u64, answer: Vote) -> Option<For> {
+    pub(super) fn probed(&mut self, id: u64, answer: Vote) -> Option<AskedBy> {
         let pending = self.pending.remove(&id)?;
         let Some((asker, ask)) = pending.asker else {
-            return Some(For::Me);
+            return Some(AskedBy::Me);
         };
         self.known.insert((asker, ask), Some(answer));
         self.answer(asker, ask, pending.check, answer);
-        Some(For::Peer)
+        Some(AskedBy::Peer)
     }
 
     /// Answers wait to be sent.
@@ -211,7 +211,7 @@ impl Answering {
     }
 
     /// Forgets what was asked by nodes that are members no more.
-    pub(super) fn forget_strangers(&mut self, is_member: impl Fn(NodeId) -> bool) {
+    pub(super) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.spent.retain(|&node, _| is_member(node));
     }
 
@@ -252,9 +252,9 @@ mod tests {
         for at_ms in [0, 100, 300, 499, 600, 5_000] {
             let now = Time::from_millis(at_ms);
             answering.tick(now);
-            if let Taken::Probe(id) = answering.asked(now, actor(2), question(7), true, LINGER) {
+            if let Intake::Probe(id) = answering.asked(now, actor(2), question(7), true, LINGER) {
                 probes.push(at_ms);
-                assert_eq!(answering.probed(id, Vote::Pass), Some(For::Peer));
+                assert_eq!(answering.probed(id, Vote::Pass), Some(AskedBy::Peer));
             }
             if !answering.take_answers().is_empty() {
                 answered.push(at_ms);
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(answered, [0, 100, 300, 499, 600], "an answer may be lost");
         let now = Time::from_millis(6_000);
         let taken = answering.asked(now, actor(2), question(8), true, LINGER);
-        assert!(matches!(taken, Taken::Probe(_)));
+        assert!(matches!(taken, Intake::Probe(_)));
     }
 
     #[test]
@@ -272,13 +272,13 @@ mod tests {
         let mut answering = Answering::default();
         let now = Time::from_millis(1_000);
         let taken = answering.asked(now, actor(2), question(1), false, LINGER);
-        assert_eq!(taken, Taken::Refused);
+        assert_eq!(taken, Intake::Refused);
         let answers = answering.take_answers();
         assert_eq!(answers[&actor(2)][0].answer, Vote::Silent);
         let probes = (2..5_000)
             .filter(|&ask| {
                 let taken = answering.asked(now, actor(2), question(ask), true, LINGER);
-                matches!(taken, Taken::Probe(_))
+                matches!(taken, Intake::Probe(_))
             })
             .count();
         assert_eq!(probes, limits::OPINIONS_BURST as usize);

@@ -22,7 +22,7 @@ use crate::swim::limits::LATE;
 
 /// The rounds that are out.
 #[derive(Clone, Debug)]
-pub(super) struct Asking {
+pub(super) struct OpinionRounds {
     rounds: BTreeMap<CheckIx, Round>,
     by_ask: BTreeMap<u64, CheckIx>,
     by_time: BTreeMap<(Time, CheckIx), ()>,
@@ -42,7 +42,7 @@ pub(super) struct Subject {
 
 /// What became of a question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum RoundStart {
     /// It is out, now or since before.
     Out {
         /// It was not out before.
@@ -54,7 +54,7 @@ pub(super) enum Asked {
 
 /// What a round came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct RoundResult {
     pub(super) ix: CheckIx,
     pub(super) agreed: u8,
     pub(super) dissented: u8,
@@ -69,7 +69,7 @@ pub(super) struct Heard {
 
 /// What a round goes by.
 #[derive(Clone, Copy)]
-pub(super) struct Terms<'a> {
+pub(super) struct RoundTerms<'a> {
     pub(super) now: Time,
     pub(super) config: &'a OwnershipConfig,
     pub(super) peers: Peers<'a>,
@@ -109,9 +109,9 @@ impl Round {
         self.peers.iter().any(|(_, given)| given.is_none())
     }
 
-    fn heard(&self) -> Heard {
+    fn heard(&self) -> RoundResult {
         let count = |what| u8::try_from(self.count(what)).unwrap_or(u8::MAX);
-        Heard {
+        RoundResult {
             ix: self.subject.ix,
             agreed: count(Vote::Fail),
             dissented: count(Vote::Pass),
@@ -127,7 +127,7 @@ impl Round {
 /// [`opinion_repeat`](OwnershipConfig::opinion_repeat).
 const REPEAT_SLOWER: u32 = 4;
 
-impl Asking {
+impl OpinionRounds {
     /// Questions are numbered from here on: no two lives of any node share
     /// numbers, so that an answer to one is none to another.
     pub(super) const fn numbered_from(first: u64) -> Self {
@@ -148,17 +148,17 @@ impl Asking {
     }
 
     /// Asks about a check, unless that is being done.
-    pub(super) fn ask(&mut self, terms: Terms<'_>, subject: Subject) -> Asked {
+    pub(super) fn ask(&mut self, terms: RoundTerms<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
-            return Asked::Out { new: false };
+            return RoundStart::Out { new: false };
         }
-        let Terms { now, config, .. } = terms;
+        let RoundTerms { now, config, .. } = terms;
         let mut round = self.empty(now, subject, config.opinion_bound, config);
         if !self.call(terms, &mut round) {
-            return Asked::Nobody;
+            return RoundStart::Nobody;
         }
         self.put(round);
-        Asked::Out { new: true }
+        RoundStart::Out { new: true }
     }
 
     /// Asks again in a moment: there was nobody, or nobody answered.
@@ -177,32 +177,32 @@ impl Asking {
     /// A peer answers. What the round came to, if that was the last one.
     pub(super) fn answer(
         &mut self,
-        terms: Terms<'_>,
+        terms: RoundTerms<'_>,
         from: NodeId,
         opinion: Opinion,
-    ) -> Option<Heard> {
+    ) -> Option<RoundResult> {
         let &ix = self.by_ask.get(&opinion.ask)?;
         if self.rounds.get(&ix)?.subject.check != opinion.check {
             return None;
         }
-        self.say(terms, ix, from, opinion.answer)
+        self.take_vote(terms, ix, from, opinion.answer)
     }
 
     /// A peer has gone: it will not answer.
-    pub(super) fn drop_peer(&mut self, terms: Terms<'_>, node: NodeId) -> Vec<Heard> {
+    pub(super) fn drop_peer(&mut self, terms: RoundTerms<'_>, node: NodeId) -> Vec<RoundResult> {
         let waits = |round: &Round| round.peers.contains(&(node, None));
         let rounds = self.rounds.iter().filter(|(_, round)| waits(round));
         let waiting: Vec<CheckIx> = rounds.map(|(&ix, _)| ix).collect();
         waiting
             .into_iter()
-            .filter_map(|ix| self.say(terms, ix, node, Vote::Silent))
+            .filter_map(|ix| self.take_vote(terms, ix, node, Vote::Silent))
             .collect()
     }
 
     /// Time has passed: repeats what is unanswered, and says which rounds are
     /// over.
-    pub(super) fn tick(&mut self, terms: Terms<'_>) -> Vec<Heard> {
-        let Terms { now, config, .. } = terms;
+    pub(super) fn tick(&mut self, terms: RoundTerms<'_>) -> Vec<RoundResult> {
+        let RoundTerms { now, config, .. } = terms;
         let mut over = Vec::new();
         while let Some((&(at, ix), ())) = self.by_time.first_key_value() {
             if at > now {
@@ -232,7 +232,7 @@ impl Asking {
                 continue;
             }
             // A probe that hangs answers when it has timed out: until then every
-            // repetition of a mass of questions is room that its words lack.
+            // repetition of a mass of questions is room that its slots lack.
             let asked_for = now.since(round.asked_at);
             let most = config.opinion_repeat * REPEAT_SLOWER;
             let wait = asked_for.clamp(config.opinion_repeat, most);
@@ -288,8 +288,8 @@ impl Asking {
 
     /// Asks further peers until there are enough. False if there is nobody; if
     /// this node has asked too much already the round waits.
-    fn call(&mut self, terms: Terms<'_>, round: &mut Round) -> bool {
-        let Terms { now, config, peers } = terms;
+    fn call(&mut self, terms: RoundTerms<'_>, round: &mut Round) -> bool {
+        let RoundTerms { now, config, peers } = terms;
         let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_split());
         let before = round.peers.len();
         let silent = round.count(Vote::Silent);
@@ -321,7 +321,13 @@ impl Asking {
     }
 
     /// A peer has said what it will say.
-    fn say(&mut self, terms: Terms<'_>, ix: CheckIx, from: NodeId, answer: Vote) -> Option<Heard> {
+    fn take_vote(
+        &mut self,
+        terms: RoundTerms<'_>,
+        ix: CheckIx,
+        from: NodeId,
+        answer: Vote,
+    ) -> Option<RoundResult> {
         let mut round = self.take(ix)?;
         for (peer, given) in &mut round.peers {
             if *peer == from && given.is_none() {
@@ -378,11 +384,11 @@ mod tests {
         }
     }
 
-    const fn terms<'a>(now: Time, config: &'a OwnershipConfig, peers: Peers<'a>) -> Terms<'a> {
-        Terms { now, config, peers }
+    const fn terms<'a>(now: Time, config: &'a OwnershipConfig, peers: Peers<'a>) -> RoundTerms<'a> {
+        RoundTerms { now, config, peers }
     }
 
-    fn opinion(asking: &Asking, answer: Vote) -> Opinion {
+    fn opinion(asking: &OpinionRounds, answer: Vote) -> Opinion {
         Opinion {
             ask: asking.next_ask,
             check: SUBJECT.check,
@@ -393,23 +399,23 @@ mod tests {
     #[test]
     fn who_cannot_say_makes_room_and_who_contradicts_calls_one_more() {
         let config = OwnershipConfig::default();
-        let mut asking = Asking::numbered_from(0);
+        let mut asking = OpinionRounds::numbered_from(0);
         let now = Time::from_millis(1_000);
         let peers = peers(5);
-        let say = |asking: &mut Asking, node, answer| {
+        let take_vote = |asking: &mut OpinionRounds, node, answer| {
             let opinion = opinion(asking, answer);
             let heard = asking.answer(terms(now, &config, &peers), NodeId(node), opinion);
             let asked: Vec<u64> = asking.take_questions().keys().map(|node| node.0).collect();
             (heard, asked)
         };
         let asked = asking.ask(terms(now, &config, &peers_of(5)), SUBJECT);
-        assert_eq!(asked, Asked::Out { new: true });
+        assert_eq!(asked, RoundStart::Out { new: true });
         let first: Vec<u64> = asking.take_questions().keys().map(|node| node.0).collect();
         assert_eq!(first, [1, 2]);
-        assert_eq!(say(&mut asking, 1, Vote::Silent), (None, vec![3]));
-        assert_eq!(say(&mut asking, 2, Vote::Fail), (None, vec![]));
-        assert_eq!(say(&mut asking, 3, Vote::Pass), (None, vec![4]));
-        let (heard, _) = say(&mut asking, 4, Vote::Fail);
+        assert_eq!(take_vote(&mut asking, 1, Vote::Silent), (None, vec![3]));
+        assert_eq!(take_vote(&mut asking, 2, Vote::Fail), (None, vec![]));
+        assert_eq!(take_vote(&mut asking, 3, Vote::Pass), (None, vec![4]));
+        let (heard, _) = take_vote(&mut asking, 4, Vote::Fail);
         let heard = heard.expect("all have said what they will");
         assert_eq!((heard.agreed, heard.dissented), (2, 1));
         assert_eq!(asking.next_timeout(), Time::NEVER);
@@ -422,14 +428,14 @@ mod tests {
     #[test]
     fn too_many_questions_wait_and_then_count_as_unanswered() {
         let config = OwnershipConfig::default();
-        let mut asking = Asking::numbered_from(0);
+        let mut asking = OpinionRounds::numbered_from(0);
         let mut now = Time::from_millis(1_000);
         let peers = peers(5);
         for ix in 0..10_000 {
             let subject = Subject { ix, ..SUBJECT };
             assert_eq!(
                 asking.ask(terms(now, &config, &peers), subject),
-                Asked::Out { new: true }
+                RoundStart::Out { new: true }
             );
         }
         let questions: usize = asking.take_questions().values().map(Vec::len).sum();
@@ -453,11 +459,11 @@ mod tests {
     #[test]
     fn with_nobody_to_ask_it_says_so() {
         let config = OwnershipConfig::default();
-        let mut asking = Asking::numbered_from(0);
+        let mut asking = OpinionRounds::numbered_from(0);
         let now = Time::from_millis(1_000);
         assert_eq!(
             asking.ask(terms(now, &config, &peers(0)), SUBJECT),
-            Asked::Nobody
+            RoundStart::Nobody
         );
         asking.ask_later(now, SUBJECT, &config);
         let later = asking.next_timeout();

@@ -2,7 +2,7 @@
 //! fault, new Downs are held back.
 //!
 //! A node sees the outcomes of its own probes, and hears of those of others
-//! while much fails ([`Weather`]). What counts is each check's first failure
+//! while much fails ([`FailureShare`]). What counts is each check's first failure
 //! while it was good, weighed against all that were probed in the same time, so
 //! that the share is known before the first Down would be written. It is taken
 //! by checks and by networks: one tenant with many names, or one network with
@@ -20,12 +20,12 @@ mod survey;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::Weather;
+use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
-use self::rules::{Evidence, References, is_foul, rule_of_family, sum};
+use self::rules::{BrakeFacts, References, is_foul, rule_of_family, sum};
 pub(super) use self::rules::{Families, Freed, Ruling, family_of};
-use self::survey::Span;
+use self::survey::SurveyWindow;
 pub(super) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
 };
@@ -36,22 +36,22 @@ use super::config::BrakeConfig;
 /// What a node has heard of others' probes, and its own holds.
 #[derive(Clone, Debug, Default)]
 pub struct Brake {
-    holds: Families<Option<Hold>>,
-    heard: BTreeMap<NodeId, (Time, Families<Weather>)>,
+    holds: Families<Option<BrakeHold>>,
+    heard: BTreeMap<NodeId, (Time, Families<FailureShare>)>,
     /// When so much failed here last that others should hear of it.
     foul_at: Option<Time>,
     tell_at: Option<Time>,
     review_at: Option<Time>,
     free: Families<Option<Free>>,
     /// What others are to be told of this node's probes.
-    telling: Option<Families<Weather>>,
+    telling: Option<Families<FailureShare>>,
     /// Whether this node saw nothing at a moment.
     nothing: Option<(Time, Families<bool>)>,
 }
 
 /// What the brake makes of a Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Gate {
+pub(super) enum Clearance {
     /// It may go on.
     Open,
     /// It waits until then, for the path loses packets.
@@ -65,7 +65,7 @@ pub(super) enum Gate {
 
 /// New Downs of a family of addresses are held.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Hold {
+pub(super) struct BrakeHold {
     pub(super) since: Time,
     /// All references were Down meanwhile: what failed then says nothing now.
     pub(super) was_dark: bool,
@@ -83,7 +83,7 @@ struct Free {
 
 impl Brake {
     /// The hold on a family of addresses, if there is one.
-    pub(super) const fn hold_on(&self, family: usize) -> Option<Hold> {
+    pub(super) const fn hold_on(&self, family: usize) -> Option<BrakeHold> {
         self.holds[family]
     }
 
@@ -111,28 +111,28 @@ impl Brake {
 
     /// May this check be called Down? Asked before a second opinion is, and again
     /// before the Down is written.
-    pub(super) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Gate {
-        let Some(sight) = check.probing().map(|probing| &probing.sight) else {
-            return Gate::Open;
+    pub(super) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
+        let Some(path) = check.probing().map(|probing| &probing.path) else {
+            return Clearance::Open;
         };
         // Whatever answers has a path to it.
-        if check.meta.reference || !sight.failing || sight.believed {
-            return Gate::Open;
+        if check.meta.reference || !path.failing || path.believed {
+            return Clearance::Open;
         }
         let family = family_of(check.meta.network);
         if self.hold_on(family).is_some() {
-            return Gate::Shut { first: false };
+            return Clearance::Shut { first: false };
         }
-        let (now, since) = (survey.now, sight.failed_at);
+        let (now, since) = (survey.now, path.failed_at);
         let Some(free) = self.free(survey, family, since) else {
             let first = self.hold(now, family, survey.config);
-            return Gate::Shut { first };
+            return Clearance::Shut { first };
         };
         let until = since.map_or(now, |since| since + survey.config.isolated);
         if until > now && free.lossy {
-            Gate::OpensAt(until)
+            Clearance::OpensAt(until)
         } else {
-            Gate::Open
+            Clearance::Open
         }
     }
 
@@ -179,7 +179,7 @@ impl Brake {
         let held_for = self.hold_on(family).map(|hold| now.since(hold.since));
         let own = survey.own(self.span(now, since, held_for, config));
         let heard = self.others(now, config);
-        let world = Evidence {
+        let world = BrakeFacts {
             own: sum(&own[0], &own[1]),
             heard: sum(&heard[0], &heard[1]),
             members: survey.others(),
@@ -188,7 +188,7 @@ impl Brake {
             reference_wait: survey.reference_wait(),
             held_for,
         };
-        let alone = Evidence {
+        let alone = BrakeFacts {
             own: own[family],
             heard: heard[family],
             references: survey.references(Some(family)),
@@ -204,11 +204,11 @@ impl Brake {
         since: Option<Time>,
         held_for: Option<Duration>,
         config: &BrakeConfig,
-    ) -> Span {
+    ) -> SurveyWindow {
         match (held_for, since) {
-            (Some(held_for), _) => Span::Held(held_for),
-            (None, Some(since)) => Span::Since(since),
-            (None, None) => Span::Lately(self.longest_heard(now, config)),
+            (Some(held_for), _) => SurveyWindow::Held(held_for),
+            (None, Some(since)) => SurveyWindow::Since(since),
+            (None, None) => SurveyWindow::Lately(self.longest_heard(now, config)),
         }
     }
 
@@ -230,15 +230,17 @@ impl Brake {
     }
 
     /// A member tells how its probes fare.
-    pub(super) fn hear(&mut self, now: Time, from: NodeId, weather: Families<Weather>) {
+    pub(super) fn hear(&mut self, now: Time, from: NodeId, failure_share: Families<FailureShare>) {
         // No more fails than was probed, whoever says so.
-        let weather = weather.map(|weather| Weather {
-            failed: weather.failed.min(weather.probed),
-            networks_failed: weather.networks_failed.min(weather.networks_probed),
-            ..weather
+        let failure_share = failure_share.map(|failure_share| FailureShare {
+            failed: failure_share.failed.min(failure_share.probed),
+            networks_failed: failure_share
+                .networks_failed
+                .min(failure_share.networks_probed),
+            ..failure_share
         });
-        self.heard.insert(from, (now, weather));
-        if is_foul(&weather) && self.tell_at.is_none() {
+        self.heard.insert(from, (now, failure_share));
+        if is_foul(&failure_share) && self.tell_at.is_none() {
             self.tell_at = Some(now);
         }
     }
@@ -251,8 +253,8 @@ impl Brake {
     fn longest_heard(&self, now: Time, config: &BrakeConfig) -> Duration {
         let others = self.recent(now, config).filter(|(_, w)| is_foul(w));
         let longest = others
-            .map(|(at, [weather, _])| {
-                Duration::from_millis(weather.window_ms.into()).saturating_add(now.since(at))
+            .map(|(at, [failure_share, _])| {
+                Duration::from_millis(failure_share.window_ms.into()).saturating_add(now.since(at))
             })
             .max();
         longest.unwrap_or_default()
@@ -262,19 +264,19 @@ impl Brake {
         &'a self,
         now: Time,
         config: &'a BrakeConfig,
-    ) -> impl Iterator<Item = (Time, &'a Families<Weather>)> {
+    ) -> impl Iterator<Item = (Time, &'a Families<FailureShare>)> {
         self.heard
             .values()
             .filter(move |(at, _)| now.since(*at) < config.heard)
-            .map(|(at, weather)| (*at, weather))
+            .map(|(at, failure_share)| (*at, failure_share))
     }
 
     /// What others said lately, added up.
-    fn others(&self, now: Time, config: &BrakeConfig) -> Families<Weather> {
+    fn others(&self, now: Time, config: &BrakeConfig) -> Families<FailureShare> {
         let recent = self.recent(now, config);
         recent.fold(
             Default::default(),
-            |[v4, v6]: Families<Weather>, (_, it)| [sum(&v4, &it[0]), sum(&v6, &it[1])],
+            |[v4, v6]: Families<FailureShare>, (_, it)| [sum(&v4, &it[0]), sum(&v6, &it[1])],
         )
     }
 
@@ -297,12 +299,12 @@ impl Brake {
     }
 
     /// What a few members are to be told of this node's probes.
-    pub(super) const fn take_telling(&mut self) -> Option<Families<Weather>> {
+    pub(super) const fn take_telling(&mut self) -> Option<Families<FailureShare>> {
         self.telling.take()
     }
 
-    /// Takes this node's own weather. True if others are to be told now.
-    fn tells(&mut self, now: Time, own: &Families<Weather>, config: &BrakeConfig) -> bool {
+    /// Takes this node's own share of failures. True if others are to be told now.
+    fn tells(&mut self, now: Time, own: &Families<FailureShare>, config: &BrakeConfig) -> bool {
         if self.tell_at.is_none_or(|at| at > now) {
             return false;
         }
@@ -312,7 +314,11 @@ impl Brake {
             self.foul_at = Some(now);
         }
         let lately = self.foul_at.is_some_and(|at| now.since(at) < config.heard);
-        let foul = lately || self.heard.values().any(|(_, weather)| is_foul(weather));
+        let foul = lately
+            || self
+                .heard
+                .values()
+                .any(|(_, failure_share)| is_foul(failure_share));
         self.tell_at = foul.then(|| now + config.telling);
         foul
     }
@@ -334,7 +340,7 @@ impl Brake {
             self.review_at = Some(now + config.review);
         }
         let was_dark = false;
-        self.holds[family].get_or_insert(Hold {
+        self.holds[family].get_or_insert(BrakeHold {
             since: now,
             was_dark,
         });

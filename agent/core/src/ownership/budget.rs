@@ -4,7 +4,7 @@
 //! paid from one bucket per node. It fills at a share of the rate that the
 //! node's own checks ask for, so that over the POP all of them together stay
 //! below that share of what is wanted, whatever the number of nodes, and
-//! whatever keeps their words from travelling.
+//! whatever keeps their slots from travelling.
 
 use core::time::Duration;
 

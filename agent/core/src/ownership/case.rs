@@ -6,18 +6,18 @@ use core::time::Duration;
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Time};
 
+use super::assignments::{Assignments, Beginning};
 use super::check::{Basis, Check};
 use super::checks::Checks;
 use super::config::OwnershipConfig;
 use super::context::Ctx;
 use super::decide::{Evidence, Facts};
-use super::prober::{Beginning, Prober};
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::Standing;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::mutations::Mutation;
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// One check at one moment.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ impl<'a> Case<'a> {
     }
 
     /// What is to be decided on. `ready`: this node takes part in probing.
-    pub(super) fn facts(&self, ready: bool, prober: &Prober) -> Facts {
+    pub(super) fn facts(&self, ready: bool, assignments: &Assignments) -> Facts {
         let &Self { now, check, .. } = self;
         let me = self.roster.me();
         let eligible = self.roster.ranks().is_eligible(me);
@@ -76,9 +76,9 @@ impl<'a> Case<'a> {
         let (afforded_at, start_afforded_at) = if cut_off {
             (now, now)
         } else {
-            prober.afforded_at(now, suspected)
+            assignments.afforded_at(now, suspected)
         };
-        let told = self.standing.winner.map(|word| word.slot.seq);
+        let told = self.standing.winner.map(|authored| authored.slot.seq);
         Facts {
             now,
             ready: ready && check.meta.able,
@@ -122,7 +122,7 @@ impl<'a> Case<'a> {
             (Some(_), Basis::Owner) if overlap && !self.standing.is_weak() => Beginning::Aside {
                 after: self.roster.members().many_came(),
             },
-            (Some(word), Basis::Owner) if self.is_in_time(word) => Beginning::AtPhase,
+            (Some(authored), Basis::Owner) if self.is_in_time(authored) => Beginning::AtPhase,
             (Some(_), Basis::Owner) => Beginning::CatchUp,
         }
     }
@@ -130,10 +130,10 @@ impl<'a> Case<'a> {
     /// Somebody was at it who does not hand it over.
     pub(super) fn was_deserted(&self) -> bool {
         let last = self.standing.winner;
-        last.is_some_and(|word| !self.hands_over(&word))
+        last.is_some_and(|authored| !self.hands_over(&authored))
     }
 
-    /// Who is at it, by the winning word.
+    /// Who is at it, by the winning slot.
     fn evidence(&self) -> Evidence {
         let me = self.roster.me();
         match self.standing.evidence {
@@ -206,8 +206,8 @@ impl<'a> Case<'a> {
         match &self.standing.winner {
             None if meta.carried.is_some() => meta.interval,
             None => self.first_within(),
-            Some(word) if self.goes_on_elsewhere(word) => self.config.handover_news,
-            Some(word) if self.is_in_time(word) => meta.interval,
+            Some(authored) if self.goes_on_elsewhere(authored) => self.config.handover_news,
+            Some(authored) if self.is_in_time(authored) => meta.interval,
             Some(_) => self.config.spread,
         }
     }
@@ -217,12 +217,12 @@ impl<'a> Case<'a> {
         self.checks.first_within(interval, self.config)
     }
 
-    /// The last prober stopped because somebody else was at it, whose word is
+    /// The last prober stopped because somebody else was at it, whose slot is
     /// still on its way here.
-    fn goes_on_elsewhere(&self, word: &Word) -> bool {
-        let successor = word.slot.value.confirmed_by;
-        word.slot.hold == Hold::Released
-            && successor != word.actor.node
+    fn goes_on_elsewhere(&self, authored: &AuthoredSlot) -> bool {
+        let successor = authored.slot.value.confirmed_by;
+        authored.slot.hold == Hold::Released
+            && successor != authored.actor.node
             && successor != self.roster.me()
             && self.roster.ranks().is_eligible(successor)
             && !self.roster.members().is_suspect(successor)
@@ -230,18 +230,18 @@ impl<'a> Case<'a> {
     }
 
     /// The winner is a living member's that hands the check over.
-    fn hands_over(&self, word: &Word) -> bool {
+    fn hands_over(&self, authored: &AuthoredSlot) -> bool {
         let members = self.roster.members();
-        members.is_current(word.actor) && !members.is_suspect(word.actor.node)
+        members.is_current(authored.actor) && !members.is_suspect(authored.actor.node)
     }
 
     /// It does so in time: the check's phase has not been missed.
-    fn is_in_time(&self, word: &Word) -> bool {
-        self.hands_over(word)
-            && match word.slot.hold {
+    fn is_in_time(&self, authored: &AuthoredSlot) -> bool {
+        self.hands_over(authored)
+            && match authored.slot.hold {
                 Hold::Live => self.check.meta.interval < self.config.handover_bound / 2,
                 // Another's release took its time to come here.
-                Hold::Released => word.actor.node == self.roster.me(),
+                Hold::Released => authored.actor.node == self.roster.me(),
                 Hold::Declined => false,
             }
     }

@@ -6,10 +6,10 @@ use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Actor, Cause, CheckId, Time, Verdict};
 
 use super::config::OwnershipConfig;
+use super::path::PathState;
 use super::ranks::CheckIx;
-use super::sight::Sight;
 use crate::io::{CheckMeta, Published};
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// One configured check.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub struct Check {
     pub(super) was_up: bool,
     /// What the table was told last.
     pub(super) published: Option<Published>,
-    /// Whose word was there when it was configured here, and at which term, though nobody
+    /// Whose slot was there when it was configured here, and at which term, though nobody
     /// was at it any more: what a check found once says nothing of today.
     pub(super) outdated: Option<(Actor, u64)>,
     /// This node cannot probe it, and nobody else has been at it since then.
@@ -88,7 +88,7 @@ pub(super) struct Probing {
     /// Until then a Down is held because the path loses packets.
     pub(super) waits_until: Option<Time>,
     /// What its outcomes show of the path to it.
-    pub(super) sight: Sight,
+    pub(super) path: PathState,
 }
 
 /// Why a node probes a check.
@@ -150,8 +150,9 @@ impl Check {
     }
 
     /// It is what was there before.
-    pub(super) fn is_outdated(&self, word: &Word) -> bool {
-        word.slot.hold == Hold::Declined && self.outdated == Some((word.actor, word.slot.term))
+    pub(super) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
+        authored.slot.hold == Hold::Declined
+            && self.outdated == Some((authored.actor, authored.slot.term))
     }
 
     pub(super) const fn is_probed(&self) -> bool {
@@ -209,7 +210,7 @@ impl Probing {
             confirmed: None,
             held_since: None,
             waits_until: None,
-            sight: Sight::default(),
+            path: PathState::default(),
         }
     }
 

@@ -25,7 +25,7 @@ pub struct Checks {
     probed: BTreeSet<CheckIx>,
     /// Those that say whether the POP reaches the world.
     references: Vec<CheckIx>,
-    /// How many nobody has ever had a word on, as far as is known here.
+    /// How many nobody has ever had a slot on, as far as is known here.
     unheard: usize,
 }
 
@@ -188,7 +188,7 @@ impl Checks {
             check.outdated = None;
         }
         if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
-            // From here on the check's own words say since when.
+            // From here on the check's own slots say since when.
             check.meta.carried = None;
         }
         if check.published == what {

@@ -8,7 +8,7 @@ use crate::mutations::{Mutation, Mutations};
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnershipConfig {
     /// What the patience of a rank adds to the check's timeout: the time for
-    /// the first rank to start, and for its word to travel.
+    /// the first rank to start, and for its slot to travel.
     pub patience: Duration,
     /// First probes after a takeover are spread over this.
     pub spread: Duration,
@@ -54,7 +54,7 @@ pub struct OwnershipConfig {
     /// Who takes over from one that goes on until it hears of it probes so much
     /// beside the check's phase; a tenth of the interval at most.
     pub aside: Duration,
-    /// How long the word of whoever goes on may take to come, after the release
+    /// How long the slot of whoever goes on may take to come, after the release
     /// that names it.
     pub handover_news: Duration,
     /// How long a node that drains or leaves waits for others to take over.
@@ -273,8 +273,8 @@ crate::counters::counters! {
         pub unmeasurable: u64 as "checks_unmeasurable",
         /// Outcomes that a prober was asked for and did not tell in time.
         pub outcomes_overdue: u64,
-        /// Words written that say that nothing could be measured.
-        pub weak_words: u64,
+        /// Slots written that say that nothing could be measured.
+        pub weak_slots: u64,
         /// Checks that a node which stayed late gave away.
         pub given_away: u64 as "checks_given_away",
         /// Second opinions asked for.

@@ -18,7 +18,7 @@ pub struct Ctx<'a> {
     /// The same on the wall clock, milliseconds since 1970.
     pub wall_ms: u64,
     /// For how long no member was heard, see
-    /// [`Swim::silence`](crate::swim::Swim::silence).
+    /// [`Membership::silence`](crate::swim::Membership::silence).
     pub silence: Duration,
     /// How this node fares.
     pub load: Load,

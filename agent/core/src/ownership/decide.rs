@@ -1,4 +1,4 @@
-//! The rules of duty: what shall this node do about a check now?
+//! The rules of ownership: what shall this node do about a check now?
 //!
 //! One pure function of what is known. The *place* of a node is how many rank
 //! above it among those who could probe the check: eligible, configured as far
@@ -7,10 +7,10 @@
 //!
 //! 1. The first starts at once. The second and third start when there has been
 //!    no evidence for as long as their patience, on the backup budget, which
-//!    pays until others have fetched their word. Nobody
+//!    pays until others have fetched their slot. Nobody
 //!    else ever starts because time has passed: only because those above died,
 //!    left, fell ill, declined, or are known not to configure the check.
-//! 2. A word that says that nothing could be measured is weak: it is evidence to
+//! 2. A slot that says that nothing could be measured is weak: it is evidence to
 //!    all but the first three, and stops nobody who measures.
 //! 3. Who becomes the first while somebody else is at it takes over once that
 //!    has lasted; or each step of a rollout would move each check.
@@ -50,7 +50,7 @@ pub(super) struct Facts {
     /// This node has given the check up for a while.
     pub(super) given_up: bool,
     pub(super) evidence: Evidence,
-    /// Somebody has fetched this node's word, so that it is evidence to others.
+    /// Somebody has fetched this node's slot, so that it is evidence to others.
     pub(super) told: bool,
     /// This node suspects most of the POP and is on time itself: it, and few
     /// others, are cut off, and nobody else probes on this side.
@@ -62,7 +62,7 @@ pub(super) struct Facts {
     pub(super) settled_at: Time,
     /// When the first of all may probe for the first time, from the loss on.
     pub(super) lead: Duration,
-    /// How long a probe and its word may take, for each place.
+    /// How long a probe and its slot may take, for each place.
     pub(super) patience: Duration,
     /// When the backup budget affords another probe of what is probed.
     pub(super) afforded_at: Time,
@@ -73,7 +73,7 @@ pub(super) struct Facts {
     pub(super) bugs: Mutations,
 }
 
-/// Who is at it, by the winning word.
+/// Who is at it, by the winning slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     /// Nobody.
@@ -93,7 +93,7 @@ pub(super) enum Evidence {
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(super) enum RoleChange {
     /// Do not probe; remember this, and look again then.
     Rest { standby: Standby, until: Time },
     /// Begin to probe.
@@ -114,14 +114,14 @@ pub(super) enum Decision {
 }
 
 /// What this node shall do about a check.
-pub(super) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> Decision {
+pub(super) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
     match role {
         Role::Standby(standby) => stand_by(facts, standby, config),
         Role::Probing(probing) => go_on(facts, probing),
     }
 }
 
-fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> Decision {
+fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleChange {
     let now = facts.now;
     if !facts.ready || !facts.eligible {
         return rest(Standby::default(), Time::NEVER);
@@ -143,7 +143,7 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> Decis
                 };
                 return rest(standby, due);
             }
-            Decision::Start {
+            RoleChange::Start {
                 basis: Basis::Owner,
                 overlap: true,
             }
@@ -173,14 +173,14 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> Decis
                 lost_at: Some(lost_at),
                 first_since: None,
             };
-            let open = facts.bugs.on(Mutation::WeakWordOpensTheDoor) && !facts.given_up;
+            let open = facts.bugs.on(Mutation::WeakSlotOpensTheDoor) && !facts.given_up;
             // On a side that was cut off those who are suspected do not count.
             let place = facts
                 .follows
                 .filter(|_| facts.cut_off)
                 .unwrap_or(facts.place);
             if weak && open || place == 0 {
-                return Decision::Start {
+                return RoleChange::Start {
                     basis: Basis::Owner,
                     overlap: weak,
                 };
@@ -209,7 +209,7 @@ fn back_up(
     due: Time,
     standby: Standby,
     config: &OwnershipConfig,
-) -> Decision {
+) -> RoleChange {
     if due > facts.now {
         return rest(standby, due.min(facts.place_at));
     }
@@ -221,16 +221,16 @@ fn back_up(
         let again = facts.now + config.budget_retry;
         return rest(standby, facts.start_afforded_at.min(again));
     }
-    Decision::Start {
+    RoleChange::Start {
         basis,
         overlap: false,
     }
 }
 
-fn go_on(facts: &Facts, probing: &Probing) -> Decision {
+fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
     let now = facts.now;
     if !facts.healthy {
-        return Decision::Stop;
+        return RoleChange::Stop;
     }
     if let Evidence::Other {
         above,
@@ -239,7 +239,7 @@ fn go_on(facts: &Facts, probing: &Probing) -> Decision {
         && (above || !facts.eligible)
         && !facts.bugs.on(Mutation::TakeoverNeverStops)
     {
-        return Decision::Stop;
+        return RoleChange::Stop;
     }
     let suspected = matches!(
         facts.evidence,
@@ -254,51 +254,51 @@ fn go_on(facts: &Facts, probing: &Probing) -> Decision {
         basis if !facts.eligible => basis,
         _ if facts.place == 0 => Basis::Owner,
         Basis::Owner if mine => Basis::Owner,
-        // Nobody else is at it, nor will be while this word stands: stopping
+        // Nobody else is at it, nor will be while this slot stands: stopping
         // would leave the check to nobody.
         Basis::Backup if mine && facts.told => Basis::Owner,
         Basis::Shadow if suspected => Basis::Shadow,
         _ => Basis::Backup,
     };
     if basis == Basis::Owner || !facts.eligible || facts.bugs.on(Mutation::BackupWithoutBudget) {
-        return Decision::GoOn {
+        return RoleChange::GoOn {
             basis,
             pays: false,
             until: Time::NEVER,
         };
     }
-    // Three others could, and nobody has a word of this node's: it is not
+    // Three others could, and nobody has a slot of this node's: it is not
     // needed. But who has only just come may not know enough to probe: while
-    // members come, whoever has begun pays and leaves its check to a word.
+    // members come, whoever has begun pays and leaves its check to a slot.
     let just_came = facts.evidence == Evidence::None && facts.settled_at > now;
     if facts.place >= RANKS_WITHOUT_EVIDENCE
         && !mine
         && !just_came
         && !facts.cut_off
         && !facts.bugs.on(Mutation::EveryRankProbesWithoutEvidence)
-        && !facts.bugs.on(Mutation::WeakWordOpensTheDoor)
+        && !facts.bugs.on(Mutation::WeakSlotOpensTheDoor)
     {
-        return Decision::Stop;
+        return RoleChange::Stop;
     }
     if probing.paid_until > now {
-        return Decision::GoOn {
+        return RoleChange::GoOn {
             basis,
             pays: false,
             until: probing.paid_until,
         };
     }
     if facts.afforded_at > now {
-        return Decision::Stop;
+        return RoleChange::Stop;
     }
-    Decision::GoOn {
+    RoleChange::GoOn {
         basis,
         pays: true,
         until: now + facts.interval,
     }
 }
 
-const fn rest(standby: Standby, until: Time) -> Decision {
-    Decision::Rest { standby, until }
+const fn rest(standby: Standby, until: Time) -> RoleChange {
+    RoleChange::Rest { standby, until }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use watchfire_wire::{CheckId, Time, Vote};
 
-use super::asking::Heard;
+use super::asking::RoundResult;
 use super::config::OwnershipConfig;
 
 /// What this node knows of its own sight.
@@ -32,7 +32,7 @@ pub(super) struct Doubt {
 
 /// How the rest of the POP looks from here.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pop {
+pub(super) struct PopSignals {
     /// For how long no member was heard.
     pub(super) silence: Duration,
     /// Living members, this node among them.
@@ -43,7 +43,7 @@ pub(super) struct Pop {
 
 /// What a second opinion means for a Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Finding {
+pub(super) enum Confirmation {
     /// It stands, with so many agreeing and dissenting.
     Confirmed((u8, u8)),
     /// The others see the origin.
@@ -74,15 +74,15 @@ pub(super) const RECHECKS: usize = 5;
 
 /// The majority of those who answered decides, this node's own finding among
 /// them unless it doubts itself; a tie leaves the verdict as it is.
-pub(super) const fn judge(heard: &Heard, doubts: bool) -> Finding {
+pub(super) const fn judge(heard: &RoundResult, doubts: bool) -> Confirmation {
     if heard.agreed == 0 && heard.dissented == 0 && doubts {
-        return Finding::Held;
+        return Confirmation::Held;
     }
     let own = if doubts { 0 } else { 1 };
     if heard.dissented > 0 && heard.dissented >= heard.agreed.saturating_add(own) {
-        return Finding::Overruled(heard.dissented);
+        return Confirmation::Overruled(heard.dissented);
     }
-    Finding::Confirmed((heard.agreed, heard.dissented))
+    Confirmation::Confirmed((heard.agreed, heard.dissented))
 }
 
 impl Doubt {
@@ -146,7 +146,7 @@ impl Doubt {
     pub(super) fn has_reason(
         &self,
         now: Time,
-        pop: Pop,
+        pop: PopSignals,
         deaf_after: Duration,
         config: &OwnershipConfig,
     ) -> bool {
@@ -211,16 +211,16 @@ mod tests {
     fn the_majority_decides_and_a_tie_changes_nothing() {
         let rows = [
             // Agreed, dissented, in doubt.
-            (2, 0, false, Finding::Confirmed((2, 0))),
-            (1, 1, false, Finding::Confirmed((1, 1))),
-            (0, 1, false, Finding::Overruled(1)),
-            (0, 0, false, Finding::Confirmed((0, 0))),
-            (0, 0, true, Finding::Held),
-            (1, 1, true, Finding::Overruled(1)),
-            (2, 1, true, Finding::Confirmed((2, 1))),
+            (2, 0, false, Confirmation::Confirmed((2, 0))),
+            (1, 1, false, Confirmation::Confirmed((1, 1))),
+            (0, 1, false, Confirmation::Overruled(1)),
+            (0, 0, false, Confirmation::Confirmed((0, 0))),
+            (0, 0, true, Confirmation::Held),
+            (1, 1, true, Confirmation::Overruled(1)),
+            (2, 1, true, Confirmation::Confirmed((2, 1))),
         ];
         for (agreed, dissented, doubts, expected) in rows {
-            let heard = Heard {
+            let heard = RoundResult {
                 ix: 0,
                 agreed,
                 dissented,
@@ -238,7 +238,7 @@ mod tests {
         let config = OwnershipConfig::default();
         let mut doubt = Doubt::default();
         let now = Time::from_millis(1_000);
-        let pop = Pop {
+        let pop = PopSignals {
             silence: Duration::ZERO,
             living: 5,
             suspects: 0,
@@ -268,7 +268,7 @@ mod tests {
         let config = OwnershipConfig::default();
         let doubt = Doubt::default();
         let of = |silence_ms, living, suspects| {
-            let pop = Pop {
+            let pop = PopSignals {
                 silence: Duration::from_millis(silence_ms),
                 living,
                 suspects,
@@ -286,7 +286,7 @@ mod tests {
         let config = OwnershipConfig::default();
         let mut doubt = Doubt::default();
         let mut doubts = |now: u64, silence: u64| {
-            let pop = Pop {
+            let pop = PopSignals {
                 silence: Duration::from_secs(silence),
                 living: 6,
                 suspects: 5,

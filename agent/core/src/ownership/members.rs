@@ -15,7 +15,7 @@ use crate::node_map::NodeMap;
 
 /// What ownership needs to know of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct View {
+pub struct Candidacy {
     /// Its present life.
     pub actor: Actor,
     /// It lives, suspected or not.
@@ -34,7 +34,7 @@ pub struct View {
     pub checks: u64,
 }
 
-impl View {
+impl Candidacy {
     /// That it is suspected, or is no more, is all that has changed about it.
     pub(super) fn differs_by_suspicion(self, before: Self) -> bool {
         let suspect = self.suspect;
@@ -65,14 +65,14 @@ impl View {
 
 /// The members as ownership sees them.
 #[derive(Clone, Debug)]
-pub(super) struct Members {
-    views: NodeMap<View>,
+pub(super) struct Candidates {
+    views: NodeMap<Candidacy>,
     /// How many of them live: every look at a check asks for it.
     living: usize,
     /// Those of them that are suspected, since when.
     suspects: BTreeMap<NodeId, Time>,
     /// What changed and is not counted in yet, and when it did.
-    waiting: BTreeMap<NodeId, (Option<View>, Time)>,
+    waiting: BTreeMap<NodeId, (Option<Candidacy>, Time)>,
     due: Time,
     /// When no member will have come for a while.
     settled_at: Time,
@@ -86,9 +86,9 @@ pub(super) struct Members {
 
 /// What has become of the members.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct MemberChanges {
     /// Each that changed: what it was, and what it is.
-    pub(super) members: Vec<(NodeId, Option<View>, Option<View>)>,
+    pub(super) members: Vec<(NodeId, Option<Candidacy>, Option<Candidacy>)>,
     /// The weights with which members take part in the ranking from now on.
     pub(super) weights: Vec<(NodeId, u16)>,
     /// Somebody takes part no more.
@@ -97,7 +97,7 @@ pub(super) struct Changes {
     pub(super) draining_counts: bool,
 }
 
-impl Members {
+impl Candidates {
     pub(super) fn new() -> Self {
         Self {
             views: NodeMap::new(),
@@ -112,7 +112,7 @@ impl Members {
         }
     }
 
-    pub(super) fn get(&self, node: NodeId) -> Option<&View> {
+    pub(super) fn get(&self, node: NodeId) -> Option<&Candidacy> {
         self.views.get(node)
     }
 
@@ -184,7 +184,13 @@ impl Members {
     }
 
     /// Something of a member changed.
-    pub(super) fn note(&mut self, now: Time, node: NodeId, view: Option<View>, gather: Duration) {
+    pub(super) fn note(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        view: Option<Candidacy>,
+        gather: Duration,
+    ) {
         let latest = self
             .waiting
             .get(&node)
@@ -207,7 +213,11 @@ impl Members {
     }
 
     /// Counts in what changed, if it is time to.
-    pub(super) fn take_changes(&mut self, now: Time, config: &OwnershipConfig) -> Option<Changes> {
+    pub(super) fn take_changes(
+        &mut self,
+        now: Time,
+        config: &OwnershipConfig,
+    ) -> Option<MemberChanges> {
         if self.due > now {
             return None;
         }
@@ -215,9 +225,9 @@ impl Members {
         let waiting = core::mem::take(&mut self.waiting);
         let drains = self.will_all_drain(&waiting);
         let drained = core::mem::replace(&mut self.all_drain, drains);
-        let mut changes = Changes {
+        let mut changes = MemberChanges {
             draining_counts: drained != drains,
-            ..Changes::default()
+            ..MemberChanges::default()
         };
         for (node, (view, noted_at)) in waiting {
             let before = self.replace(node, view, noted_at);
@@ -230,7 +240,7 @@ impl Members {
             changes.weights.push((node, weight));
             changes.goes |= weight == 0 && weighed > 0;
             // What a member configures first comes with it.
-            let another = |before: View| {
+            let another = |before: Candidacy| {
                 before.checks != 0 && view.is_some_and(|view| view.checks != before.checks)
             };
             if weight > 0 && before.is_some_and(another) {
@@ -252,7 +262,7 @@ impl Members {
     }
 
     /// Whether nobody who could probe does not drain, once these are counted in.
-    fn will_all_drain(&self, changes: &BTreeMap<NodeId, (Option<View>, Time)>) -> bool {
+    fn will_all_drain(&self, changes: &BTreeMap<NodeId, (Option<Candidacy>, Time)>) -> bool {
         let unchanged = self.views.iter();
         let unchanged = unchanged.filter(|(node, _)| !changes.contains_key(node));
         let mut all = unchanged
@@ -262,7 +272,12 @@ impl Members {
     }
 
     /// From now on this is what is known of it; returns what was.
-    fn replace(&mut self, node: NodeId, view: Option<View>, noted_at: Time) -> Option<View> {
+    fn replace(
+        &mut self,
+        node: NodeId,
+        view: Option<Candidacy>,
+        noted_at: Time,
+    ) -> Option<Candidacy> {
         let before = match view {
             Some(view) => self.views.insert(node, view),
             None => self.views.remove(node),
@@ -270,7 +285,7 @@ impl Members {
         if before == view {
             return before;
         }
-        let lives = |view: Option<View>| usize::from(view.is_some_and(|view| view.living));
+        let lives = |view: Option<Candidacy>| usize::from(view.is_some_and(|view| view.living));
         self.living = self.living + lives(view) - lives(before);
         if view.is_some_and(|view| view.suspect) {
             self.suspects.entry(node).or_insert(noted_at);

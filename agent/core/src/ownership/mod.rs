@@ -8,18 +8,19 @@
 //!
 //! | part | what it is |
 //! | --- | --- |
-//! | `duties` | what happens, and which checks are to be looked at for it |
+//! | `machine` | what happens, and which checks are to be looked at for it |
 //! | `reconcile` | what to do about one check, carried out |
 //! | `decide`, `write` | the same as pure functions: to probe or not, to write or not |
 //! | `case`, `standing` | what is known of one check when that is decided |
 //! | `roster` | who is there: members, ranks, and who configures what |
 //! | `checks` | each configured check, and what this node is to it |
-//! | `prober` | starts and stops probes, and pays for them |
+//! | `assignments` | starts and stops probes, and pays for them |
 //! | `opinions`, `answering` | asking others whether an origin is Down, and answering them |
 //! | `brake` | whether so much fails that it may be the POP's own uplink |
 
 mod answering;
 mod asking;
+mod assignments;
 mod brake;
 mod budget;
 mod case;
@@ -29,24 +30,23 @@ mod config;
 mod context;
 mod decide;
 mod doubt;
-mod duties;
 pub mod hrw;
 mod late;
+mod machine;
 mod members;
 mod opinions;
-mod prober;
+mod path;
 pub mod ranks;
 mod reconcile;
 mod roster;
-mod sight;
 mod standing;
 mod timers;
 mod write;
 
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
-pub use self::duties::Duties;
-pub use self::members::View;
+pub use self::machine::Ownership;
+pub use self::members::Candidacy;
 
 #[cfg(test)]
 mod tests;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::{Opinion, Question};
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
-use super::asking::{Asked, Asking, Heard, Subject, Terms};
+use super::asking::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
 use super::checks::Checks;
 use super::context::Ctx;
-use super::doubt::{Doubt, Finding, Pop, judge};
+use super::doubt::{Confirmation, Doubt, PopSignals, judge};
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::declined;
@@ -19,7 +19,7 @@ use crate::io::Event;
 /// The questions that are out, and this node's doubts.
 #[derive(Clone, Debug)]
 pub(super) struct Opinions {
-    asking: Asking,
+    asking: OpinionRounds,
     doubt: Doubt,
 }
 
@@ -34,7 +34,7 @@ impl Opinions {
     /// Questions are numbered from here on.
     pub(super) fn numbered_from(first: u64) -> Self {
         Self {
-            asking: Asking::numbered_from(first),
+            asking: OpinionRounds::numbered_from(first),
             doubt: Doubt::default(),
         }
     }
@@ -62,17 +62,17 @@ impl Opinions {
     /// ask, so that this node decides alone; it does not while it doubts itself.
     pub(super) fn ask(&mut self, ctx: &mut Ctx<'_>, panel: Panel<'_>, ix: CheckIx) -> bool {
         let subject = panel.subject(ix);
-        let ask = |terms: Terms<'_>| self.asking.ask(terms, subject);
+        let ask = |terms: RoundTerms<'_>| self.asking.ask(terms, subject);
         match panel.with_terms(ctx, ask) {
-            Asked::Out { new } => {
+            RoundStart::Out { new } => {
                 ctx.counters.second_opinions += u64::from(new);
                 false
             }
-            Asked::Nobody if self.doubts(ctx, panel.roster, ctx.config.patience) => {
+            RoundStart::Nobody if self.doubts(ctx, panel.roster, ctx.config.patience) => {
                 self.asking.ask_later(ctx.now, subject, ctx.config);
                 false
             }
-            Asked::Nobody => true,
+            RoundStart::Nobody => true,
         }
     }
 
@@ -88,7 +88,7 @@ impl Opinions {
         panel: Panel<'_>,
         from: NodeId,
         opinion: Opinion,
-    ) -> Option<Heard> {
+    ) -> Option<RoundResult> {
         panel.with_terms(ctx, |terms| self.asking.answer(terms, from, opinion))
     }
 
@@ -98,12 +98,12 @@ impl Opinions {
         ctx: &Ctx<'_>,
         panel: Panel<'_>,
         node: NodeId,
-    ) -> Vec<Heard> {
+    ) -> Vec<RoundResult> {
         panel.with_terms(ctx, |terms| self.asking.drop_peer(terms, node))
     }
 
     /// Time has passed. Which rounds are over.
-    pub(super) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<Heard> {
+    pub(super) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<RoundResult> {
         panel.with_terms(ctx, |terms| self.asking.tick(terms))
     }
 
@@ -113,9 +113,9 @@ impl Opinions {
         &mut self,
         ctx: &mut Ctx<'_>,
         panel: Panel<'_>,
-        mut heard: Heard,
+        mut heard: RoundResult,
         sees_nothing: bool,
-    ) -> Finding {
+    ) -> Confirmation {
         let subject = panel.subject(heard.ix);
         let said = core::mem::take(&mut heard.said);
         ctx.tell(Event::Opinions(subject.check, said));
@@ -136,12 +136,12 @@ impl Opinions {
         }
         let finding = judge(&heard, self.doubts(ctx, panel.roster, deaf_after));
         match finding {
-            Finding::Held => {
+            Confirmation::Held => {
                 ctx.counters.downs_held += 1;
                 self.asking.ask_later(ctx.now, subject, ctx.config);
             }
-            Finding::Overruled(_) => ctx.counters.overruled += 1,
-            Finding::Confirmed(_) => {}
+            Confirmation::Overruled(_) => ctx.counters.overruled += 1,
+            Confirmation::Confirmed(_) => {}
         }
         finding
     }
@@ -177,7 +177,7 @@ impl Opinions {
     }
 
     fn doubts(&self, ctx: &Ctx<'_>, roster: &Roster, deaf_after: Duration) -> bool {
-        let pop = Pop {
+        let pop = PopSignals {
             silence: ctx.silence,
             living: roster.members().living(),
             suspects: roster.members().suspects(),
@@ -197,12 +197,12 @@ impl Panel<'_> {
     }
 
     /// Whom to ask about a check: the others that could probe it.
-    fn with_terms<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(Terms<'_>) -> T) -> T {
+    fn with_terms<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundTerms<'_>) -> T) -> T {
         let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
             let declined = declined(&self.checks[ix], ctx.store, self.roster);
             self.roster.to_ask(ix, &declined, asked, room)
         };
-        act(Terms {
+        act(RoundTerms {
             now: ctx.now,
             config: ctx.config,
             peers: &peers,

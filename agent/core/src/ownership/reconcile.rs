@@ -1,30 +1,30 @@
 //! What shall this node do about one check now? Decides, and carries it out: the one place
-//! from which probing starts and stops, words are written, and the table is told.
+//! from which probing starts and stops, slots are written, and the table is told.
 
 use core::time::Duration;
 
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
 
-use super::brake::{Brake, Gate, Survey, failing, family_of};
+use super::assignments::{Assignments, Release};
+use super::brake::{Brake, Clearance, Survey, failing, family_of};
 use super::case::Case;
 use super::check::{Backoff, Basis, Measured, Role, Unmeasurable};
 use super::checks::Checks;
 use super::context::Ctx;
-use super::decide::{Decision, decide};
+use super::decide::{RoleChange, decide};
 use super::late::Lateness;
 use super::opinions::{Opinions, Panel};
-use super::prober::{Prober, Release};
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::{Standing, reading};
 use super::timers::Timers;
-use super::write::{self, Known, Stamp, Writing, writing};
+use super::write::{self, Stamp, WriteFacts, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
 use crate::limits::LATE;
 use crate::mutations::Mutation;
 use crate::prefetch::BATCH;
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// All that a decision about a check reads and changes.
 pub(super) struct Reconciler<'a, 'c> {
@@ -34,7 +34,7 @@ pub(super) struct Reconciler<'a, 'c> {
     pub(super) roster: &'a Roster,
     pub(super) checks: &'a mut Checks,
     pub(super) timers: &'a mut Timers,
-    pub(super) prober: &'a mut Prober,
+    pub(super) assignments: &'a mut Assignments,
     pub(super) opinions: &'a mut Opinions,
     pub(super) brake: &'a mut Brake,
     pub(super) lateness: &'a mut Lateness,
@@ -98,7 +98,7 @@ impl Reconciler<'_, '_> {
                 latency_us,
             } => {
                 let took = Duration::from_micros(latency_us.into());
-                if probing.sight.see(now, good, reason, took) {
+                if probing.path.see(now, good, reason, took) {
                     self.brake.failed(now, &self.ctx.config.brake);
                 }
                 probing.take_outcome(Measured {
@@ -120,7 +120,7 @@ impl Reconciler<'_, '_> {
                 }
                 self.take_unmeasured(ix, reason, in_a_row);
             }
-            ReportKind::Opinion { .. } | ReportKind::Sight { .. } => {}
+            ReportKind::Opinion { .. } | ReportKind::Summary { .. } => {}
         }
         self.reconcile(ix);
     }
@@ -134,7 +134,7 @@ impl Reconciler<'_, '_> {
         let winner = reading(&self.checks[ix], self.ctx.store, self.roster);
         self.opinions.drop_check(ix);
         let check = &mut self.checks[ix];
-        self.prober.begin_anew(self.ctx, check, winner);
+        self.assignments.begin_anew(self.ctx, check, winner);
         self.set_timer(ix, Time::NEVER);
     }
 
@@ -143,7 +143,7 @@ impl Reconciler<'_, '_> {
         if self.checks[ix].is_probed() {
             self.opinions.drop_check(ix);
             self.checks
-                .change_role(ix, |check| self.prober.stop(self.ctx, check, release));
+                .change_role(ix, |check| self.assignments.stop(self.ctx, check, release));
         }
     }
 
@@ -193,30 +193,30 @@ impl Reconciler<'_, '_> {
         self.publish(ix, reading);
     }
 
-    /// Does what is to be done about a check, and gives the word that counts on it then.
-    fn act(&mut self, ix: CheckIx) -> Option<Word> {
+    /// Does what is to be done about a check, and gives the slot that counts on it then.
+    fn act(&mut self, ix: CheckIx) -> Option<AuthoredSlot> {
         // Whoever stops looks once more: it may have to come back.
         for _ in 0..2 {
             let standing = self.standing(ix);
-            let facts = self.case(ix, &standing).facts(self.ready, self.prober);
+            let facts = self.case(ix, &standing).facts(self.ready, self.assignments);
             let check = &mut self.checks[ix];
             match decide(&facts, &check.role, self.ctx.config) {
-                Decision::Rest { standby, until } => {
+                RoleChange::Rest { standby, until } => {
                     check.role = Role::Standby(standby);
                     self.timers.set(self.ctx.now, ix, until);
                     return standing.winner;
                 }
-                Decision::Start { basis, overlap } => {
+                RoleChange::Start { basis, overlap } => {
                     self.start(ix, &standing, basis, overlap);
                     break;
                 }
-                Decision::GoOn { basis, pays, until } => {
-                    self.prober.go_on(self.ctx.now, check, basis, pays);
+                RoleChange::GoOn { basis, pays, until } => {
+                    self.assignments.go_on(self.ctx.now, check, basis, pays);
                     self.write(ix, &standing);
                     self.set_timer(ix, until);
                     break;
                 }
-                Decision::Stop => {
+                RoleChange::Stop => {
                     let other = standing.evidence.filter(|&owner| owner != self.ctx.me());
                     self.stop(ix, other.map_or(Release::ToNext, Release::To));
                 }
@@ -237,7 +237,7 @@ impl Reconciler<'_, '_> {
             Basis::Owner => counters.takeovers += u64::from(deserted),
         }
         self.checks.change_role(ix, |check| {
-            (self.prober).start(self.ctx, check, standing.winner, basis, beginning);
+            (self.assignments).start(self.ctx, check, standing.winner, basis, beginning);
         });
         self.set_timer(ix, Time::NEVER);
     }
@@ -267,20 +267,22 @@ impl Reconciler<'_, '_> {
             return;
         };
         let store = &self.ctx.store;
-        let own = store.word_of(me, id);
-        let known = Known {
+        let own = store.slot_of(me, id);
+        let known = WriteFacts {
             now,
             stood: standing.verdict(),
-            // Over a dead one's word too, though that counts for nothing now: it would
+            // Over a dead one's slot too, though that counts for nothing now: it would
             // again once this node is dead.
-            own_wins: store.winner(id).is_some_and(|word| word.actor == me),
-            own: own.map(|slot| Word { actor: me, slot }),
+            own_wins: store
+                .winner(id)
+                .is_some_and(|authored| authored.actor == me),
+            own: own.map(|slot| AuthoredSlot { actor: me, slot }),
             fresh: probing.fresh || self.ctx.config.mutations.on(Mutation::WriteOnPull),
         };
         let votes = match writing(probing, &measured, &known) {
             Writing::Nothing => return,
             Writing::Muddled => return self.begin_anew(ix),
-            Writing::Later => return Prober::attend(self.ctx, check),
+            Writing::Later => return Assignments::attend(self.ctx, check),
             Writing::Verdict => (0, 0),
             Writing::Down => match self.confirmed(ix, standing, held_since) {
                 Some(votes) => votes,
@@ -346,14 +348,14 @@ impl Reconciler<'_, '_> {
     fn is_braked(&mut self, ix: CheckIx) -> bool {
         let survey = Survey::new(self.ctx, self.roster, self.checks);
         match self.brake.gate(&survey, &self.checks[ix]) {
-            Gate::Open => return false,
-            Gate::OpensAt(until) => {
+            Clearance::Open => return false,
+            Clearance::OpensAt(until) => {
                 if let Some(probing) = self.checks[ix].probing_mut() {
                     probing.waits_until = Some(until);
                 }
             }
-            Gate::Shut { first: false } => {}
-            Gate::Shut { first: true } => {
+            Clearance::Shut { first: false } => {}
+            Clearance::Shut { first: true } => {
                 let failing = failing(self.checks, self.brake.is_held());
                 self.ctx.counters.brakes += 1;
                 self.ctx.out.push_back(Output::Hurry(false));
@@ -376,13 +378,13 @@ impl Reconciler<'_, '_> {
     /// Writes that this node is at it and cannot tell.
     fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: Cause) {
         self.put(ix, write::weak(verdict, reason, standing, self.stamp()));
-        self.ctx.counters.weak_words += 1;
+        self.ctx.counters.weak_slots += 1;
         let check = &mut self.checks[ix];
         // The next measured outcome is news whatever it says.
         if let Some(probing) = check.probing_mut() {
             probing.measured = None;
         }
-        Prober::attend(self.ctx, check);
+        Assignments::attend(self.ctx, check);
         let id = check.id;
         self.note_transition(id, standing.verdict(), verdict);
     }
@@ -400,12 +402,13 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Tells the table of the word that counts on a check, if that is news to it.
-    fn publish(&mut self, ix: CheckIx, reading: Option<Word>) {
+    /// Tells the table of the slot that counts on a check, if that is news to it.
+    fn publish(&mut self, ix: CheckIx, reading: Option<AuthoredSlot>) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let members = self.roster.members();
-        let is_held = reading
-            .is_some_and(|word| word.slot.hold == Hold::Live && members.is_current(word.actor));
+        let is_held = reading.is_some_and(|authored| {
+            authored.slot.hold == Hold::Live && members.is_current(authored.actor)
+        });
         let check = &mut self.checks[ix];
         let deserted = check.deserted_until(now, is_held, config.unknown_after);
         if let Some(until) = deserted.filter(|&until| until > now) {
@@ -413,14 +416,14 @@ impl Reconciler<'_, '_> {
         }
         // Once nobody has been at it for long, what they found is known no more.
         let reading = reading.filter(|_| deserted.is_none_or(|until| until > now));
-        let what = reading.map(|word| {
-            let value = word.slot.value;
+        let what = reading.map(|authored| {
+            let value = authored.slot.value;
             Published {
                 verdict: value.verdict,
                 reason: value.reason,
                 since_ms: value.since_ms,
                 latency_us: value.latency_us,
-                owner: word.actor.node,
+                owner: authored.actor.node,
                 frozen: false,
             }
         });

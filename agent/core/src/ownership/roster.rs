@@ -8,7 +8,7 @@ use super::check::{Role, Standby};
 use super::checks::Checks;
 use super::config::OwnershipConfig;
 use super::context::Ctx;
-use super::members::{Changes, Members, View};
+use super::members::{Candidacy, Candidates, MemberChanges};
 use super::ranks::{CheckIx, Ranks};
 use crate::holdings::{Holdings, HoldingsConfig};
 use crate::replica::Store;
@@ -17,7 +17,7 @@ use crate::replica::Store;
 #[derive(Clone, Debug)]
 pub(super) struct Roster {
     me: NodeId,
-    members: Members,
+    members: Candidates,
     ranks: Ranks,
     holdings: Holdings,
     /// From when until when the POP counts as strained.
@@ -39,7 +39,7 @@ impl Roster {
     pub(super) fn new(me: NodeId) -> Self {
         Self {
             me,
-            members: Members::new(),
+            members: Candidates::new(),
             ranks: Ranks::default(),
             holdings: Holdings::new(HoldingsConfig::default(), me),
             strained: (Time::ZERO, Time::ZERO),
@@ -50,7 +50,7 @@ impl Roster {
         self.me
     }
 
-    pub(super) const fn members(&self) -> &Members {
+    pub(super) const fn members(&self) -> &Candidates {
         &self.members
     }
 
@@ -81,7 +81,7 @@ impl Roster {
     }
 
     /// Something of a member changed, see [`take_changes`](Self::take_changes).
-    pub(super) fn note(&mut self, ctx: &Ctx<'_>, node: NodeId, view: Option<View>) {
+    pub(super) fn note(&mut self, ctx: &Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
         self.members.note(ctx.now, node, view, ctx.config.gather);
     }
 
@@ -129,11 +129,12 @@ impl Roster {
         })
     }
 
-    /// The checks on which words count for more or for less, or not at all.
-    fn spoken_of(&self, store: &Store, checks: &Checks, changes: &Changes) -> Vec<CheckIx> {
+    /// The checks on which slots count for more or for less, or not at all.
+    fn spoken_of(&self, store: &Store, checks: &Checks, changes: &MemberChanges) -> Vec<CheckIx> {
         let mut affected = Vec::new();
         for &(node, before, view) in &changes.members {
-            let but_checks = |view: Option<View>| view.map(|view| View { checks: 0, ..view });
+            let but_checks =
+                |view: Option<Candidacy>| view.map(|view| Candidacy { checks: 0, ..view });
             if but_checks(before) == but_checks(view) || self.only_brakes(before, view).is_some() {
                 continue;
             }
@@ -147,8 +148,8 @@ impl Roster {
             let lives = [before, view].map(|view| view.map(|view| view.actor));
             let both = usize::from(lives[0] != lives[1]);
             for actor in lives.into_iter().flatten().take(1 + both) {
-                let words = store.words_by(actor);
-                affected.extend(words.filter_map(|slot| checks.ix(slot.check)));
+                let slots = store.slots_by(actor);
+                affected.extend(slots.filter_map(|slot| checks.ix(slot.check)));
             }
             if node == self.me {
                 affected.extend(checks.numbers());
@@ -162,17 +163,17 @@ impl Roster {
 
     /// The checks of others of whom nothing has changed but their brake. When an uplink dies
     /// these are all checks, on every member.
-    fn flagged(&self, store: &Store, checks: &Checks, changes: &Changes) -> Vec<CheckIx> {
+    fn flagged(&self, store: &Store, checks: &Checks, changes: &MemberChanges) -> Vec<CheckIx> {
         let members = changes.members.iter();
         let actors = members.filter_map(|&(_, before, view)| self.only_brakes(before, view));
         let ids: Vec<CheckId> = actors
-            .flat_map(|actor| store.words_by(actor))
+            .flat_map(|actor| store.slots_by(actor))
             .map(|slot| slot.check)
             .collect();
         checks.numbers_of(&ids)
     }
 
-    fn only_brakes(&self, before: Option<View>, view: Option<View>) -> Option<Actor> {
+    fn only_brakes(&self, before: Option<Candidacy>, view: Option<Candidacy>) -> Option<Actor> {
         let view = view.filter(|view| view.actor.node != self.me)?;
         view.differs_by_brake(before?).then_some(view.actor)
     }
@@ -189,7 +190,7 @@ impl Roster {
     ) {
         // Where some may not configure a check, or do not count, anybody may be near.
         let all = !self.holdings.all_alike() || 2 * self.members.suspects() > self.members.living();
-        let live = store.words_by(actor).filter(|slot| slot.hold == Hold::Live);
+        let live = store.slots_by(actor).filter(|slot| slot.hold == Hold::Live);
         let known = live.filter_map(|slot| checks.ix(slot.check));
         affected.extend(
             known.filter(|&ix| all || checks[ix].is_probed() || self.ranks.is_near(ix, self.me)),
@@ -244,7 +245,7 @@ impl Roster {
     }
 
     /// Is this actor the present life of an eligible member? This node's own
-    /// word is evidence to itself as long as it probes.
+    /// slot is evidence to itself as long as it probes.
     pub(super) fn is_evidence_of(&self, actor: Actor) -> bool {
         self.members.is_current(actor) && self.ranks.is_eligible(actor.node)
     }

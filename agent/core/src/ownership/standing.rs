@@ -1,4 +1,4 @@
-//! What the words on a check amount to.
+//! What the slots on a check amount to.
 
 use smallvec::SmallVec;
 use watchfire_wire::message::replica::Hold;
@@ -8,12 +8,12 @@ use super::check::Check;
 use super::context::Ctx;
 use super::roster::Roster;
 use crate::mutations::Mutation;
-use crate::replica::{Store, Word};
+use crate::replica::{AuthoredSlot, Store};
 
-/// What the words on a check amount to.
+/// What the slots on a check amount to.
 pub(super) struct Standing {
-    pub(super) winner: Option<Word>,
-    /// Who is at it, by the winning word.
+    pub(super) winner: Option<AuthoredSlot>,
+    /// Who is at it, by the winning slot.
     pub(super) evidence: Option<NodeId>,
     /// Who has said that it cannot or will not probe this check.
     pub(super) declined: Declined,
@@ -27,8 +27,8 @@ impl Standing {
         let stale_counts = ctx.config.mutations.on(Mutation::StaleSlotIsEvidence);
         let winner = reading(check, ctx.store, roster);
         let evidence = winner
-            .filter(|word| word.slot.hold == Hold::Live)
-            .map(|word| word.actor)
+            .filter(|authored| authored.slot.hold == Hold::Live)
+            .map(|authored| authored.actor)
             .filter(|&actor| stale_counts || roster.is_evidence_of(actor))
             .map(|actor| actor.node);
         Self {
@@ -41,10 +41,10 @@ impl Standing {
     /// What the POP holds of the check.
     pub(super) fn verdict(&self) -> Verdict {
         self.winner
-            .map_or(Verdict::Unknown, |word| word.slot.value.verdict)
+            .map_or(Verdict::Unknown, |authored| authored.slot.value.verdict)
     }
 
-    /// The winning word says that its writer could not measure.
+    /// The winning slot says that its writer could not measure.
     pub(super) fn is_weak(&self) -> bool {
         self.winner.is_some_and(is_weak)
     }
@@ -55,11 +55,11 @@ impl Standing {
     }
 }
 
-/// The word on a check that counts here.
-pub(super) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<Word> {
+/// The slot on a check that counts here.
+pub(super) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
     let lives = |actor| roster.members().is_current(actor);
     let reading = store.reading(check.id, lives);
-    reading.filter(|word| !check.is_outdated(word))
+    reading.filter(|authored| !check.is_outdated(authored))
 }
 
 /// Who has said that it cannot or will not probe this check.
@@ -71,7 +71,7 @@ pub(super) fn declined(check: &Check, store: &Store, roster: &Roster) -> Decline
         .collect()
 }
 
-/// A weak word keeps the verdict that stood and says why nobody can confirm it.
-pub(super) fn is_weak(word: Word) -> bool {
-    word.slot.value.reason.unmeasured().is_some()
+/// A weak slot keeps the verdict that stood and says why nobody can confirm it.
+pub(super) fn is_weak(authored: AuthoredSlot) -> bool {
+    authored.slot.value.reason.unmeasured().is_some()
 }

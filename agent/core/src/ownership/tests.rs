@@ -1,4 +1,4 @@
-//! Duties of one node, driven by hand.
+//! Ownership of one node, driven by hand.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use crate::replica::Store;
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 struct Bench {
-    duties: Duties,
+    ownership: Ownership,
     config: OwnershipConfig,
     counters: OwnershipCounters,
     store: Store,
@@ -31,8 +31,8 @@ fn actor(node: u64) -> Actor {
     }
 }
 
-fn view(node: u64, checks: u64) -> View {
-    View {
+fn view(node: u64, checks: u64) -> Candidacy {
+    Candidacy {
         actor: actor(node),
         living: true,
         suspect: false,
@@ -57,7 +57,7 @@ impl Bench {
     /// The same, when it begins so long after it heard of the others.
     fn ready_after(wait: Duration, nodes: u64, checks: u32) -> Self {
         let mut bench = Self {
-            duties: Duties::new(actor(1)),
+            ownership: Ownership::new(actor(1)),
             config: OwnershipConfig::default(),
             counters: OwnershipCounters::default(),
             store: Store::new(actor(1), Mutations::NONE),
@@ -74,17 +74,19 @@ impl Bench {
             able: true,
         };
         let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
-        bench.act(|duties, ctx| duties.change(ctx, &all, &[]));
-        let told = bench.duties.holdings_mut().to_tell(bench.now);
+        bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+        let told = bench.ownership.holdings_mut().to_tell(bench.now);
         for node in 1..=nodes {
-            bench.act(|duties, ctx| duties.set_member(ctx, NodeId(node), Some(view(node, told))));
+            bench.act(|ownership, ctx| {
+                ownership.set_member(ctx, NodeId(node), Some(view(node, told)))
+            });
         }
         bench.pass(wait);
-        bench.act(Duties::set_ready);
+        bench.act(Ownership::set_ready);
         bench
     }
 
-    fn act(&mut self, act: impl FnOnce(&mut Duties, &mut Ctx<'_>)) {
+    fn act(&mut self, act: impl FnOnce(&mut Ownership, &mut Ctx<'_>)) {
         let mut ctx = Ctx {
             now: self.now,
             wall_ms: self.now.as_millis(),
@@ -98,30 +100,34 @@ impl Bench {
             out: &mut self.out,
             counters: &mut self.counters,
         };
-        act(&mut self.duties, &mut ctx);
+        act(&mut self.ownership, &mut ctx);
     }
 
     /// Lets time pass, with a turn at each moment at which one is due.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
-        while self.duties.next_timeout() <= end {
-            self.now = self.now.max(self.duties.next_timeout());
-            self.act(Duties::tick);
+        while self.ownership.next_timeout() <= end {
+            self.now = self.now.max(self.ownership.next_timeout());
+            self.act(Ownership::tick);
             // As a node does, which tells others in the same turn.
-            let _ = self.duties.holdings_mut().to_tell(self.now);
+            let _ = self.ownership.holdings_mut().to_tell(self.now);
         }
         self.now = end;
     }
 
     fn tell(&mut self, n: u32, kind: ReportKind) {
-        let ix = self.duties.checks().ix(check(n)).expect("it is configured");
-        let generation = self.duties.checks()[ix].generation;
+        let ix = self
+            .ownership
+            .checks()
+            .ix(check(n))
+            .expect("it is configured");
+        let generation = self.ownership.checks()[ix].generation;
         let report = Report {
             check: check(n),
             generation,
             kind,
         };
-        self.act(|duties, ctx| duties.report(ctx, &report));
+        self.act(|ownership, ctx| ownership.report(ctx, &report));
     }
 
     fn measured(&mut self, n: u32, verdict: Verdict) {
@@ -136,8 +142,8 @@ impl Bench {
         );
     }
 
-    fn word(&self, n: u32) -> Option<(Verdict, Hold)> {
-        let slot = self.store.word_of(actor(1), check(n))?;
+    fn authored(&self, n: u32) -> Option<(Verdict, Hold)> {
+        let slot = self.store.slot_of(actor(1), check(n))?;
         Some((slot.value.verdict, slot.hold))
     }
 }
@@ -147,7 +153,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
     use watchfire_wire::message::replica::{Delta, Slot, Value};
     let mut bench = Bench::new(2, 1);
     bench.measured(0, Verdict::Up);
-    let own = bench.store.word_of(actor(1), check(0)).expect("it wrote");
+    let own = bench.store.slot_of(actor(1), check(0)).expect("it wrote");
     let lie = Slot {
         seq: 1,
         term: own.term + 1_000,
@@ -166,22 +172,22 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
         slots: vec![lie],
     });
     assert_eq!(applied, crate::replica::Applied::New);
-    bench.act(|duties, ctx| duties.changed(ctx, &[check(0)]));
+    bench.act(|ownership, ctx| ownership.changed(ctx, &[check(0)]));
     let shown = |bench: &Bench| {
         bench
-            .duties
+            .ownership
             .checks()
             .published(check(0))
             .map(|it| it.verdict)
     };
     assert_eq!(shown(&bench), Some(Verdict::Down), "while its author lives");
-    let told = bench.duties.holdings_mut().to_tell(bench.now);
-    let dead = View {
+    let told = bench.ownership.holdings_mut().to_tell(bench.now);
+    let dead = Candidacy {
         living: false,
         ..view(2, told)
     };
-    bench.act(|duties, ctx| duties.set_member(ctx, NodeId(2), Some(dead)));
-    bench.act(Duties::take_members);
+    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(dead)));
+    bench.act(Ownership::take_members);
     assert_eq!(shown(&bench), Some(Verdict::Up), "at once, by no probe");
     // With the next outcome it is the winner by its term too.
     bench.measured(0, Verdict::Up);
@@ -193,36 +199,36 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
 fn a_late_node_holds_a_down_back_and_not_for_ever() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
-    assert_eq!(bench.word(0), Some((Verdict::Up, Hold::Live)));
+    assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
     bench.late = true;
     bench.measured(0, Verdict::Down);
     bench.pass(Duration::from_millis(2_900));
-    assert_eq!(bench.word(0), Some((Verdict::Up, Hold::Live)));
+    assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
     assert_eq!(bench.counters.downs_held, 1);
     bench.pass(Duration::from_millis(200));
-    assert_eq!(bench.word(0), Some((Verdict::Down, Hold::Live)));
+    assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
 }
 
 #[test]
 fn a_late_node_asks_nobody_and_does_when_it_is_late_no_more() {
     let mut bench = Bench::new(6, 40);
     let mine: Vec<u32> = (0..40)
-        .filter(|&n| bench.duties.checks().is_probed(check(n)))
+        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
         .collect();
     bench.late = true;
     bench.measured(mine[0], Verdict::Up);
     bench.measured(mine[0], Verdict::Down);
-    assert!(bench.duties.take_questions().is_empty());
+    assert!(bench.ownership.take_questions().is_empty());
     bench.pass(Duration::from_secs(1));
     bench.late = false;
     bench.measured(mine[0], Verdict::Down);
-    assert_eq!(bench.duties.take_questions().len(), 2);
+    assert_eq!(bench.ownership.take_questions().len(), 2);
 }
 
 #[test]
 fn who_begins_as_it_hears_of_the_others_begins_with_its_own_share() {
     let bench = Bench::ready_after(Duration::ZERO, 10, 1_000);
-    let share = bench.duties.probing();
+    let share = bench.ownership.probing();
     assert!((50..200).contains(&share), "{share} of 1,000");
 }
 
@@ -230,7 +236,7 @@ fn who_begins_as_it_hears_of_the_others_begins_with_its_own_share() {
 fn what_was_never_measured_is_given_up_at_once_and_what_was_at_the_third() {
     let mut bench = Bench::new(6, 60);
     let mine: Vec<u32> = (0..60)
-        .filter(|&n| bench.duties.checks().is_probed(check(n)))
+        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
         .collect();
     let late = |in_a_row| ReportKind::Unmeasured {
         reason: Unmeasured::Late.cause(),
@@ -238,29 +244,29 @@ fn what_was_never_measured_is_given_up_at_once_and_what_was_at_the_third() {
     };
     bench.tell(mine[0], late(1));
     assert_eq!(
-        bench.word(mine[0]),
+        bench.authored(mine[0]),
         Some((Verdict::Unknown, Hold::Declined))
     );
-    assert!(!bench.duties.checks().is_probed(check(mine[0])));
+    assert!(!bench.ownership.checks().is_probed(check(mine[0])));
     bench.measured(mine[1], Verdict::Up);
     bench.tell(mine[1], late(1));
     bench.tell(mine[1], late(2));
-    assert_eq!(bench.word(mine[1]), Some((Verdict::Up, Hold::Live)));
+    assert_eq!(bench.authored(mine[1]), Some((Verdict::Up, Hold::Live)));
     bench.tell(mine[1], late(3));
-    assert_eq!(bench.word(mine[1]), Some((Verdict::Up, Hold::Declined)));
+    assert_eq!(bench.authored(mine[1]), Some((Verdict::Up, Hold::Declined)));
 }
 
 #[test]
 fn a_late_node_gives_up_little_at_a_time() {
     let mut bench = Bench::new(6, 200);
     let mine: Vec<u32> = (0..200)
-        .filter(|&n| bench.duties.checks().is_probed(check(n)))
+        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
         .collect();
     for &n in &mine {
         bench.measured(n, Verdict::Up);
     }
     bench.late = true;
-    let held = bench.duties.probing();
+    let held = bench.ownership.probing();
     for &n in &mine {
         let reason = Unmeasured::Late.cause();
         let kind = ReportKind::Unmeasured {
@@ -269,10 +275,10 @@ fn a_late_node_gives_up_little_at_a_time() {
         };
         bench.tell(n, kind);
     }
-    assert_eq!(bench.duties.probing(), held - 1);
+    assert_eq!(bench.ownership.probing(), held - 1);
     // Nothing is measured from here on, and it is given up at that pace.
     bench.pass(Duration::from_secs(10));
-    let left = bench.duties.probing();
+    let left = bench.ownership.probing();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
 
@@ -280,9 +286,9 @@ fn a_late_node_gives_up_little_at_a_time() {
 fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
     let mut bench = Bench::new(6, 60);
     let mine = (0..60)
-        .find(|&n| bench.duties.checks().is_probed(check(n)))
+        .find(|&n| bench.ownership.checks().is_probed(check(n)))
         .unwrap();
-    let probes = |bench: &Bench| bench.duties.checks().is_probed(check(mine));
+    let probes = |bench: &Bench| bench.ownership.checks().is_probed(check(mine));
     bench.late = true;
     let reason = Unmeasured::Late.cause();
     let kind = ReportKind::Unmeasured {
@@ -302,18 +308,18 @@ fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
 fn a_node_that_stays_late_gives_checks_away() {
     let mut bench = Bench::new(6, 200);
     let mine: Vec<u32> = (0..200)
-        .filter(|&n| bench.duties.checks().is_probed(check(n)))
+        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
         .collect();
     for &n in &mine {
         bench.measured(n, Verdict::Up);
     }
-    let held = bench.duties.probing();
+    let held = bench.ownership.probing();
     bench.late = true;
-    bench.act(Duties::tick);
+    bench.act(Ownership::tick);
     bench.pass(Duration::from_secs(29));
-    assert_eq!(bench.duties.probing(), held);
+    assert_eq!(bench.ownership.probing(), held);
     bench.pass(Duration::from_secs(11));
-    let left = bench.duties.probing();
+    let left = bench.ownership.probing();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
     assert!(bench.counters.given_away >= 4);
 }
@@ -321,7 +327,7 @@ fn a_node_that_stays_late_gives_checks_away() {
 #[test]
 fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
     let mut bench = Bench::new(6, 60);
-    let started: Vec<CheckId> = bench.duties.checks().probed().collect();
+    let started: Vec<CheckId> = bench.ownership.checks().probed().collect();
     assert!(!started.is_empty());
     // The first probe is due within the interval; then the timeout and half a
     // second.
@@ -329,13 +335,13 @@ fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
     assert!(
         started
             .iter()
-            .all(|&check| bench.duties.checks().is_probed(check))
+            .all(|&check| bench.ownership.checks().is_probed(check))
     );
     bench.pass(Duration::from_millis(1_200));
     assert!(
         !started
             .iter()
-            .any(|&check| bench.duties.checks().is_probed(check))
+            .any(|&check| bench.ownership.checks().is_probed(check))
     );
     assert!(bench.counters.outcomes_overdue as usize >= started.len());
 }
@@ -346,18 +352,18 @@ fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
     let ix = bench
-        .duties
+        .ownership
         .checks()
         .ix(check(0))
         .expect("it is configured");
     let meta = CheckMeta {
         able: false,
-        ..bench.duties.checks()[ix].meta
+        ..bench.ownership.checks()[ix].meta
     };
-    bench.act(|duties, ctx| duties.change(ctx, &[(check(0), meta)], &[check(0)]));
+    bench.act(|ownership, ctx| ownership.change(ctx, &[(check(0), meta)], &[check(0)]));
     let shown = |bench: &Bench| {
         bench
-            .duties
+            .ownership
             .checks()
             .published(check(0))
             .map(|it| it.verdict)
@@ -367,7 +373,7 @@ fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
     assert_eq!(shown(&bench), Some(Verdict::Up), "somebody may come");
     bench.pass(Duration::from_secs(2));
     assert_eq!(shown(&bench), None);
-    assert!(!bench.duties.checks().is_probed(check(0)));
+    assert!(!bench.ownership.checks().is_probed(check(0)));
 }
 
 #[test]
@@ -375,19 +381,19 @@ fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
     let ix = bench
-        .duties
+        .ownership
         .checks()
         .ix(check(0))
         .expect("it is configured");
-    let mut meta = bench.duties.checks()[ix].meta;
-    bench.act(|duties, ctx| duties.change(ctx, &[], &[check(0)]));
+    let mut meta = bench.ownership.checks()[ix].meta;
+    bench.act(|ownership, ctx| ownership.change(ctx, &[], &[check(0)]));
     bench.pass(Duration::from_secs(20));
     meta.carried = Some(Carried {
         verdict: Verdict::Down,
         since_ms: 7,
     });
-    bench.act(|duties, ctx| duties.change(ctx, &[(check(0), meta)], &[]));
-    let shown = |bench: &Bench| bench.duties.checks().published(check(0));
+    bench.act(|ownership, ctx| ownership.change(ctx, &[(check(0), meta)], &[]));
+    let shown = |bench: &Bench| bench.ownership.checks().published(check(0));
     assert_eq!(shown(&bench), None);
     bench.pass(Duration::from_secs(1));
     bench.measured(0, Verdict::Down);
@@ -407,47 +413,50 @@ fn an_origin_that_nobody_can_measure_says_why() {
         bench.pass(Duration::from_secs(1));
     }
     bench.pass(Duration::from_secs(8));
-    let word = bench
-        .duties
+    let authored = bench
+        .ownership
         .checks()
         .published(check(0))
         .expect("it says so");
-    assert_eq!((word.verdict, word.reason), (Verdict::Unknown, reason));
+    assert_eq!(
+        (authored.verdict, authored.reason),
+        (Verdict::Unknown, reason)
+    );
 }
 
 #[test]
 fn who_drains_probes_when_nobody_else_is_left() {
     let mut bench = Bench::new(3, 60);
-    let told = bench.duties.holdings_mut().to_tell(bench.now);
-    let drains = |node| View {
+    let told = bench.ownership.holdings_mut().to_tell(bench.now);
+    let drains = |node| Candidacy {
         draining: true,
         ..view(node, told)
     };
-    let set = |bench: &mut Bench, view: View| {
-        bench.act(|duties, ctx| duties.set_member(ctx, view.actor.node, Some(view)));
+    let set = |bench: &mut Bench, view: Candidacy| {
+        bench.act(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
         // What measures nothing for two seconds is given up.
         bench.pass(Duration::from_millis(300));
     };
     set(&mut bench, drains(1));
     set(&mut bench, drains(2));
-    assert!(!bench.duties.ranks().is_eligible(NodeId(1)));
-    assert!(bench.duties.has_successor());
-    let dead = View {
+    assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
+    assert!(bench.ownership.has_successor());
+    let dead = Candidacy {
         living: false,
         ..view(3, told)
     };
     set(&mut bench, dead);
-    let ranks = bench.duties.ranks();
+    let ranks = bench.ownership.ranks();
     assert!(ranks.is_eligible(NodeId(1)) && ranks.is_eligible(NodeId(2)));
-    assert!(!bench.duties.has_successor(), "who leaves need not wait");
-    let share = bench.duties.probing();
+    assert!(!bench.ownership.has_successor(), "who leaves need not wait");
+    let share = bench.ownership.probing();
     assert!(
         (10..60).contains(&share),
         "{share} of 60, the other has more"
     );
     // One that comes back relieves both.
     set(&mut bench, view(3, told));
-    assert!(!bench.duties.ranks().is_eligible(NodeId(1)));
+    assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
 }
 
 #[test]
@@ -455,17 +464,17 @@ fn who_goes_is_looked_at_at_once_and_others_together() {
     let mut bench = Bench::new(6, 60);
     let mut gone = view(2, 0);
     gone.living = false;
-    let before = bench.duties.probing();
-    bench.act(|duties, ctx| duties.set_member(ctx, NodeId(2), Some(gone)));
-    assert!(bench.duties.next_timeout() <= bench.now);
-    bench.act(Duties::take_members);
-    assert!(bench.duties.probing() > before);
+    let before = bench.ownership.probing();
+    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(gone)));
+    assert!(bench.ownership.next_timeout() <= bench.now);
+    bench.act(Ownership::take_members);
+    assert!(bench.ownership.probing() > before);
     for node in 7..20 {
-        let told = bench.duties.holdings_mut().to_tell(bench.now);
-        bench.act(|duties, ctx| duties.set_member(ctx, NodeId(node), Some(view(node, told))));
+        let told = bench.ownership.holdings_mut().to_tell(bench.now);
+        bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(node), Some(view(node, told))));
     }
-    bench.act(Duties::take_members);
-    assert_eq!(bench.duties.members().count(), 6);
+    bench.act(Ownership::take_members);
+    assert_eq!(bench.ownership.members().count(), 6);
     bench.pass(Duration::from_millis(150));
-    assert_eq!(bench.duties.members().count(), 19);
+    assert_eq!(bench.ownership.members().count(), 19);
 }

@@ -7,17 +7,17 @@ use watchfire_wire::{Cause, NodeId, Reason, Time, Verdict};
 use super::check::{Measured, Probing};
 use super::standing::{Standing, is_weak};
 use crate::io::Carried;
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// What is known of a check when there may be something to write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct WriteFacts {
     pub(super) now: Time,
     /// What the POP holds of it.
     pub(super) stood: Verdict,
-    /// This node's own word is the winner; by its term, whatever became of others.
+    /// This node's own slot is the winner; by its term, whatever became of others.
     pub(super) own_wins: bool,
-    pub(super) own: Option<Word>,
+    pub(super) own: Option<AuthoredSlot>,
     /// There is an outcome that was not used for a write yet.
     pub(super) fresh: bool,
 }
@@ -45,15 +45,15 @@ pub(super) enum Writing {
     Down,
 }
 
-/// Writes if there is something to say: no live word of this node's, one
+/// Writes if there is something to say: no live slot of this node's, one
 /// that could not be measured, another verdict, that it is degraded or is so
 /// no more, or another's winner.
-pub(super) fn writing(probing: &Probing, measured: &Measured, known: &Known) -> Writing {
-    let same = known.own.is_some_and(|word| {
-        word.slot.hold == Hold::Live
-            && word.slot.value.verdict == measured.verdict
-            && !tells_degraded(measured, word.slot.value.reason)
-            && !is_weak(word)
+pub(super) fn writing(probing: &Probing, measured: &Measured, known: &WriteFacts) -> Writing {
+    let same = known.own.is_some_and(|authored| {
+        authored.slot.hold == Hold::Live
+            && authored.slot.value.verdict == measured.verdict
+            && !tells_degraded(measured, authored.slot.value.reason)
+            && !is_weak(authored)
     });
     if known.own_wins && same {
         return Writing::Nothing;
@@ -67,7 +67,7 @@ pub(super) fn writing(probing: &Probing, measured: &Measured, known: &Known) -> 
     if measured.contrary > 0 && changes && overturns {
         // The last outcome contradicts this prober's own verdict: it was
         // stopped, cut off or could not measure, while others saw the
-        // change. That is no ground to overturn the POP's word, nor to call
+        // change. That is no ground to overturn the POP's verdict, nor to call
         // an origin Down that has just passed; it begins anew.
         return Writing::Muddled;
     }
@@ -88,7 +88,7 @@ pub(super) fn measured(
     carried: Option<Carried>,
     stamp: Stamp,
 ) -> Value {
-    let before = standing.winner.map(|word| word.slot.value);
+    let before = standing.winner.map(|authored| authored.slot.value);
     let kept = before.filter(|value| value.verdict == measured.verdict);
     let carried = carried.filter(|it| it.verdict == measured.verdict);
     let decided = before.filter(|value| value.verdict != Verdict::Unknown);
@@ -111,7 +111,7 @@ pub(super) fn measured(
 /// That this node is at it and cannot tell. The verdict that stood goes on standing, for
 /// that nobody measures now says nothing against it.
 pub(super) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
-    let stood = standing.winner.map(|word| word.slot.value);
+    let stood = standing.winner.map(|authored| authored.slot.value);
     let kept = stood.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
         verdict,
@@ -127,7 +127,7 @@ pub(super) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: 
 
 /// That this node has given the check up, for this reason and with so many who dissented.
 pub(super) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
-    let stood = standing.winner.map(|word| word.slot.value);
+    let stood = standing.winner.map(|authored| authored.slot.value);
     Value {
         verdict: standing.verdict(),
         reason: stood.map_or(reason, |value| value.reason),
@@ -141,7 +141,7 @@ pub(super) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp:
 }
 
 /// Whether an outcome that agrees with the verdict says otherwise than the last
-/// word whether the origin is degraded.
+/// slot whether the origin is degraded.
 fn tells_degraded(measured: &Measured, said: Cause) -> bool {
     let degraded = |reason| reason == Reason::Degraded.cause();
     measured.contrary == 0
@@ -159,9 +159,9 @@ mod tests {
 
     const NOW: Time = Time::from_millis(10_000);
 
-    fn own(verdict: Verdict) -> Word {
+    fn own(verdict: Verdict) -> AuthoredSlot {
         let me = NodeId(1);
-        Word {
+        AuthoredSlot {
             actor: Actor {
                 node: me,
                 epoch: 1,
@@ -210,7 +210,7 @@ mod tests {
                 contrary,
                 latency_us: 1,
             };
-            let known = Known {
+            let known = WriteFacts {
                 now: NOW,
                 stood,
                 own_wins: said.is_some(),
@@ -219,7 +219,7 @@ mod tests {
             };
             let what = format!("{measured:?}, {stood:?}, {said:?}");
             assert_eq!(writing(&probing, &measured, &known), expected, "{what}");
-            let used = Known {
+            let used = WriteFacts {
                 fresh: false,
                 ..known
             };

@@ -12,8 +12,8 @@ use watchfire_wire::message::replica::{Head, Hold, Slot};
 use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cells::{Cell, CheckCell, Log, NIL, Word, put_actor};
-use super::tables::{Cells, Checks, Logs};
+use super::cells::{AuthoredSlot, Cell, CheckCell, Log, NIL, put_actor};
+use super::tables::{Cells, CheckCells, Logs};
 use crate::mutations::{Mutation, Mutations};
 use crate::prefetch::{BATCH, prefetch};
 
@@ -21,7 +21,7 @@ use crate::prefetch::{BATCH, prefetch};
 #[derive(Clone, Debug)]
 pub(super) struct Arena {
     logs: Logs,
-    checks: Checks,
+    checks: CheckCells,
     slots: Cells,
     mutations: Mutations,
     /// Weights by this node's view; read only by the planted bug that judges by
@@ -33,7 +33,7 @@ impl Arena {
     pub(super) fn new(mutations: Mutations) -> Self {
         Self {
             logs: Logs::default(),
-            checks: Checks::default(),
+            checks: CheckCells::default(),
             slots: Cells::new(),
             mutations,
             view: BTreeMap::new(),
@@ -68,7 +68,7 @@ impl Arena {
         &self.slots[cell]
     }
 
-    /// What is held of a check, if anybody has a word on it or it is configured here.
+    /// What is held of a check, if anybody has a slot on it or it is configured here.
     pub(super) fn check(&self, id: CheckId) -> Option<&CheckCell> {
         Some(&self.checks[self.checks.get(id)?])
     }
@@ -126,8 +126,8 @@ impl Arena {
         cell.slot(self.checks[cell.check].id)
     }
 
-    pub(super) fn word(&self, cell: u32) -> Word {
-        Word {
+    pub(super) fn authored(&self, cell: u32) -> AuthoredSlot {
+        AuthoredSlot {
             actor: self.logs[self.slots[cell].log].actor,
             slot: self.slot(cell),
         }
@@ -177,7 +177,7 @@ impl Arena {
         true
     }
 
-    /// Takes the checks whose words changed since the last call, each once.
+    /// Takes the checks whose slots changed since the last call, each once.
     pub(super) fn take_changed(&mut self) -> Vec<CheckId> {
         self.checks.take_changed()
     }
@@ -298,7 +298,7 @@ impl Arena {
     }
 
     /// Finds the winner of a check anew. The chain is as long as actors have a
-    /// word on the check.
+    /// slot on the check.
     fn elect(&mut self, at: u32) {
         let check = &self.checks[at];
         let before = check.winner;

@@ -1,4 +1,4 @@
-//! Actors whose words nobody can have come to honestly: they are set aside for a
+//! Actors whose slots nobody can have come to honestly: they are set aside for a
 //! while, and asked again, for what is implausible now may not be later.
 
 use core::time::Duration;

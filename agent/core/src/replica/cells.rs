@@ -163,10 +163,10 @@ pub(super) struct CheckCell {
     pub(super) id: CheckId,
     pub(super) chain: u32,
     pub(super) winner: u32,
-    /// How many of the words on it decline it.
+    /// How many of the slots on it decline it.
     pub(super) declined: u32,
     pub(super) changed: bool,
-    /// It is configured here, and stays known without a word on it.
+    /// It is configured here, and stays known without a slot on it.
     pub(super) configured: bool,
 }
 
@@ -236,10 +236,10 @@ impl Log {
 
 /// A slot together with its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Word {
-    /// Whose word.
+pub struct AuthoredSlot {
+    /// Whose slot.
     pub actor: Actor,
-    /// The word.
+    /// The slot.
     pub slot: Slot,
 }
 

@@ -37,7 +37,7 @@ pub struct ReplicaConfig {
     pub sync_overdue: Duration,
     /// Largest answer by datagrams.
     pub max_parts: usize,
-    /// Words on checks that nobody configures here, of one name, that are taken
+    /// Slots on checks that nobody configures here, of one name, that are taken
     /// in any case.
     pub foreign_least: usize,
     /// Largest datagram, bytes.
@@ -96,7 +96,7 @@ crate::counters::counters! {
         pub full: u64 as "deltas_refused_full",
         /// Deltas left out because a term in them is implausible.
         pub implausible: u64 as "deltas_implausible",
-        /// Deltas left out because their author has too many words on checks that
+        /// Deltas left out because their author has too many slots on checks that
         /// nobody configures here.
         pub foreign: u64 as "deltas_foreign",
         /// Bulk streams refused: no such token.

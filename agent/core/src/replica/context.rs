@@ -3,7 +3,7 @@
 use watchfire_wire::{NodeId, Time};
 
 use super::config::{ReplicaConfig, ReplicaCounters};
-use super::news::News;
+use super::news::Notifier;
 use super::output::{Out, Peer};
 use super::store::Store;
 use crate::budget::Spare;
@@ -18,7 +18,7 @@ pub(super) struct Ctx<'a> {
     /// The living members, this node not among them, in order of node.
     pub(super) peers: &'a [Peer],
     pub(super) store: &'a mut Store,
-    pub(super) news: &'a mut News,
+    pub(super) news: &'a mut Notifier,
     pub(super) rng: &'a mut Rng,
     /// What may be sent at this moment.
     pub(super) spare: &'a mut Spare,

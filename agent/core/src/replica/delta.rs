@@ -13,7 +13,7 @@ use super::floors::Floors;
 
 /// What a pull finds here.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Answer {
+pub struct PullReply {
     /// What the requester lacks, from one snapshot of the map.
     pub deltas: Vec<Delta>,
     /// Actors that it names and that are gone for good.
@@ -27,7 +27,7 @@ pub struct Answer {
     pub beyond_own: bool,
 }
 
-impl Answer {
+impl PullReply {
     /// Up to which number this actor's log is in it; 0 if it is not.
     pub(super) fn reaches(&self, actor: Actor) -> u64 {
         let mut deltas = self.deltas.iter();
@@ -38,7 +38,7 @@ impl Answer {
 
 /// A pull, and what it is answered from.
 #[derive(Clone, Copy)]
-pub(super) struct Request<'a> {
+pub(super) struct PullRequest<'a> {
     pub(super) arena: &'a Arena,
     pub(super) floors: &'a Floors,
     /// Who answers.
@@ -61,9 +61,9 @@ struct Lack<'a> {
     snapshot: bool,
 }
 
-impl<'a> Request<'a> {
-    pub(super) fn answer(&self) -> Answer {
-        let mut answer = Answer::default();
+impl<'a> PullRequest<'a> {
+    pub(super) fn answer(&self) -> PullReply {
+        let mut answer = PullReply::default();
         for claim in self.claims {
             if let Some(lack) = self.compare(claim, &mut answer) {
                 answer.deltas.push(self.delta(lack));
@@ -75,8 +75,8 @@ impl<'a> Request<'a> {
     }
 
     /// What the pull finds here, but for what the requester lacks.
-    pub(super) fn heads(&self) -> Answer {
-        let mut answer = Answer::default();
+    pub(super) fn heads(&self) -> PullReply {
+        let mut answer = PullReply::default();
         for claim in self.claims {
             let _ = self.compare(claim, &mut answer);
         }
@@ -86,7 +86,7 @@ impl<'a> Request<'a> {
     /// How many slots an answer would hold; more than `most` are not counted.
     /// Nothing is built.
     pub(super) fn slots(&self, most: usize) -> usize {
-        let mut unread = Answer::default();
+        let mut unread = PullReply::default();
         let claims = self.claims.iter();
         let named = claims.filter_map(|claim| self.compare(claim, &mut unread));
         let mut count = 0;
@@ -118,7 +118,7 @@ impl<'a> Request<'a> {
 
     /// Compares one claim. What the requester lacks of that log, if it lacks something; the
     /// rest goes into the answer.
-    fn compare(&self, claim: &Claim, answer: &mut Answer) -> Option<Lack<'a>> {
+    fn compare(&self, claim: &Claim, answer: &mut PullReply) -> Option<Lack<'a>> {
         let actor = claim.actor;
         if let Some(epoch) = self.floors.of(actor.node)
             && actor.epoch < epoch

@@ -33,7 +33,7 @@ pub struct Walk {
     /// the walk.
     pub complete: bool,
     /// The steps to the first divergence.
-    pub witness: Vec<Step>,
+    pub witness: Vec<Move>,
 }
 
 /// Walks all worlds within `depth` steps, but meets no more than `max_states`.
@@ -58,7 +58,7 @@ pub fn walk(depth: u32, max_states: u64, mutations: Mutations) -> Walk {
 
 /// One thing that can happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum Move {
     /// A node writes, flipping what it holds.
     Write(u8),
     /// A node releases the check.
@@ -94,7 +94,7 @@ const CALM_SHARE: u64 = 16;
 struct Walker {
     met: HashMap<u64, u8, BuildHasherDefault<Xxh3Default>>,
     max_states: u64,
-    path: Vec<Step>,
+    path: Vec<Move>,
     walk: Walk,
 }
 
@@ -177,28 +177,28 @@ impl World {
         }
     }
 
-    fn steps(&self) -> Vec<Step> {
+    fn steps(&self) -> Vec<Move> {
         let mut steps = Vec::with_capacity(32);
         for (at, _) in (0..).zip(&self.under_way) {
-            steps.extend([Step::Deliver(at), Step::Duplicate(at), Step::Lose(at)]);
+            steps.extend([Move::Deliver(at), Move::Duplicate(at), Move::Lose(at)]);
         }
         for node in 0..NODES {
             if self.writes[usize::from(node)] < WRITES {
-                steps.push(Step::Write(node));
+                steps.push(Move::Write(node));
             }
             steps.extend([
-                Step::Release(node),
-                Step::Collect(node),
-                Step::CollectAll(node),
+                Move::Release(node),
+                Move::Collect(node),
+                Move::CollectAll(node),
             ]);
             if self.restarts[usize::from(node)] < RESTARTS {
-                steps.extend([Step::Restart(node), Step::RestartForgetful(node)]);
+                steps.extend([Move::Restart(node), Move::RestartForgetful(node)]);
             }
             for other in 0..NODES {
                 if other != node {
-                    steps.push(Step::Forget(node, other));
+                    steps.push(Move::Forget(node, other));
                     if self.under_way.len() < UNDER_WAY {
-                        steps.push(Step::Ask(node, other));
+                        steps.push(Move::Ask(node, other));
                     }
                 }
             }
@@ -207,18 +207,18 @@ impl World {
     }
 
     /// The world after a step, if it changes anything.
-    fn after(&self, step: Step) -> Option<Self> {
+    fn after(&self, step: Move) -> Option<Self> {
         let mut next = self.clone();
         let changed = match step {
-            Step::Write(node) => {
+            Move::Write(node) => {
                 next.writes[usize::from(node)] += 1;
                 let flip = next.writes[usize::from(node)] % 2;
                 next.store(node)
                     .write(check(), 10 + u64::from(node), value(node, flip));
                 true
             }
-            Step::Release(node) => next.store(node).release(check(), 0, false, None).is_some(),
-            Step::Collect(node) => {
+            Move::Release(node) => next.store(node).release(check(), 0, false, None).is_some(),
+            Move::Collect(node) => {
                 let before = next.store(node).digest();
                 next.store(node).collect(
                     |_, wins| {
@@ -227,24 +227,24 @@ impl World {
                 );
                 next.store(node).digest() != before
             }
-            Step::CollectAll(node) => {
+            Move::CollectAll(node) => {
                 let before = next.store(node).digest();
                 next.store(node).collect(|_, _| Collect::Drop);
                 next.store(node).digest() != before
             }
-            Step::Ask(from, to) => {
+            Move::Ask(from, to) => {
                 let request = next.request(from, to);
                 next.under_way.push(request);
                 true
             }
-            Step::Deliver(at) => {
+            Move::Deliver(at) => {
                 let message = next.under_way.remove(usize::from(at));
                 if let Some(answer) = next.deliver(message) {
                     next.under_way.push(answer);
                 }
                 true
             }
-            Step::Duplicate(at) => {
+            Move::Duplicate(at) => {
                 let message = next.under_way[usize::from(at)].clone();
                 let answer = next.deliver(message);
                 match answer {
@@ -256,21 +256,21 @@ impl World {
                     None => true,
                 }
             }
-            Step::Lose(at) => {
+            Move::Lose(at) => {
                 next.under_way.remove(usize::from(at));
                 true
             }
-            Step::Restart(node) => {
+            Move::Restart(node) => {
                 let me = next.store(node).me();
                 next.restart(node, me.epoch + 1, me.boot + 1);
                 true
             }
-            Step::RestartForgetful(node) => {
+            Move::RestartForgetful(node) => {
                 let me = next.store(node).me();
                 next.restart(node, me.epoch, me.boot + 1);
                 true
             }
-            Step::Forget(node, other) => {
+            Move::Forget(node, other) => {
                 let living = next.store(other).me();
                 next.store(node).raise_floor(id(other), living.epoch) > 0
             }
@@ -310,7 +310,7 @@ impl World {
                 claims,
                 floors,
             } => {
-                self.heed(to, &floors);
+                self.apply_floors(to, &floors);
                 let requester = self.stores[usize::from(from)].me();
                 let cover = super::delta::cover(FIRST, LAST);
                 let answer = self.store(to).answer(requester, &claims, Some(cover));
@@ -325,7 +325,7 @@ impl World {
                 })
             }
             Message::Answer { to, deltas, floors } => {
-                self.heed(to, &floors);
+                self.apply_floors(to, &floors);
                 for delta in deltas {
                     let applied = self.store(to).apply(&delta);
                     let me = self.store(to).me();
@@ -341,7 +341,7 @@ impl World {
         }
     }
 
-    fn heed(&mut self, node: u8, floors: &[Floor]) {
+    fn apply_floors(&mut self, node: u8, floors: &[Floor]) {
         for floor in floors {
             let me = self.store(node).me();
             self.store(node).raise_floor(floor.node, floor.epoch);

@@ -19,7 +19,7 @@ use super::delta::{FIRST, LAST, after};
 use super::join::Applied;
 use super::output::{Out, Peer};
 use super::pulls::{Pull, Pulls, Staged, Want};
-use super::server::Shown;
+use super::server::PeerHeads;
 use crate::budget::Class;
 use crate::io::{ConnId, Implausible};
 use crate::limits;
@@ -31,7 +31,7 @@ use crate::rtt::RoundTrip;
 pub(super) struct Fetcher {
     pulls: Pulls,
     comparison: Comparison,
-    /// Whose words are implausible.
+    /// Whose slots are implausible.
     aside: Aside,
     /// Greatest floor that is plausible now.
     epoch_max: u64,
@@ -135,7 +135,7 @@ impl Fetcher {
     }
 
     /// Others say that some lives are gone for good.
-    pub(super) fn heed_floors(&self, ctx: &mut Ctx<'_>, floors: &[Floor]) {
+    pub(super) fn apply_floors(&self, ctx: &mut Ctx<'_>, floors: &[Floor]) {
         for floor in floors {
             let known = ctx.store.floors_mut();
             // One that no life could rise above would bury the name for ever.
@@ -157,7 +157,7 @@ impl Fetcher {
     }
 
     /// Whoever asked this node has something that it lacks.
-    pub(super) fn learn(&mut self, ctx: &mut Ctx<'_>, shown: Shown) {
+    pub(super) fn learn(&mut self, ctx: &mut Ctx<'_>, shown: PeerHeads) {
         for head in shown.heads {
             self.want(ctx, head, shown.by, limits::HOPS, false);
         }
@@ -453,7 +453,7 @@ impl Fetcher {
             None => self.answer_time.sample(ctx.now.since(pull.sent)),
         }
         ctx.counters.late_answers += u64::from(pull.lapsed);
-        self.heed_floors(ctx, floors);
+        self.apply_floors(ctx, floors);
         let slots = deltas.iter().flat_map(|delta| &delta.slots);
         ctx.store.prefetch(slots.map(|slot| slot.check));
         for delta in deltas {

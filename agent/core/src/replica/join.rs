@@ -10,7 +10,7 @@ use watchfire_wire::message::replica::Delta;
 use super::arena::Arena;
 use super::cells::{Cell, NIL};
 use super::floors::Floors;
-use super::share::Share;
+use super::share::SlotQuota;
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
@@ -34,7 +34,7 @@ pub enum Applied {
     /// was changed, the claim neither, so that equal claims stay equal state. It
     /// may be plausible later.
     Implausible,
-    /// It has more words on checks that nobody configures here than its name's
+    /// It has more slots on checks that nobody configures here than its name's
     /// share; nothing was changed, as above.
     Foreign,
     /// A limit is reached; nothing was changed.
@@ -46,7 +46,7 @@ pub enum Applied {
 pub(super) struct Terms<'a> {
     pub(super) me: Actor,
     pub(super) floors: &'a Floors,
-    pub(super) share: &'a Share,
+    pub(super) share: &'a SlotQuota,
     /// Greatest term that is plausible now.
     pub(super) term_max: u64,
     pub(super) mutations: Mutations,

@@ -27,9 +27,9 @@ mod share;
 mod store;
 mod tables;
 
-pub use self::cells::{CheckHasher, Word};
+pub use self::cells::{AuthoredSlot, CheckHasher};
 pub use self::config::{ReplicaConfig, ReplicaCounters};
-pub use self::delta::{Answer, FIRST, LAST, after};
+pub use self::delta::{FIRST, LAST, PullReply, after};
 pub use self::floors::Floors;
 pub use self::join::Applied;
 pub(crate) use self::news::children;

@@ -21,7 +21,7 @@ use crate::rng::Rng;
 
 /// Heads that are still being told.
 #[derive(Clone, Debug)]
-pub(super) struct News {
+pub(super) struct Notifier {
     told: BTreeMap<Actor, Telling>,
     /// When the first of them is due, or earlier.
     due: Time,
@@ -68,7 +68,7 @@ const MASS_ROUNDS: u8 = 2;
 /// With fewer tenths of what a node may send there are no trees.
 const TREE_TENTHS: u32 = 8;
 
-impl News {
+impl Notifier {
     pub(super) const fn new() -> Self {
         Self {
             told: BTreeMap::new(),

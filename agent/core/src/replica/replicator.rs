@@ -10,10 +10,10 @@ use watchfire_wire::{Actor, NodeId, Time};
 use super::config::{ReplicaConfig, ReplicaCounters};
 use super::context::Ctx;
 use super::fetch::Fetcher;
-use super::news::News;
+use super::news::Notifier;
 use super::output::{Out, Peer};
-use super::serve::{Asked, Frame};
-use super::server::{Server, refuse_stream};
+use super::serve::{Frame, WaitingPull};
+use super::server::{PullServer, refuse_stream};
 use super::store::Store;
 use crate::budget::Spare;
 use crate::io::ConnId;
@@ -31,9 +31,9 @@ pub struct Replicator {
     peers: Vec<Peer>,
     /// What may be sent at this moment.
     spare: Spare,
-    news: News,
+    news: Notifier,
     fetcher: Fetcher,
-    server: Server,
+    server: PullServer,
     counters: ReplicaCounters,
 }
 
@@ -48,9 +48,9 @@ impl Replicator {
             rng,
             peers: Vec::new(),
             spare: Spare::FULL,
-            news: News::new(),
+            news: Notifier::new(),
             fetcher: Fetcher::new(),
-            server: Server::default(),
+            server: PullServer::default(),
             counters: ReplicaCounters::default(),
         }
     }
@@ -221,8 +221,8 @@ impl Replicator {
                     ctx.counters.refused += 1;
                     return;
                 }
-                fetcher.heed_floors(ctx, &floors);
-                let asked = Asked {
+                fetcher.apply_floors(ctx, &floors);
+                let asked = WaitingPull {
                     at: now,
                     from,
                     pull: pull.to_native(),
@@ -250,9 +250,9 @@ impl Replicator {
             | ArchivedReplica::SetPart { .. }
             | ArchivedReplica::Ask { .. }
             | ArchivedReplica::Opinion { .. }
-            | ArchivedReplica::Look { .. }
-            | ArchivedReplica::Seen { .. }
-            | ArchivedReplica::Weather { .. } => ctx.counters.refused += 1,
+            | ArchivedReplica::Query { .. }
+            | ArchivedReplica::QueryResponse { .. }
+            | ArchivedReplica::Failures { .. } => ctx.counters.refused += 1,
         }
     }
 
@@ -304,7 +304,7 @@ impl Replicator {
         &'a mut self,
         now: Time,
         out: &'a mut Vec<Out>,
-    ) -> (Ctx<'a>, &'a mut Fetcher, &'a mut Server) {
+    ) -> (Ctx<'a>, &'a mut Fetcher, &'a mut PullServer) {
         let ctx = Ctx {
             now,
             config: &self.config,

@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor, Replica, Slot};
 use watchfire_wire::{Actor, Time};
 
-use super::delta::Answer;
+use super::delta::PullReply;
 use super::output::Peer;
 use crate::io::ConnId;
 use crate::limits;
 
 /// A pull of another that has come and is to be answered.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct WaitingPull {
     pub(super) at: Time,
     pub(super) from: Peer,
     pub(super) pull: u64,
@@ -35,9 +35,9 @@ pub struct Frame {
 /// The answers that go out on streams, each cut from one snapshot when its
 /// token was redeemed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams(VecDeque<(ConnId, VecDeque<Replica>)>);
+pub(super) struct ServedStreams(VecDeque<(ConnId, VecDeque<Replica>)>);
 
-impl Streams {
+impl ServedStreams {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -117,7 +117,7 @@ impl Offers {
 pub(super) fn parts(
     pull: u64,
     id: u64,
-    answer: Answer,
+    answer: PullReply,
     slots_per_part: usize,
     max_parts: usize,
 ) -> Option<Vec<Replica>> {
@@ -270,9 +270,9 @@ mod tests {
             slots: (1..=slots).map(slot).collect(),
         };
         let sizes = [0, 3, 40, 1, 1, 25];
-        let answer = Answer {
+        let answer = PullReply {
             deltas: (1..).zip(sizes).map(|(node, n)| delta(node, n)).collect(),
-            ..Answer::default()
+            ..PullReply::default()
         };
         let bodies = parts(9, 4, answer.clone(), 10, 10).expect("eight or so");
         assert!(bodies.len() >= 7);

@@ -7,26 +7,26 @@ use watchfire_wire::{NodeId, Time};
 
 use super::config::ReplicaCounters;
 use super::context::Ctx;
-use super::delta::Answer;
+use super::delta::PullReply;
 use super::output::{Out, Peer};
-use super::serve::{self, Asked, Offer, Offers, Streams};
+use super::serve::{self, Offer, Offers, ServedStreams, WaitingPull};
 use crate::budget::Class;
 use crate::io::ConnId;
 use crate::limits;
 
 /// What others have asked for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Server {
+pub(super) struct PullServer {
     /// Pulls that have come and are answered at the end of a turn.
-    asked: VecDeque<Asked>,
+    asked: VecDeque<WaitingPull>,
     offers: Offers,
     /// Answers that go out on streams, frame by frame.
-    streams: Streams,
+    streams: ServedStreams,
 }
 
 /// What a pull shows of the one who asks.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct PeerHeads {
     pub(super) by: NodeId,
     /// It has these, and this node does not.
     pub(super) heads: Vec<Head>,
@@ -34,24 +34,24 @@ pub(super) struct Shown {
     pub(super) repairs: Vec<Head>,
 }
 
-impl Server {
+impl PullServer {
     /// When the next pull is to be answered: at the end of the turn in which it came.
     pub(super) fn next_answer(&self) -> Time {
         self.asked.front().map_or(Time::NEVER, |asked| asked.at)
     }
 
-    pub(super) const fn streams(&self) -> &Streams {
+    pub(super) const fn streams(&self) -> &ServedStreams {
         &self.streams
     }
 
-    pub(super) const fn streams_mut(&mut self) -> &mut Streams {
+    pub(super) const fn streams_mut(&mut self) -> &mut ServedStreams {
         &mut self.streams
     }
 
     /// A pull came. It is answered at the end of the turn, for what keeps
     /// members alive goes first.
-    pub(super) fn note(&mut self, ctx: &mut Ctx<'_>, asked: Asked) {
-        let known = |other: &Asked| other.from == asked.from && other.pull == asked.pull;
+    pub(super) fn note(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) {
+        let known = |other: &WaitingPull| other.from == asked.from && other.pull == asked.pull;
         if self.asked.iter().any(known) {
             return;
         }
@@ -63,12 +63,12 @@ impl Server {
     }
 
     /// The pull that has waited for longest.
-    pub(super) fn next_asked(&mut self) -> Option<Asked> {
+    pub(super) fn next_asked(&mut self) -> Option<WaitingPull> {
         self.asked.pop_front()
     }
 
     /// Answers a pull, if there is room and somebody still waits.
-    pub(super) fn serve(&mut self, ctx: &mut Ctx<'_>, asked: Asked) -> Option<Shown> {
+    pub(super) fn serve(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) -> Option<PeerHeads> {
         let stale = ctx.now.since(asked.at) >= limits::PULL_STALE;
         if stale || !ctx.spare.has(Class::Pull) {
             ctx.counters.pulls_dropped += 1;
@@ -89,7 +89,7 @@ impl Server {
             let (seq, _) = store.claim(actor).unwrap_or_default();
             Head { actor, seq }
         });
-        let shown = Shown {
+        let shown = PeerHeads {
             by: asked.from.actor.node,
             heads: core::mem::take(&mut answer.behind),
             repairs: repairs.collect(),
@@ -105,7 +105,7 @@ impl Server {
     }
 
     /// Offers an answer that is too long for datagrams.
-    fn offer(&mut self, ctx: &mut Ctx<'_>, asked: Asked) {
+    fn offer(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) {
         let (pull, token) = (asked.pull, ctx.rng.u64());
         ctx.counters.offers += 1;
         let offer = Offer {
@@ -114,7 +114,7 @@ impl Server {
             token,
             claims: asked.claims,
             cover: asked.cover,
-            expires: ctx.now + limits::OFFER_LIFE,
+            expires: ctx.now + limits::OFFER_LIFETIME,
         };
         self.offers.keep(ctx.now, offer);
         ctx.spare.spend();
@@ -133,7 +133,7 @@ impl Server {
         from: Peer,
         pull: u64,
         token: u64,
-    ) -> Option<Shown> {
+    ) -> Option<PeerHeads> {
         let Some(offer) = self.offers.redeem(ctx.now, from.actor, pull, token) else {
             refuse_stream(ctx.counters, conn, ctx.out);
             return None;
@@ -149,13 +149,13 @@ impl Server {
         to: Peer,
         pull: u64,
         (claims, cover): (&[Claim], Option<Cover>),
-    ) -> Option<Shown> {
+    ) -> Option<PeerHeads> {
         if self.streams.len() >= limits::BULK_SERVED {
             refuse_stream(ctx.counters, conn, ctx.out);
             return None;
         }
         let mut answer = ctx.store.answer(to.actor, claims, cover);
-        let shown = Shown {
+        let shown = PeerHeads {
             by: to.actor.node,
             heads: core::mem::take(&mut answer.behind),
             repairs: Vec::new(),
@@ -180,7 +180,7 @@ pub(super) fn refuse_stream(counters: &mut ReplicaCounters, conn: ConnId, out: &
 }
 
 /// Sends an answer in datagrams. False if it takes too many.
-fn send_parts(ctx: &mut Ctx<'_>, asked: &Asked, answer: Answer) -> bool {
+fn send_parts(ctx: &mut Ctx<'_>, asked: &WaitingPull, answer: PullReply) -> bool {
     let own = answer.reaches(ctx.store.me());
     let parts = serve::parts(
         asked.pull,

@@ -1,4 +1,4 @@
-//! Words on checks that nobody configures here: each name may have so many, and
+//! Slots on checks that nobody configures here: each name may have so many, and
 //! no more.
 //!
 //! They are kept, for servers are configured one after the other, and what this
@@ -11,9 +11,9 @@ use watchfire_wire::{CheckId, NodeId};
 use super::arena::Arena;
 use crate::limits;
 
-/// How many words a name may have on checks that are not configured here.
+/// How many slots a name may have on checks that are not configured here.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Share {
+pub(super) struct SlotQuota {
     /// In any case so many.
     least: usize,
     /// Checks configured here now, and at most so far.
@@ -21,7 +21,7 @@ pub(super) struct Share {
     most_configured: usize,
 }
 
-impl Share {
+impl SlotQuota {
     pub(super) const fn at_least(least: usize) -> Self {
         Self {
             least,
@@ -59,7 +59,7 @@ impl Share {
             return false;
         }
         let node = delta.actor.node;
-        let held: usize = arena.logs().lives(node).map(|log| log.len as usize).sum();
+        let held: usize = arena.logs().of_node(node).map(|log| log.len as usize).sum();
         if held + delta.slots.len() <= share {
             return false;
         }
@@ -78,9 +78,9 @@ impl Share {
     }
 }
 
-/// Words of one name on checks that are not configured here.
+/// Slots of one name on checks that are not configured here.
 pub(super) fn foreign(arena: &Arena, node: NodeId) -> usize {
-    let lives = arena.logs().lives(node);
+    let lives = arena.logs().of_node(node);
     lives.map(|log| log.foreign as usize).sum()
 }
 

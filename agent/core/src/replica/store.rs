@@ -1,4 +1,4 @@
-//! The replicated map: every actor's latest word on every check.
+//! The replicated map: every actor's latest record on every check.
 //!
 //! Only an actor writes its own slots, one sequence number per change, so what
 //! an actor's log looks like at a sequence number is the same wherever it is
@@ -13,11 +13,11 @@ use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arena::Arena;
-use super::cells::{NIL, Word, put_actor};
-use super::delta::{Answer, LAST, Request};
+use super::cells::{AuthoredSlot, NIL, put_actor};
+use super::delta::{LAST, PullReply, PullRequest};
 use super::floors::Floors;
 use super::join::{self, Applied, Terms};
-use super::share::{Share, foreign};
+use super::share::{SlotQuota, foreign};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
@@ -27,10 +27,10 @@ pub struct Store {
     me: Actor,
     arena: Arena,
     floors: Floors,
-    share: Share,
+    share: SlotQuota,
     /// Up to this number somebody has fetched this node's own log.
     fetched: u64,
-    /// Whose words this node's own overtook since they were last taken.
+    /// Whose slots this node's own overtook since they were last taken.
     overtaken: BTreeSet<NodeId>,
     /// Greatest term that is plausible now.
     term_max: u64,
@@ -45,7 +45,7 @@ impl Store {
             me,
             arena: Arena::new(mutations),
             floors: Floors::default(),
-            share: Share::at_least(limits::FOREIGN_LEAST),
+            share: SlotQuota::at_least(limits::FOREIGN_LEAST),
             fetched: 0,
             overtaken: BTreeSet::new(),
             term_max: u64::MAX,
@@ -53,10 +53,10 @@ impl Store {
         }
     }
 
-    /// The same, where a name may have so many words in any case on checks that nobody
+    /// The same, where a name may have so many slots in any case on checks that nobody
     /// configures here.
     pub(super) const fn with_foreign_least(mut self, least: usize) -> Self {
-        self.share = Share::at_least(least);
+        self.share = SlotQuota::at_least(least);
         self
     }
 
@@ -115,33 +115,33 @@ impl Store {
         self.arena.len() == 0
     }
 
-    /// How many checks this actor has the winning word on.
+    /// How many checks this actor has the winning slot on.
     #[must_use]
     pub fn wins(&self, actor: Actor) -> u32 {
         let log = self.arena.logs().get(actor);
         log.map_or(0, |log| self.arena.log(log).wins)
     }
 
-    /// The winning word on a check: the greatest by term, priority, actor and
+    /// The winning slot on a check: the greatest by term, priority, actor and
     /// sequence number.
     #[must_use]
-    pub fn winner(&self, check: CheckId) -> Option<Word> {
+    pub fn winner(&self, check: CheckId) -> Option<AuthoredSlot> {
         let known = self.arena.check(check)?;
-        (known.winner != NIL).then(|| self.arena.word(known.winner))
+        (known.winner != NIL).then(|| self.arena.authored(known.winner))
     }
 
-    /// The word on a check that counts where these actors live. Nobody dead or
+    /// The slot on a check that counts where these actors live. Nobody dead or
     /// departed has the last word: a living one's live measurement counts before
     /// it, though at a lower term. Whoever measures overtakes the winner with its
     /// next outcome, and then this is the winner as well.
     #[must_use]
-    pub fn reading(&self, check: CheckId, lives: impl Fn(Actor) -> bool) -> Option<Word> {
+    pub fn reading(&self, check: CheckId, lives: impl Fn(Actor) -> bool) -> Option<AuthoredSlot> {
         let arena = &self.arena;
         let known = arena.check(check)?;
         if known.winner == NIL {
             return None;
         }
-        let winner = arena.word(known.winner);
+        let winner = arena.authored(known.winner);
         if lives(winner.actor) || self.mutations.on(Mutation::DeadOutrankTheLiving) {
             return Some(winner);
         }
@@ -151,7 +151,7 @@ impl Store {
         };
         let measured = arena.chain(known.chain).filter(measures);
         let best = measured.max_by_key(|&at| arena.rank(at));
-        Some(best.map_or(winner, |best| arena.word(best)))
+        Some(best.map_or(winner, |best| arena.authored(best)))
     }
 
     /// These checks will be looked at, see [`prefetch`](crate::prefetch).
@@ -159,11 +159,11 @@ impl Store {
         self.arena.prefetch(checks);
     }
 
-    /// All words on a check, in no order that means anything.
-    pub fn words(&self, check: CheckId) -> impl Iterator<Item = Word> + '_ {
+    /// All slots on a check, in no order that means anything.
+    pub fn slots_on(&self, check: CheckId) -> impl Iterator<Item = AuthoredSlot> + '_ {
         let known = self.arena.check(check);
         let chain = self.arena.chain(known.map_or(NIL, |known| known.chain));
-        chain.map(|cell| self.arena.word(cell))
+        chain.map(|cell| self.arena.authored(cell))
     }
 
     /// Who has said of a check that it cannot or will not probe it. Most checks
@@ -177,22 +177,22 @@ impl Store {
         decline.map(|cell| self.arena.log(cell.log).actor)
     }
 
-    /// This actor's word on a check.
+    /// This actor's slot on a check.
     #[must_use]
-    pub fn word_of(&self, actor: Actor, check: CheckId) -> Option<Slot> {
+    pub fn slot_of(&self, actor: Actor, check: CheckId) -> Option<Slot> {
         let log = self.arena.logs().get(actor)?;
         let cell = self.arena.find(self.arena.check(check)?, log)?;
         Some(self.arena.slot(cell))
     }
 
-    /// All words of an actor, oldest first.
-    pub fn words_by(&self, actor: Actor) -> impl Iterator<Item = Slot> + '_ {
+    /// All slots of an actor, oldest first.
+    pub fn slots_by(&self, actor: Actor) -> impl Iterator<Item = Slot> + '_ {
         let log = self.arena.logs().get(actor).into_iter();
         let cells = log.flat_map(|log| self.arena.oldest_first(log));
         cells.map(|cell| self.arena.slot(cell))
     }
 
-    /// Writes this node's own word: over its own winner at the same term, over
+    /// Writes this node's own slot: over its own winner at the same term, over
     /// another's one higher.
     pub fn write(&mut self, check: CheckId, priority: u64, value: Value) -> Head {
         let arena = &mut self.arena;
@@ -227,13 +227,13 @@ impl Store {
         arena.append(me, at, slot)
     }
 
-    /// Those whose words this node's own overtook: until they hear of it they go
+    /// Those whose slots this node's own overtook: until they hear of it they go
     /// on probing.
     pub(super) fn take_overtaken(&mut self) -> BTreeSet<NodeId> {
         core::mem::take(&mut self.overtaken)
     }
 
-    /// Up to this number somebody has fetched this node's own log: its words are
+    /// Up to this number somebody has fetched this node's own log: its slots are
     /// on their way through the POP.
     #[must_use]
     pub const fn fetched(&self) -> u64 {
@@ -246,8 +246,8 @@ impl Store {
     }
 
     /// Says that this node has stopped probing a check: its own term and value
-    /// again, with the flag, and who goes on. Nothing happens if it has no word on the check,
-    /// or a word that says as much already.
+    /// again, with the flag, and who goes on. Nothing happens if it has no slot on the check,
+    /// or a slot that says as much already.
     pub fn release(
         &mut self,
         check: CheckId,
@@ -255,7 +255,7 @@ impl Store {
         declined: bool,
         successor: Option<NodeId>,
     ) -> Option<Head> {
-        let mut slot = self.word_of(self.me, check)?;
+        let mut slot = self.slot_of(self.me, check)?;
         let hold = if declined {
             Hold::Declined
         } else {
@@ -268,16 +268,16 @@ impl Store {
         slot.value.contrary = contrary;
         slot.value.confirmed_by = successor.unwrap_or(self.me.node);
         if self.mutations.on(Mutation::ReleaseWinsTerm) {
-            slot.term = self.winner(check).map_or(0, |word| word.slot.term) + 1;
+            slot.term = self.winner(check).map_or(0, |authored| authored.slot.term) + 1;
         }
         Some(self.rewrite(slot))
     }
 
-    /// Declines a check with a word of its own even if there was none, so that
+    /// Declines a check with a slot of its own even if there was none, so that
     /// others know not to wait for this node. It does not raise the term: it
-    /// competes only as far as an earlier word of this node did.
+    /// competes only as far as an earlier slot of this node did.
     pub fn decline(&mut self, check: CheckId, priority: u64, value: Value) -> Option<Head> {
-        if self.word_of(self.me, check).is_some() {
+        if self.slot_of(self.me, check).is_some() {
             return self.release(check, value.contrary, true, None);
         }
         Some(self.rewrite(Slot {
@@ -336,18 +336,18 @@ impl Store {
     pub fn raise_floor(&mut self, node: NodeId, epoch: u64) -> usize {
         let epoch = self.floors.raise(node, epoch);
         let me = self.me;
-        self.drop_lives(node, |actor| actor.epoch < epoch && actor != me)
+        self.drop_actors(node, |actor| actor.epoch < epoch && actor != me)
     }
 
     /// Forgets all that a node wrote in all its lives, and takes nothing of it any
     /// more until it is unbarred. Its floor goes too.
     pub(super) fn bar(&mut self, node: NodeId) {
-        self.drop_lives(node, |_| true);
+        self.drop_actors(node, |_| true);
         self.floors.bar(node);
     }
 
-    fn drop_lives(&mut self, node: NodeId, which: impl Fn(Actor) -> bool) -> usize {
-        let lives = self.arena.logs().lives(node);
+    fn drop_actors(&mut self, node: NodeId, which: impl Fn(Actor) -> bool) -> usize {
+        let lives = self.arena.logs().of_node(node);
         let gone: Vec<Actor> = lives
             .map(|log| log.actor)
             .filter(|&actor| which(actor))
@@ -361,7 +361,7 @@ impl Store {
     /// From now on this node writes as another life of itself. Its live slots
     /// are written anew; what it wrote so far stays, as a departed life's.
     pub fn become_actor(&mut self, me: Actor) {
-        let mine: Vec<Slot> = self.words_by(self.me).collect();
+        let mine: Vec<Slot> = self.slots_by(self.me).collect();
         self.me = me;
         self.fetched = 0;
         for slot in mine {
@@ -377,7 +377,7 @@ impl Store {
         }
     }
 
-    /// Takes the checks whose words changed since the last call, each once.
+    /// Takes the checks whose slots changed since the last call, each once.
     pub fn take_changed(&mut self) -> Vec<CheckId> {
         self.arena.take_changed()
     }
@@ -389,14 +389,14 @@ impl Store {
         }
     }
 
-    /// Words of one name on checks that are not configured here.
+    /// Slots of one name on checks that are not configured here.
     #[must_use]
     pub fn foreign(&self, node: NodeId) -> usize {
         foreign(&self.arena, node)
     }
 
-    /// How many words a name may have.
-    pub(super) const fn share(&self) -> &Share {
+    /// How many slots a name may have.
+    pub(super) const fn share(&self) -> &SlotQuota {
         &self.share
     }
 
@@ -422,7 +422,7 @@ impl Store {
     /// Answers a pull: the claims, and within the range also the actors that
     /// the requester does not know.
     #[must_use]
-    pub fn answer(&self, requester: Actor, claims: &[Claim], cover: Option<Cover>) -> Answer {
+    pub fn answer(&self, requester: Actor, claims: &[Claim], cover: Option<Cover>) -> PullReply {
         self.request(requester, claims, cover).answer()
     }
 
@@ -432,8 +432,8 @@ impl Store {
         requester: Actor,
         claims: &'a [Claim],
         cover: Option<Cover>,
-    ) -> Request<'a> {
-        Request {
+    ) -> PullRequest<'a> {
+        PullRequest {
             arena: &self.arena,
             floors: &self.floors,
             me: self.me,

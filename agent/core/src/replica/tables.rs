@@ -44,9 +44,9 @@ impl Logs {
     }
 
     /// Those of all lives of a node.
-    pub(super) fn lives(&self, node: NodeId) -> impl Iterator<Item = &Log> {
-        let life = |epoch, boot| Actor { node, epoch, boot };
-        self.within(life(0, 0)..=life(u64::MAX, u64::MAX))
+    pub(super) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Log> {
+        let actor = |epoch, boot| Actor { node, epoch, boot };
+        self.within(actor(0, 0)..=actor(u64::MAX, u64::MAX))
     }
 
     /// The log of this actor, new if need be.
@@ -85,16 +85,16 @@ impl Logs {
     }
 }
 
-/// The checks that somebody has a word on, and those that are configured here.
+/// The checks that somebody has a slot on, and those that are configured here.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Checks {
+pub(super) struct CheckCells {
     all: Vec<CheckCell>,
     by_id: HashMap<CheckId, u32, BuildHasherDefault<CheckHasher>>,
     free: Vec<u32>,
     changed: Vec<u32>,
 }
 
-impl Checks {
+impl CheckCells {
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
@@ -114,7 +114,7 @@ impl Checks {
         at
     }
 
-    /// The words on it changed.
+    /// The slots on it changed.
     pub(super) fn note_changed(&mut self, at: u32) {
         let check = &mut self.all[at as usize];
         if !check.changed {
@@ -123,7 +123,7 @@ impl Checks {
         }
     }
 
-    /// Those whose words changed since the last call, each once.
+    /// Those whose slots changed since the last call, each once.
     pub(super) fn take_changed(&mut self) -> Vec<CheckId> {
         let changed = core::mem::take(&mut self.changed);
         let mut ids = Vec::with_capacity(changed.len());
@@ -135,7 +135,7 @@ impl Checks {
         ids
     }
 
-    /// Forgets a check that nobody has a word on, and that is not configured here.
+    /// Forgets a check that nobody has a slot on, and that is not configured here.
     pub(super) fn forget_unused(&mut self, at: u32) {
         let check = &self.all[at as usize];
         if check.chain == NIL && !check.configured && !check.changed {
@@ -231,7 +231,7 @@ macro_rules! by_number {
 }
 
 by_number!(Logs, Log);
-by_number!(Checks, CheckCell);
+by_number!(CheckCells, CheckCell);
 by_number!(Cells, Cell);
 
 fn put<T>(all: &mut Vec<T>, free: &mut Vec<u32>, row: T) -> u32 {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use watchfire_wire::message::replica::{Delta, Hold, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
-use super::delta::{Answer, FIRST, LAST, cover};
+use super::delta::{FIRST, LAST, PullReply, cover};
 use super::{Applied, Collect, Store};
 use crate::mutations::Mutations;
 use crate::rng::Rng;
@@ -34,7 +34,7 @@ fn value(n: u64) -> Value {
     }
 }
 
-fn ask(from: &Store, to: &Store) -> Answer {
+fn ask(from: &Store, to: &Store) -> PullReply {
     let (claims, _) = from.claims_from(FIRST, usize::MAX);
     to.answer(from.me(), &claims, Some(cover(FIRST, LAST)))
 }
@@ -71,19 +71,19 @@ fn assert_consistent(store: &Store) {
     assert_eq!(fresh.digest(), store.digest(), "the digest went astray");
     assert_eq!(fresh.len(), store.len());
     for (actor, _) in store.claims() {
-        let seqs: Vec<u64> = store.words_by(actor).map(|slot| slot.seq).collect();
+        let seqs: Vec<u64> = store.slots_by(actor).map(|slot| slot.seq).collect();
         assert!(seqs.is_sorted() && seqs.windows(2).all(|w| w[0] < w[1]));
         assert_eq!(store.wins(actor), fresh.wins(actor));
-        for slot in store.words_by(actor) {
-            let best = store.words(slot.check).max_by_key(|word| {
-                let slot = word.slot;
-                (slot.term, slot.priority, word.actor, slot.seq)
+        for slot in store.slots_by(actor) {
+            let best = store.slots_on(slot.check).max_by_key(|authored| {
+                let slot = authored.slot;
+                (slot.term, slot.priority, authored.actor, slot.seq)
             });
             assert_eq!(store.winner(slot.check), best);
             let mut declined: Vec<Actor> = store
-                .words(slot.check)
-                .filter(|word| word.slot.hold == Hold::Declined)
-                .map(|word| word.actor)
+                .slots_on(slot.check)
+                .filter(|authored| authored.slot.hold == Hold::Declined)
+                .map(|authored| authored.actor)
                 .collect();
             let mut decliners: Vec<Actor> = store.decliners(slot.check).collect();
             declined.sort_unstable();

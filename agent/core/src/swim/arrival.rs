@@ -5,11 +5,11 @@ use core::net::SocketAddr;
 use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::detection::relay::Request;
-use super::detection::{Answered, answer};
+use super::detection::relay::PingRequest;
+use super::detection::{Acked, answer};
 use super::identity::admit::Proof;
 use super::members::apply::Delivery;
-use super::members::{PARTS, View};
+use super::members::{PARTS, ViewDigest};
 use super::output::Output;
 use super::router::Router;
 use super::views;
@@ -87,7 +87,7 @@ impl Router {
                 }
             }
             ArchivedSwim::Roster => {
-                if self.members.living_life(sender).is_some() {
+                if self.members.living_actor(sender).is_some() {
                     self.hear_all(now, from.home(), rumors, Delivery::Record, out);
                 }
             }
@@ -107,7 +107,7 @@ impl Router {
         out: &mut Vec<Output>,
     ) {
         let (sender, addr) = (from.actor, from.addr);
-        let is_member_at_home = from.is_home && self.members.living_life(sender).is_some();
+        let is_member_at_home = from.is_home && self.members.living_actor(sender).is_some();
         let mut it = self.parts(now, out);
         match body {
             ArchivedSwim::Ping {
@@ -131,14 +131,14 @@ impl Router {
                     return self.rival_answered(now, sender, seq, out);
                 }
                 let answered = it.detector.acked(&mut it.outbox, sender, seq);
-                if answered == Answered::Round && from.is_home {
+                if answered == Acked::Round && from.is_home {
                     out.push(Output::PeerClock {
                         node: sender.node,
                         wall_ms: wall_ms.to_native(),
                         synchronised: *synchronised,
                     });
                 }
-                if answered != Answered::Nothing {
+                if answered != Acked::Nothing {
                     self.detector.roll_calls.answered(sender);
                     self.lift(now, sender, out);
                 }
@@ -150,7 +150,7 @@ impl Router {
                 window_us,
                 ..
             } if is_member_at_home => {
-                let request = Request {
+                let request = PingRequest {
                     asker: sender,
                     asker_addr: addr,
                     seq: seq.to_native(),
@@ -170,7 +170,7 @@ impl Router {
                 for (part, sent) in theirs.iter_mut().zip(parts.iter()) {
                     *part = sent.to_native();
                 }
-                views::answer(&mut it.outbox, addr, &View::of(theirs), *answer);
+                views::answer(&mut it.outbox, addr, &ViewDigest::of(theirs), *answer);
             }
             _ => {}
         }
@@ -179,7 +179,7 @@ impl Router {
     /// A ping or an ack carried its sender's digests; from elsewhere than its
     /// own address they may be old ones.
     fn compare(&mut self, now: Time, from: Sender, digest: u64, view: u64, out: &mut Vec<Output>) {
-        if from.is_home && self.members.living_life(from.actor).is_some() {
+        if from.is_home && self.members.living_actor(from.actor).is_some() {
             out.push(Output::PeerDigest {
                 actor: from.actor,
                 digest,

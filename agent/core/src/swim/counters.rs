@@ -55,7 +55,7 @@ crate::counters::counters! {
         /// Joins and rumors refused because the POP is full.
         pub crowded: u64,
         /// Messages of actors that are no members, left unanswered.
-        pub strangers: u64,
+        pub non_member_messages: u64,
         /// Rumors that cannot be true: absurd epochs, names that do not fit the id.
         pub rumors_refused: u64,
         /// Ping requests of others refused because too many were under way.

@@ -5,7 +5,7 @@
 //! clock or blocks. Whoever drives it passes the time and carries out the
 //! [`Output`]s.
 //!
-//! [`Swim`] is the front of four machines:
+//! [`Membership`] is the front of four machines:
 //!
 //! | folder | what it answers |
 //! | --- | --- |
@@ -52,7 +52,7 @@ pub use self::counters::SwimCounters;
 use self::detection::Detector;
 use self::dissemination::Dissemination;
 use self::identity::Identity;
-use self::identity::admit::Door;
+use self::identity::admit::Admission;
 use self::identity::join::Joining;
 use self::identity::leave::Presence;
 use self::identity::rival::Rivals;
@@ -68,13 +68,13 @@ use crate::rng::Rng;
 
 /// The membership of one node.
 #[derive(Clone, Debug)]
-pub struct Swim {
+pub struct Membership {
     router: Router,
     /// When it should be called next.
     due: Time,
 }
 
-impl Swim {
+impl Membership {
     /// The membership of a node that starts now and knows only its seeds. The
     /// profile's address is the one that others reach it at. The first
     /// [`tick`](Self::tick) is due at once.
@@ -97,7 +97,7 @@ impl Swim {
             identity: Identity {
                 joining: Joining::new(seeds, profile.addr, now, &mut rng),
                 presence: Presence::Here,
-                door: Door::new(rng.bytes()),
+                door: Admission::new(rng.bytes()),
                 rivals: Rivals::new(now),
             },
             own: Own::new(me, profile),
@@ -227,7 +227,7 @@ impl Swim {
     /// The sender is a living member, in its present life.
     #[must_use]
     pub fn is_living(&self, actor: Actor) -> bool {
-        self.router.members.living_life(actor).is_some()
+        self.router.members.living_actor(actor).is_some()
     }
 
     /// This node has been admitted, or is alone because it has no seeds.

@@ -57,7 +57,7 @@ pub enum Output {
     },
     /// The POP remembers this node's name at an epoch not below its own: it
     /// must take one of at least this, write it to disk, and tell membership
-    /// by [`take_epoch`](super::Swim::take_epoch).
+    /// by [`take_epoch`](super::Membership::take_epoch).
     EpochNeeded(u64),
     /// Another live process bears this node's name, and this one must go. It
     /// is silent from here on, without a goodbye.
@@ -67,6 +67,6 @@ pub enum Output {
         /// Who it is.
         actor: Actor,
     },
-    /// The goodbye that [`leave`](super::Swim::leave) began is out.
+    /// The goodbye that [`leave`](super::Membership::leave) began is out.
     Departed,
 }

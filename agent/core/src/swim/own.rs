@@ -124,7 +124,7 @@ impl Own {
         let age = order(about, self.actor);
         if about.boot == self.actor.boot {
             return match age {
-                Ordering::Equal => self.react_to_this_life(incarnation, news, is_leaving),
+                Ordering::Equal => self.react_to_this_actor(incarnation, news, is_leaving),
                 // News of a life that this process has left behind.
                 Ordering::Less => Reaction::Correct,
                 Ordering::Greater => Reaction::Rise { above: about.epoch },
@@ -150,7 +150,7 @@ impl Own {
         }
     }
 
-    fn react_to_this_life(
+    fn react_to_this_actor(
         &self,
         incarnation: u32,
         news: &ArchivedNews,

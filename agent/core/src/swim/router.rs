@@ -19,7 +19,7 @@ use super::identity::Identity;
 use super::identity::leave::Presence;
 use super::limits::{DISPUTED, LATE_SUSPICION_MAX, SWEEP};
 use super::members::Members;
-use super::members::apply::{self, Delivery, Told, Update};
+use super::members::apply::{self, Audience, Delivery, Update};
 use super::members::member::{Belief, State};
 use super::members::merge::order;
 use super::members::suspicion::Suspicion;
@@ -193,15 +193,15 @@ impl Router {
     fn apply(&mut self, now: Time, update: &Update<'_>, out: &mut Vec<Output>) -> bool {
         let (members, mut ctx) = self.books(now, out);
         match apply::apply(members, &mut ctx, update) {
-            Told::Nobody => {}
-            Told::Riding(rumor) => self.news.tell(rumor),
-            Told::Pushed(rumor) => self.news.announce(rumor),
-            Told::PushedFirst(rumor) => self.news.announce_first(rumor),
-            Told::Itself(addr, rumor) => {
+            Audience::Nobody => {}
+            Audience::Riding(rumor) => self.news.tell(rumor),
+            Audience::Pushed(rumor) => self.news.announce(rumor),
+            Audience::PushedFirst(rumor) => self.news.announce_first(rumor),
+            Audience::Itself(addr, rumor) => {
                 let outbox = &mut self.parts(now, out).outbox;
                 outbox.send_rumor(Class::Retry, addr, rumor);
             }
-            Told::Disputed => return true,
+            Audience::Disputed => return true,
         }
         false
     }
@@ -371,7 +371,7 @@ impl Router {
     /// This node's own finding: the member did not answer. The suspect hears of
     /// it first.
     pub(super) fn accuse(&mut self, now: Time, suspect: Actor, out: &mut Vec<Output>) {
-        let Some(member) = self.members.living_life(suspect) else {
+        let Some(member) = self.members.living_actor(suspect) else {
             return;
         };
         let (incarnation, addr, by) = (member.incarnation, member.addr, self.own.node());

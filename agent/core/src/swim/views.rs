@@ -10,7 +10,7 @@ use watchfire_wire::message::swim::{Rumor, Swim as Body};
 
 use super::dissemination::pack::pack;
 use super::limits::{ROSTER_DATAGRAMS, ROSTER_DATAGRAMS_BUSY, VIEW_GAP, VIEW_GAP_BUSY};
-use super::members::View;
+use super::members::ViewDigest;
 use super::outbox::Outbox;
 use super::output::Output;
 use crate::budget::Class;
@@ -32,7 +32,12 @@ pub(crate) fn compare(outbox: &mut Outbox<'_>, addr: SocketAddr, digest: u64) {
 
 /// A living member sent its view: it gets the parts that differ, and sees
 /// this node's own unless that was what it answered.
-pub(crate) fn answer(outbox: &mut Outbox<'_>, addr: SocketAddr, theirs: &View, is_answer: bool) {
+pub(crate) fn answer(
+    outbox: &mut Outbox<'_>,
+    addr: SocketAddr,
+    theirs: &ViewDigest,
+    is_answer: bool,
+) {
     let (me, ours) = (outbox.own.node(), outbox.members.view());
     let members = outbox.members.all();
     let differing = members.filter(|member| ours.differs(theirs, member.id()));

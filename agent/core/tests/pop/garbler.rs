@@ -1,11 +1,11 @@
-//! A member with a fault: what it sends is authentic and a packet, and some of its words
+//! A member with a fault: what it sends is authentic and a packet, and some of its slots
 //! are anything.
 
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, TAG_BYTES, Unsealed};
 use watchfire_wire::message::access;
 
-/// Words of others' that it knows.
+/// Slots of others' that it knows.
 const KNOWN: usize = 256;
 
 /// Most changes leave no packet; it tries so often to make one.
@@ -64,24 +64,24 @@ impl Garbler {
     fn change(&mut self, body: &mut [u8]) {
         let width = 1 << self.rng.below(4);
         let at = self.rng.below(body.len() / width) * width;
-        let word = match self.rng.below(3) {
+        let authored = match self.rng.below(3) {
             0 => self.rng.u64(),
             1 => self.rng.below(300) as u64,
             _ => self.known[self.rng.below(self.known.len())],
         };
-        body[at..at + width].copy_from_slice(&word.to_le_bytes()[..width]);
+        body[at..at + width].copy_from_slice(&authored.to_le_bytes()[..width]);
     }
 
     /// Names, epochs and numbers of others say more than numbers by chance.
     fn learn(&mut self, bytes: &[u8]) {
         let words = (bytes.len() - TAG_BYTES) / 8;
         let at = self.rng.below(words) * 8;
-        let word = u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let authored = u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         if self.known.len() < KNOWN {
-            self.known.push(word);
+            self.known.push(authored);
         } else {
             let place = self.rng.below(KNOWN);
-            self.known[place] = word;
+            self.known[place] = authored;
         }
     }
 }

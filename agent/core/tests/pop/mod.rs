@@ -17,7 +17,7 @@ use watchfire_core::io::{
     BulkEvent, CheckMeta, ConnId, Event, Input, Output, Published, ReportKind,
 };
 use watchfire_core::node::{Node, NodeConfig};
-use watchfire_core::overrides::{Decided, Decision, Kept, Op, Request};
+use watchfire_core::overrides::{Decided, Decision, DecisionRequest, KeptOverrides, Op};
 use watchfire_core::rng::Rng;
 use watchfire_testkit::{CutLinks, EventQueue};
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, TAG_BYTES};
@@ -42,7 +42,7 @@ pub struct Pop {
     /// Hosts whose probe threads tell of nothing.
     pub stuck: BTreeSet<usize>,
     /// Everything that replication says is lost; membership is not.
-    pub words_lost: bool,
+    pub slots_lost: bool,
     pub garbler: garbler::Garbler,
     /// What is started, whether or not it measures anything.
     pub tries: Vec<Probed>,
@@ -75,7 +75,7 @@ pub struct Host {
     pub conflict: bool,
     pub epoch: u64,
     /// What is on its disk.
-    pub kept: Kept,
+    pub kept: KeptOverrides,
     /// What operators' decisions make of names.
     pub forced: BTreeMap<String, Arc<Decision>>,
     /// Its wall clock is off by this.
@@ -149,7 +149,7 @@ impl Pop {
             blind: BTreeSet::new(),
             unmeasurable: BTreeSet::new(),
             stuck: BTreeSet::new(),
-            words_lost: false,
+            slots_lost: false,
             garbler: garbler::Garbler::default(),
             tries: Vec::new(),
             probes: Vec::new(),
@@ -251,7 +251,7 @@ impl Pop {
     /// An operator decides at a host.
     pub fn decide(&mut self, host: usize, op: Op, names: &[&str], lasts: Option<u64>) -> Decided {
         let now = self.now;
-        let request = Request {
+        let request = DecisionRequest {
             op,
             names: names.iter().map(|name| Arc::from(*name)).collect(),
             for_ms: lasts,
@@ -373,7 +373,7 @@ impl Pop {
                     self.bytes += bytes.len() as u64 + 28;
                     let to = host_of(to);
                     let lost = self.rng.below(100) < self.loss_percent
-                        || self.words_lost && is_a_word(&bytes);
+                        || self.slots_lost && is_a_word(&bytes);
                     if !lost && to < self.hosts.len() && !self.links.is_cut(host, to) {
                         let bytes = self.garbler.turn(host, bytes);
                         let delay = Duration::from_micros(80 + self.rng.below(40) as u64);
@@ -428,7 +428,7 @@ impl Pop {
                     prober.expect("attended while probing").attend = true;
                 }
                 // Nobody asks here.
-                Output::Looked { .. } => {}
+                Output::Queried { .. } => {}
                 Output::Ask { check, ask } => {
                     let start = self.hosts[host].starts;
                     let event = Happening::Opinion {
@@ -500,7 +500,7 @@ impl Host {
             left: false,
             conflict: false,
             epoch: 0,
-            kept: Kept::default(),
+            kept: KeptOverrides::default(),
             forced: BTreeMap::new(),
             wall_off_ms: 0,
             starts: 0,

@@ -76,7 +76,7 @@ impl Bed {
             checks: checks.collect(),
             called: ports.iter().map(|port| port.to_string().into()).collect(),
         };
-        let checks = Checks::Several(Arc::new(several));
+        let checks = OriginChecks::Several(Arc::new(several));
         origins.names.insert(name.into(), checks);
         self.take(origins);
     }

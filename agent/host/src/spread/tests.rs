@@ -12,7 +12,7 @@ const C: [u8; 4] = [192, 0, 2, 3];
 struct Bed {
     spreads: Spreads,
     spec: Arc<CheckSpec>,
-    told: Vec<Probing>,
+    told: Vec<ProbeEffect>,
 }
 
 impl Bed {
@@ -42,13 +42,13 @@ impl Bed {
         Arc::new(self.spec.at_all(&addresses).build().unwrap())
     }
 
-    fn tell(&mut self, what: Probing) -> Option<Report> {
+    fn tell(&mut self, what: ProbeEffect) -> Option<Report> {
         let told = &mut self.told;
         self.spreads.tell(what, |what| told.push(what))
     }
 
     fn start(&mut self, generation: u32, inherited: Option<Verdict>) {
-        let start = Probing::Start {
+        let start = ProbeEffect::Start {
             check: self.spec.id(),
             spec: Arc::clone(&self.spec),
             tenant: Tenant::NOBODY,
@@ -65,7 +65,7 @@ impl Bed {
 
     fn moves(&mut self, at: &[[u8; 4]]) -> Option<(Verdict, Reason)> {
         self.spec = self.at(at);
-        let report = self.tell(Probing::Retarget {
+        let report = self.tell(ProbeEffect::Retarget {
             check: self.spec.id(),
             spec: Arc::clone(&self.spec),
             tenant: Tenant::NOBODY,
@@ -107,8 +107,10 @@ impl Bed {
     /// Addresses at which probing starts or stops since the last time.
     fn changes(&mut self) -> (usize, usize) {
         let told = std::mem::take(&mut self.told);
-        let starts = told.iter().filter(|it| matches!(it, Probing::Start { .. }));
-        let stops = told.iter().filter(|it| matches!(it, Probing::Stop(_)));
+        let starts = told
+            .iter()
+            .filter(|it| matches!(it, ProbeEffect::Start { .. }));
+        let stops = told.iter().filter(|it| matches!(it, ProbeEffect::Stop(_)));
         (starts.count(), stops.count())
     }
 }
@@ -138,9 +140,9 @@ fn each_address_is_probed_and_all_of_them_are_one_check() {
     // What an earlier start found is nobody's business.
     bed.start(2, None);
     assert_eq!(bed.finds(B, Verdict::Up), None);
-    bed.tell(Probing::Attend(bed.spec.id()));
+    bed.tell(ProbeEffect::Attend(bed.spec.id()));
     bed.changes();
-    bed.tell(Probing::Stop(bed.spec.id()));
+    bed.tell(ProbeEffect::Stop(bed.spec.id()));
     assert_eq!(bed.changes(), (0, 2));
     assert!(bed.spreads.whole.is_empty() && bed.spreads.checks.is_empty());
 
@@ -180,7 +182,7 @@ fn outcomes_in_a_row_decide_though_each_is_of_another_address() {
         bed.start(1, None);
         let probe = |bed: &mut Bed, passes: bool| {
             let inherited = bed.told.iter().rev().find_map(|told| match told {
-                Probing::Start { inherited, .. } => Some(*inherited),
+                ProbeEffect::Start { inherited, .. } => Some(*inherited),
                 _ => None,
             });
             let rule = bed.spec.rule;
@@ -256,7 +258,7 @@ fn a_question_is_answered_once_all_addresses_were_asked() {
         (any(), Outcome::Pass, silent, Vote::Pass),
     ] {
         let mut bed = Bed::new(addresses, &[A, B]);
-        let ask = Probing::Ask {
+        let ask = ProbeEffect::Ask {
             check: bed.spec.id(),
             spec: Arc::clone(&bed.spec),
             tenant: Tenant::NOBODY,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::finding::Finding;
 use crate::cli::answer::Failure;
-use crate::control::api::{self, Verb};
+use crate::control::api::{self, AdminCall};
 use crate::gossip::members::MemberStatus;
 use crate::gossip::status::Status;
 
@@ -19,7 +19,10 @@ fn silent_ms(members: usize) -> u64 {
 }
 
 pub(super) fn ask(socket: &Path) -> Result<Status, Failure> {
-    Ok(serde_json::from_value(api::ask(socket, &Verb::Status)?)?)
+    Ok(serde_json::from_value(api::ask(
+        socket,
+        &AdminCall::Status,
+    )?)?)
 }
 
 pub(super) fn in_short(status: &Status) -> String {

@@ -4,7 +4,7 @@
 
 use glob::{MatchOptions, Pattern};
 
-use super::origin::Origin;
+use super::origin::OriginDetail;
 
 /// See the module.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Filter {
         self.0.is_empty()
     }
 
-    pub(super) fn fits(&self, name: &str, origin: &Origin) -> bool {
+    pub(super) fn fits(&self, name: &str, origin: &OriginDetail) -> bool {
         self.0.iter().all(|word| match word {
             Word::Part(part) => name.contains(part.as_str()),
             Word::Named(pattern) => pattern.matches_with(name, MatchOptions::new()),
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn all_words_have_to_fit() {
-        let origin = Origin {
+        let origin = OriginDetail {
             verdict: TableVerdict::Down,
             flags: Flags::FORCED,
             reason: "bad_status".into(),

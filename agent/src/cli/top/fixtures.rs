@@ -2,7 +2,7 @@
 
 use watchfire_table::TableVerdict;
 
-use super::model::{Event, Key, Model, update};
+use super::model::{KeyPress, Model, UiEvent, update};
 use crate::control::screen::{Rows, Screen};
 use crate::gossip::glance::Glance;
 use crate::gossip::members::MemberStatus;
@@ -85,22 +85,25 @@ pub(super) fn three() -> Model {
         ("shop-1", Up, "edge-1"),
         ("shop-2", Down, "edge-2"),
     ];
-    after(Model::default(), Event::Screen(Box::new(screen(1, &rows))))
+    after(
+        Model::default(),
+        UiEvent::Screen(Box::new(screen(1, &rows))),
+    )
 }
 
-pub(super) fn after(model: Model, event: Event) -> Model {
+pub(super) fn after(model: Model, event: UiEvent) -> Model {
     update(model, event).0
 }
 
 pub(super) fn keys(mut model: Model, keys: &str) -> Model {
     for key in keys.chars() {
         let key = match key {
-            '\n' => Key::Enter,
-            '\t' => Key::Tab,
-            '\u{1b}' => Key::Escape,
-            c => Key::Char(c),
+            '\n' => KeyPress::Enter,
+            '\t' => KeyPress::Tab,
+            '\u{1b}' => KeyPress::Escape,
+            c => KeyPress::Char(c),
         };
-        model = after(model, Event::Key(key));
+        model = after(model, UiEvent::Key(key));
     }
     model
 }

@@ -22,12 +22,12 @@ use ratatui::backend::{Backend as _, TestBackend};
 use ratatui::crossterm::event::{self, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Terminal};
 
-use self::model::{Event, Key, Model, Want, update};
+use self::model::{KeyPress, Model, UiAction, UiEvent, update};
 use self::view::view;
 use super::answer::{Failure, print_json};
-use super::asking::Asking;
+use super::asking::AgentQuery;
 use super::why;
-use crate::control::api::{self, Verb, WhyAsked};
+use crate::control::api::{self, AdminCall, WhyAsked};
 use crate::control::screen::{Screen, ScreenAsked};
 use crate::gossip::why::Why;
 
@@ -52,12 +52,12 @@ pub(super) struct Options {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    asking: Asking,
+    asking: AgentQuery,
 }
 
 /// What wakes the loop.
 enum Wake {
-    Event(Event),
+    Event(UiEvent),
     /// Another size, or the like.
     Redraw,
     /// This process is to end.
@@ -81,7 +81,7 @@ impl Drop for Fall {
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let socket = options.asking.agent.socket()?;
     if options.asking.format.json {
-        let answer = api::ask(&socket, &Verb::Screen(ScreenAsked::default()))?;
+        let answer = api::ask(&socket, &AdminCall::Screen(ScreenAsked::default()))?;
         return print_json(&answer);
     }
     let is_screen = io::stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
@@ -136,8 +136,8 @@ fn show(
                     let (next, want) = update(model, event);
                     model = next;
                     match want {
-                        Some(Want::Quit) => return Ok(None),
-                        Some(Want::Story(name)) => tell(socket.to_owned(), name, sender)?,
+                        Some(UiAction::Quit) => return Ok(None),
+                        Some(UiAction::Story(name)) => tell(socket.to_owned(), name, sender)?,
                         None => {}
                     }
                 }
@@ -152,9 +152,9 @@ fn show(
 
 /// One frame, as text.
 fn once(socket: &Path) -> Result<(), Failure> {
-    let answer = api::ask(socket, &Verb::Screen(ScreenAsked::default()))?;
+    let answer = api::ask(socket, &AdminCall::Screen(ScreenAsked::default()))?;
     let screen: Screen = serde_json::from_value(answer)?;
-    let (model, _) = update(Model::default(), Event::Screen(Box::new(screen)));
+    let (model, _) = update(Model::default(), UiEvent::Screen(Box::new(screen)));
     let (wide, high) = match io::stdout().is_terminal() {
         true => ratatui::crossterm::terminal::size().unwrap_or(FRAME),
         false => FRAME,
@@ -177,7 +177,7 @@ fn follow(socket: &Path, sender: &Sender<Wake>) {
         ..ScreenAsked::default()
     };
     loop {
-        let answer = api::ask(socket, &Verb::Screen(asked.clone()));
+        let answer = api::ask(socket, &AdminCall::Screen(asked.clone()));
         let screen: Result<Screen, String> = match answer {
             Ok(answer) => serde_json::from_value(answer).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -188,11 +188,11 @@ fn follow(socket: &Path, sender: &Sender<Wake>) {
                 asked.version = screen.version;
                 asked.last = screen.last;
                 let pause = Duration::from_millis(screen.again_ms);
-                (Event::Screen(Box::new(screen)), pause)
+                (UiEvent::Screen(Box::new(screen)), pause)
             }
             Err(error) => {
                 let first = error.lines().next().unwrap_or_default();
-                (Event::Lost(first.to_owned()), AGAIN)
+                (UiEvent::Lost(first.to_owned()), AGAIN)
             }
         };
         if sender.send(Wake::Event(event)).is_err() {
@@ -209,14 +209,14 @@ fn tell(socket: PathBuf, name: String, sender: &Sender<Wake>) -> io::Result<()> 
             origin: name.clone(),
             at_ms: None,
         };
-        let lines = match api::ask(&socket, &Verb::Why(asked)) {
+        let lines = match api::ask(&socket, &AdminCall::Why(asked)) {
             Ok(answer) => match serde_json::from_value::<Why>(answer) {
                 Ok(why) => why::story(&why, why::Most::ALL),
                 Err(error) => vec![error.to_string()],
             },
             Err(error) => error.to_string().lines().map(str::to_owned).collect(),
         };
-        let _ = sender.send(Wake::Event(Event::Story(name, lines)));
+        let _ = sender.send(Wake::Event(UiEvent::Story(name, lines)));
     })
 }
 
@@ -224,7 +224,7 @@ fn read_keys(sender: &Sender<Wake>) {
     loop {
         let wake = match event::read() {
             Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => match key_of(key) {
-                Some(key) => Wake::Event(Event::Key(key)),
+                Some(key) => Wake::Event(UiEvent::Key(key)),
                 None => continue,
             },
             Ok(_) => Wake::Redraw,
@@ -237,25 +237,25 @@ fn read_keys(sender: &Sender<Wake>) {
     }
 }
 
-fn key_of(key: event::KeyEvent) -> Option<Key> {
+fn key_of(key: event::KeyEvent) -> Option<KeyPress> {
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return match key.code {
-            KeyCode::Char('c') => Some(Key::Interrupt),
+            KeyCode::Char('c') => Some(KeyPress::Interrupt),
             _ => None,
         };
     }
     Some(match key.code {
-        KeyCode::Up => Key::Up,
-        KeyCode::Down => Key::Down,
-        KeyCode::PageUp => Key::PageUp,
-        KeyCode::PageDown => Key::PageDown,
-        KeyCode::Home => Key::Home,
-        KeyCode::End => Key::End,
-        KeyCode::Tab => Key::Tab,
-        KeyCode::Enter => Key::Enter,
-        KeyCode::Esc => Key::Escape,
-        KeyCode::Backspace => Key::Backspace,
-        KeyCode::Char(c) => Key::Char(c),
+        KeyCode::Up => KeyPress::Up,
+        KeyCode::Down => KeyPress::Down,
+        KeyCode::PageUp => KeyPress::PageUp,
+        KeyCode::PageDown => KeyPress::PageDown,
+        KeyCode::Home => KeyPress::Home,
+        KeyCode::End => KeyPress::End,
+        KeyCode::Tab => KeyPress::Tab,
+        KeyCode::Enter => KeyPress::Enter,
+        KeyCode::Esc => KeyPress::Escape,
+        KeyCode::Backspace => KeyPress::Backspace,
+        KeyCode::Char(c) => KeyPress::Char(c),
         _ => return None,
     })
 }

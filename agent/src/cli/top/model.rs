@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::filter::Filter;
-use super::origin::Origin;
+use super::origin::OriginDetail;
 use crate::control::screen::Screen;
 use crate::gossip::glance::Glance;
 use crate::gossip::members::MemberStatus;
@@ -110,7 +110,7 @@ pub(super) struct Model {
     pub(super) now_ms: u64,
     pub(super) fresh: bool,
     pub(super) left_out: usize,
-    pub(super) origins: BTreeMap<String, Origin>,
+    pub(super) origins: BTreeMap<String, OriginDetail>,
     pub(super) events: VecDeque<Record>,
     life: String,
     pub(super) sort: Sort,
@@ -126,7 +126,7 @@ pub(super) struct Model {
 
 /// A key, whatever the terminal.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Key {
+pub(super) enum KeyPress {
     Up,
     Down,
     PageUp,
@@ -144,41 +144,41 @@ pub(super) enum Key {
 
 /// What happens.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum UiEvent {
     /// The agent answered.
     Screen(Box<Screen>),
     /// It did not.
     Lost(String),
     /// What became of an origin, by name.
     Story(String, Vec<String>),
-    Key(Key),
+    Key(KeyPress),
 }
 
 /// What is to be done.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Want {
+pub(super) enum UiAction {
     Quit,
     /// Ask what became of this origin.
     Story(String),
 }
 
 /// What an event makes of it.
-pub(super) fn update(mut model: Model, event: Event) -> (Model, Option<Want>) {
+pub(super) fn update(mut model: Model, event: UiEvent) -> (Model, Option<UiAction>) {
     match event {
-        Event::Screen(screen) => model.take(*screen),
-        Event::Lost(why) => {
+        UiEvent::Screen(screen) => model.take(*screen),
+        UiEvent::Lost(why) => {
             if !matches!(model.link, Link::Lost(..)) {
                 model.link = Link::Lost(model.now_ms, why);
             }
         }
-        Event::Story(name, lines) => {
+        UiEvent::Story(name, lines) => {
             if let Focus::Story(story) = &mut model.focus
                 && story.name == name
             {
                 story.lines = Some(lines);
             }
         }
-        Event::Key(key) => {
+        UiEvent::Key(key) => {
             let want = model.key(key);
             return (model, want);
         }
@@ -202,7 +202,7 @@ impl Model {
             self.life.clone_from(&screen.life);
         }
         for row in screen.origins.iter() {
-            let origin = Origin {
+            let origin = OriginDetail {
                 verdict: row.verdict,
                 flags: row.flags,
                 reason: row.reason.to_owned(),
@@ -249,7 +249,7 @@ impl Model {
             Pane::Members | Pane::Events => None,
         };
         let filter = Filter::of(&self.search);
-        let mut shown: Vec<(&String, &Origin)> = self
+        let mut shown: Vec<(&String, &OriginDetail)> = self
             .origins
             .iter()
             .filter(|(_, origin)| self.all || !filter.is_empty() || origin.is_in_trouble())
@@ -280,9 +280,9 @@ impl Model {
         }
     }
 
-    fn key(&mut self, key: Key) -> Option<Want> {
-        if key == Key::Interrupt {
-            return Some(Want::Quit);
+    fn key(&mut self, key: KeyPress) -> Option<UiAction> {
+        if key == KeyPress::Interrupt {
+            return Some(UiAction::Quit);
         }
         match &mut self.focus {
             Focus::Pane => self.pane_key(key),
@@ -293,10 +293,12 @@ impl Model {
             Focus::Story(story) => {
                 let last = story.lines.as_ref().map_or(0, Vec::len).saturating_sub(1);
                 match key {
-                    Key::Escape | Key::Enter | Key::Char('q') => self.focus = Focus::Pane,
-                    Key::Char('r') => {
+                    KeyPress::Escape | KeyPress::Enter | KeyPress::Char('q') => {
+                        self.focus = Focus::Pane
+                    }
+                    KeyPress::Char('r') => {
                         story.lines = None;
-                        return Some(Want::Story(story.name.clone()));
+                        return Some(UiAction::Story(story.name.clone()));
                     }
                     _ => story.at = moved(story.at, key, last),
                 }
@@ -309,43 +311,43 @@ impl Model {
         }
     }
 
-    fn pane_key(&mut self, key: Key) -> Option<Want> {
+    fn pane_key(&mut self, key: KeyPress) -> Option<UiAction> {
         match key {
-            Key::Char('q') => return Some(Want::Quit),
-            Key::Char('?' | 'h') => self.focus = Focus::Help,
-            Key::Char('/') => self.focus = Focus::Search,
-            Key::Char('s') => {
+            KeyPress::Char('q') => return Some(UiAction::Quit),
+            KeyPress::Char('?' | 'h') => self.focus = Focus::Help,
+            KeyPress::Char('/') => self.focus = Focus::Search,
+            KeyPress::Char('s') => {
                 self.sort = self.sort.next();
                 self.cursor = 0;
                 self.choose();
             }
-            Key::Char('a') => {
+            KeyPress::Char('a') => {
                 self.all = !self.all;
                 self.choose();
             }
-            Key::Escape => {
+            KeyPress::Escape => {
                 self.search.clear();
                 self.choose();
             }
-            Key::Tab => {
+            KeyPress::Tab => {
                 self.pane = self.pane.next();
                 self.cursor = 0;
             }
-            Key::Enter => return self.enter(),
+            KeyPress::Enter => return self.enter(),
             _ => self.cursor = moved(self.cursor, key, self.rows().saturating_sub(1)),
         }
         None
     }
 
-    fn type_key(&mut self, key: Key) {
+    fn type_key(&mut self, key: KeyPress) {
         match key {
-            Key::Enter => self.focus = Focus::Pane,
-            Key::Escape => {
+            KeyPress::Enter => self.focus = Focus::Pane,
+            KeyPress::Escape => {
                 self.focus = Focus::Pane;
                 self.search.clear();
             }
-            Key::Backspace => drop(self.search.pop()),
-            Key::Char(c) if self.search.chars().count() < SEARCH => self.search.push(c),
+            KeyPress::Backspace => drop(self.search.pop()),
+            KeyPress::Char(c) if self.search.chars().count() < SEARCH => self.search.push(c),
             _ => {}
         }
         self.pane = Pane::Origins;
@@ -354,7 +356,7 @@ impl Model {
     }
 
     /// Looks into what is under the cursor.
-    fn enter(&mut self) -> Option<Want> {
+    fn enter(&mut self) -> Option<UiAction> {
         let name = match self.pane {
             Pane::Origins => self.shown.get(self.cursor)?.clone(),
             Pane::Events => self.events.iter().rev().nth(self.cursor)?.origin.clone(),
@@ -371,7 +373,7 @@ impl Model {
             name: name.clone(),
             ..Story::default()
         });
-        Some(Want::Story(name))
+        Some(UiAction::Story(name))
     }
 
     /// Origins by verdict: unknown, up, down, draining.
@@ -394,15 +396,15 @@ impl Model {
 }
 
 /// Where a key leads among rows, of which this is the last.
-fn moved(at: usize, key: Key, last: usize) -> usize {
+fn moved(at: usize, key: KeyPress, last: usize) -> usize {
     const PAGE: usize = 10;
     let to = match key {
-        Key::Up | Key::Char('k') => at.saturating_sub(1),
-        Key::Down | Key::Char('j') => at + 1,
-        Key::PageUp => at.saturating_sub(PAGE),
-        Key::PageDown => at + PAGE,
-        Key::Home | Key::Char('g') => 0,
-        Key::End | Key::Char('G') => last,
+        KeyPress::Up | KeyPress::Char('k') => at.saturating_sub(1),
+        KeyPress::Down | KeyPress::Char('j') => at + 1,
+        KeyPress::PageUp => at.saturating_sub(PAGE),
+        KeyPress::PageDown => at + PAGE,
+        KeyPress::Home | KeyPress::Char('g') => 0,
+        KeyPress::End | KeyPress::Char('G') => last,
         _ => at,
     };
     to.min(last)
@@ -450,14 +452,14 @@ mod tests {
         let mut next = screen(2, &[("shop-1", Down, "edge-1")]);
         next.gone = vec!["shop-2".into()];
         next.events = vec![event("shop-1", "down")];
-        let model = after(model, Event::Screen(Box::new(next)));
+        let model = after(model, UiEvent::Screen(Box::new(next)));
         assert_eq!(model.shown, ["shop-1", "api-1"]);
         assert_eq!(model.shown[model.cursor], "api-1");
         assert_eq!(model.origins.len(), 2);
         // Another life tells all of it anew.
         let mut other = screen(1, &[("new", Up, "edge-1")]);
         other.life = "2".into();
-        let model = after(model, Event::Screen(Box::new(other)));
+        let model = after(model, UiEvent::Screen(Box::new(other)));
         assert_eq!((model.origins.len(), model.events.len()), (1, 0));
         assert_eq!(model.cursor, 0);
     }
@@ -471,28 +473,28 @@ mod tests {
 
     #[test]
     fn one_is_looked_into_and_left_again() {
-        let (model, want) = update(three(), Event::Key(Key::Enter));
-        assert_eq!(want, Some(Want::Story("shop-2".into())));
-        let late = Event::Story("other".into(), vec!["x".into()]);
+        let (model, want) = update(three(), UiEvent::Key(KeyPress::Enter));
+        assert_eq!(want, Some(UiAction::Story("shop-2".into())));
+        let late = UiEvent::Story("other".into(), vec!["x".into()]);
         let model = after(model, late);
         assert_eq!(story(&model).lines, None, "of another one");
-        let told = Event::Story("shop-2".into(), vec!["is down".into(); 30]);
+        let told = UiEvent::Story("shop-2".into(), vec!["is down".into(); 30]);
         let model = keys(after(model, told), "jj");
         assert_eq!(story(&model).at, 2);
-        let (model, want) = update(model, Event::Key(Key::Char('q')));
+        let (model, want) = update(model, UiEvent::Key(KeyPress::Char('q')));
         assert_eq!((want, model.focus), (None, Focus::Pane), "it leads back");
     }
 
     #[test]
     fn an_agent_that_ends_is_said_since_when_and_that_it_is_back() {
-        let model = after(three(), Event::Lost("no agent answers".into()));
-        let model = after(model, Event::Lost("still none".into()));
+        let model = after(three(), UiEvent::Lost("no agent answers".into()));
+        let model = after(model, UiEvent::Lost("still none".into()));
         assert_eq!(model.link, Link::Lost(61_000, "no agent answers".into()));
         assert_eq!(model.origins.len(), 3, "what was known stays in sight");
-        let model = after(model, Event::Screen(Box::new(screen(2, &[]))));
+        let model = after(model, UiEvent::Screen(Box::new(screen(2, &[]))));
         assert_eq!(model.link, Link::Live);
-        let (_, want) = update(model, Event::Key(Key::Interrupt));
-        assert_eq!(want, Some(Want::Quit));
+        let (_, want) = update(model, UiEvent::Key(KeyPress::Interrupt));
+        assert_eq!(want, Some(UiAction::Quit));
     }
 
     #[test]
@@ -500,12 +502,18 @@ mod tests {
         let mut many = screen(2, &[]);
         many.events = vec![event("a", "down"); EVENTS + 7];
         many.pop.braked = Some(Braked { for_s: 3, held: 9 });
-        let mut model = after(three(), Event::Screen(Box::new(many)));
+        let mut model = after(three(), UiEvent::Screen(Box::new(many)));
         assert_eq!(model.events.len(), EVENTS);
         for pane in [Pane::Origins, Pane::Members, Pane::Events] {
             model.pane = pane;
-            for key in [Key::End, Key::Down, Key::PageDown, Key::Home, Key::Up] {
-                model = after(model, Event::Key(key));
+            for key in [
+                KeyPress::End,
+                KeyPress::Down,
+                KeyPress::PageDown,
+                KeyPress::Home,
+                KeyPress::Up,
+            ] {
+                model = after(model, UiEvent::Key(key));
                 assert!(model.cursor < model.rows());
             }
         }

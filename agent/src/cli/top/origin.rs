@@ -4,7 +4,7 @@ use watchfire_table::{Flags, TableVerdict};
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Origin {
+pub(super) struct OriginDetail {
     pub(super) verdict: TableVerdict,
     pub(super) flags: Flags,
     pub(super) reason: String,
@@ -13,7 +13,7 @@ pub(super) struct Origin {
     pub(super) latency_us: u32,
 }
 
-impl Origin {
+impl OriginDetail {
     /// It is not simply Up.
     pub(super) fn is_in_trouble(&self) -> bool {
         self.verdict != TableVerdict::Up || self.flags != Flags::NONE

@@ -467,7 +467,7 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::super::fixtures::{after, event, keys, screen, three};
-    use super::super::model::Event;
+    use super::super::model::UiEvent;
     use super::*;
     use crate::gossip::status::Braked;
 
@@ -483,7 +483,7 @@ mod tests {
         let mut next = screen(2, &[]);
         next.pop.braked = Some(Braked { for_s: 75, held: 9 });
         next.events = vec![event("shop-2", "down")];
-        let model = after(three(), Event::Screen(Box::new(next)));
+        let model = after(three(), UiEvent::Screen(Box::new(next)));
         let text = drawn(&model, 80, 24);
         for part in [
             "edge-1",
@@ -510,7 +510,10 @@ mod tests {
             .iter()
             .map(|name| (name.as_str(), TableVerdict::Down, "edge-1"))
             .collect();
-        let model = after(Model::default(), Event::Screen(Box::new(screen(1, &rows))));
+        let model = after(
+            Model::default(),
+            UiEvent::Screen(Box::new(screen(1, &rows))),
+        );
         assert!(drawn(&model, 80, 24).contains("> origin-000"));
         let model = keys(model, "G");
         let text = drawn(&model, 80, 24);
@@ -525,7 +528,10 @@ mod tests {
             ("a\u{1b}[2Jb\u{202e}c", TableVerdict::Down, "edge-1"),
             ("<script>", TableVerdict::Down, "edge-1"),
         ];
-        let model = after(Model::default(), Event::Screen(Box::new(screen(1, &rows))));
+        let model = after(
+            Model::default(),
+            UiEvent::Screen(Box::new(screen(1, &rows))),
+        );
         let text = drawn(&model, 80, 24);
         assert!(text.contains("a\u{fffd}[2Jb\u{fffd}c"), "{text}");
         assert!(!text.contains('\u{1b}'));
@@ -542,9 +548,9 @@ mod tests {
     fn an_agent_that_does_not_answer_is_said() {
         let text = drawn(&Model::default(), 80, 24);
         assert!(text.contains("asking the agent"), "{text}");
-        let none = after(Model::default(), Event::Lost("no agent answers".into()));
+        let none = after(Model::default(), UiEvent::Lost("no agent answers".into()));
         assert!(drawn(&none, 80, 24).contains("NO ANSWER: no agent answers"));
-        let lost = after(three(), Event::Lost("gone".into()));
+        let lost = after(three(), UiEvent::Lost("gone".into()));
         let text = drawn(&lost, 80, 24);
         assert!(text.contains("NO ANSWER since 00:01:01; waiting"), "{text}");
         assert!(text.contains("shop-2"), "what was known stays");

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use toml::Spanned;
-use watchfire_host::{Checks, Combine, Several};
+use watchfire_host::{Combine, OriginChecks, Several};
 use watchfire_probe_core::CheckSpec;
 
 use super::super::keys::{Beside, Layers, RawOrigin, Taken};
@@ -13,7 +13,7 @@ use super::spec;
 use crate::limits::CHECKS_PER_ORIGIN;
 
 /// Which they are, and the definition of each in the same order.
-pub(super) type Read = (Checks, Box<[Arc<CheckSpec>]>);
+pub(super) type Read = (OriginChecks, Box<[Arc<CheckSpec>]>);
 
 /// The checks of an origin, whose own keys are `layers`.
 pub(super) fn read(
@@ -64,8 +64,8 @@ pub(super) fn read(
     }
     let combine = combine(source, raw)?;
     let checks = match ids.as_slice() {
-        [id] => Checks::One(*id),
-        _ => Checks::Several(Arc::new(Several {
+        [id] => OriginChecks::One(*id),
+        _ => OriginChecks::Several(Arc::new(Several {
             combine,
             checks: ids.into(),
             called: called.into(),

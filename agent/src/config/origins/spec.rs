@@ -7,7 +7,7 @@ use std::time::Duration;
 use watchfire_probe_core::check::{
     Addresses, CheckSpec, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, HealthRule, SpecError,
 };
-use watchfire_probe_core::keys::{self, KeyError, Keys, Value};
+use watchfire_probe_core::keys::{self, KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::usual_port;
 use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
 use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsSpec};
@@ -281,10 +281,10 @@ struct Named<'a, 'b> {
 }
 
 impl Keys for Named<'_, '_> {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let written = self.keys.take(key);
         match &self.host {
-            Some(host) if key == "host" => written.or_else(|| Some(Value::Text(host.clone()))),
+            Some(host) if key == "host" => written.or_else(|| Some(KeyValue::Text(host.clone()))),
             _ => written,
         }
     }

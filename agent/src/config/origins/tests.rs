@@ -139,7 +139,7 @@ fn what_may_not_be_probed_is_said_once_and_spoils_nothing() {
     );
     let said = |before: Option<&OriginSet>| {
         let mut said = Vec::new();
-        set.say_denied(before, |line| said.push(line));
+        set.log_denied(before, |line| said.push(line));
         said
     };
     let [line] = &said(None)[..] else {
@@ -183,7 +183,7 @@ fn of_many_that_may_not_be_probed_some_are_named() {
         });
     }
     let mut said = Vec::new();
-    set.say_denied(None, |line| said.push(line));
+    set.log_denied(None, |line| said.push(line));
     assert_eq!(said.len(), DENIED_NAMED + 1);
     assert!(said[DENIED_NAMED].starts_with("2 more"), "{said:?}");
 }

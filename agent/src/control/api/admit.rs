@@ -11,15 +11,15 @@ use axum::response::{IntoResponse, Response};
 use nix::unistd::geteuid;
 
 use super::browser;
-use crate::control::doors::Peer;
+use crate::control::doors::Caller;
 use crate::limits::{ADMIN_BODY_BYTES, REFUSED_BODY_BYTES};
-use crate::token::{May, Token};
+use crate::token::{AdminToken, May};
 
 /// Why something is not answered.
 #[derive(Debug)]
-pub(super) struct Refusal(pub(super) StatusCode, pub(super) String);
+pub(super) struct ApiError(pub(super) StatusCode, pub(super) String);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         (self.0, Json(serde_json::json!({ "error": self.1 }))).into_response()
     }
@@ -30,8 +30,8 @@ const BEARER: &[u8] = b"Bearer ";
 
 /// Lets in who may do what is asked.
 pub(super) async fn admit(
-    State(token): State<Option<Arc<Token>>>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    State(token): State<Option<Arc<AdminToken>>>,
+    ConnectInfo(peer): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -52,26 +52,26 @@ pub(super) async fn admit(
         (Ok(()), Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
         (Ok(()), Err(_)) => {
             let what = format!("a request has at most {ADMIN_BODY_BYTES} bytes");
-            Refusal(StatusCode::PAYLOAD_TOO_LARGE, what).into_response()
+            ApiError(StatusCode::PAYLOAD_TOO_LARGE, what).into_response()
         }
     }
 }
 
 /// Whether somebody may do what is asked.
-fn judge(token: Option<&Token>, peer: Peer, request: &Request) -> Result<(), Refusal> {
+fn judge(token: Option<&AdminToken>, peer: Caller, request: &Request) -> Result<(), ApiError> {
     if let Some(why) = browser::foreign(request.headers()) {
-        return Err(Refusal(StatusCode::FORBIDDEN, why.into()));
+        return Err(ApiError(StatusCode::FORBIDDEN, why.into()));
     }
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     match (peer, token) {
-        (Peer::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(()),
+        (Caller::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(()),
         // The socket's mode let it connect.
-        (Peer::User(_), _) if reads => Ok(()),
-        (Peer::User(_), _) => Err(Refusal(
+        (Caller::User(_), _) if reads => Ok(()),
+        (Caller::User(_), _) => Err(ApiError(
             StatusCode::FORBIDDEN,
             "only the agent's user and root may change anything".into(),
         )),
-        (Peer::Address(_), Some(token)) => {
+        (Caller::Address(_), Some(token)) => {
             let said = request.headers().get(header::AUTHORIZATION);
             // The scheme's letters are large or small (RFC 9110, 11.1).
             let said = said.and_then(|it| it.as_bytes().split_at_checked(BEARER.len()));
@@ -80,17 +80,19 @@ fn judge(token: Option<&Token>, peer: Peer, request: &Request) -> Result<(), Ref
             match said.and_then(|said| token.lets(said)) {
                 Some(May::Change) => Ok(()),
                 Some(May::Read) if reads => Ok(()),
-                Some(May::Read) => Err(Refusal(
+                Some(May::Read) => Err(ApiError(
                     StatusCode::FORBIDDEN,
                     "this key may only read; the token of admin.token_file may change things"
                         .into(),
                 )),
-                None => Err(Refusal(
+                None => Err(ApiError(
                     StatusCode::UNAUTHORIZED,
                     "send the token of admin.token_file: Authorization: Bearer TOKEN".into(),
                 )),
             }
         }
-        (Peer::Address(_), None) => Err(Refusal(StatusCode::FORBIDDEN, "there is no token".into())),
+        (Caller::Address(_), None) => {
+            Err(ApiError(StatusCode::FORBIDDEN, "there is no token".into()))
+        }
     }
 }

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::control::added::NewOrigin;
-use crate::control::overrides::Ask;
+use crate::control::overrides::OverrideRequest;
 use crate::control::screen::ScreenAsked;
 use crate::recorder::{Flapper, Record};
 
 /// What a person may ask of a running agent.
 #[derive(Clone, Debug)]
-pub(crate) enum Verb {
+pub(crate) enum AdminCall {
     /// Members, checks, counters.
     Status,
     /// What a screen shows.
@@ -19,7 +19,7 @@ pub(crate) enum Verb {
     /// Why an origin has its verdict.
     Why(WhyAsked),
     /// Transitions that this agent has kept, the newest of them.
-    Events(Events),
+    Events(EventsQuery),
     /// Origins that changed more than once.
     Flapping(Flapping),
     /// Read the configuration again.
@@ -27,11 +27,11 @@ pub(crate) enum Verb {
     /// What a reload would do.
     Diff,
     /// An operator decides of origins, or of the POP.
-    Decide(Ask),
+    Decide(OverrideRequest),
     /// What operators decided.
-    Overrides(Ended),
+    Overrides(OverridesQuery),
     /// What every member of the POP sees of an origin when it probes it now.
-    Look(Look),
+    Query(OriginQuery),
     /// Members that operators put out of the POP.
     Evictions,
     /// The names of all origins that are configured.
@@ -41,7 +41,7 @@ pub(crate) enum Verb {
     /// Add an origin, or change one that was added.
     Add(Box<NewOrigin>),
     /// Remove an origin that was added.
-    Remove(Look),
+    Remove(OriginQuery),
     /// Hand over all checks and take no new ones.
     Drain,
     /// Take part again.
@@ -64,7 +64,7 @@ pub(crate) struct WhyAsked {
 #[derive(Clone, Debug, Deserialize, IntoParams, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Look {
+pub(crate) struct OriginQuery {
     /// The origin's name.
     pub(crate) origin: String,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Look {
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Events {
+pub(crate) struct EventsQuery {
     /// Those after this number, which an earlier answer gave as `last`.
     pub(crate) after: u64,
     /// Those since then, milliseconds since 1970.
@@ -99,7 +99,7 @@ pub(crate) struct Flapping {
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Ended {
+pub(crate) struct OverridesQuery {
     /// Those that have ended, too.
     pub(crate) ended: bool,
 }

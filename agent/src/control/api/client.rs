@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use super::asked::Verb;
-use crate::limits::LOOK_ANSWER;
+use super::asked::AdminCall;
+use crate::limits::QUERY_ANSWER;
 
 /// How long an answer is waited for.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -47,13 +47,13 @@ pub(crate) enum AskError {
 /// # Errors
 ///
 /// Nobody answers, or not in time; or why it is refused.
-pub(crate) fn ask(socket: &Path, verb: &Verb) -> Result<Value, AskError> {
+pub(crate) fn ask(socket: &Path, verb: &AdminCall) -> Result<Value, AskError> {
     let nobody = |error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied => AskError::NotAllowed(socket.to_owned()),
         _ => AskError::NobodyThere(socket.to_owned(), error),
     };
     let patience = match verb {
-        Verb::Look(_) => LOOK_ANSWER,
+        AdminCall::Query(_) => QUERY_ANSWER,
         _ => PATIENCE,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -75,7 +75,7 @@ pub(crate) fn ask(socket: &Path, verb: &Verb) -> Result<Value, AskError> {
     }
 }
 
-async fn talk(socket: &Path, verb: &Verb) -> io::Result<(StatusCode, Value)> {
+async fn talk(socket: &Path, verb: &AdminCall) -> io::Result<(StatusCode, Value)> {
     let (method, target, body) = request(verb);
     let request = axum::http::Request::builder()
         .method(method)
@@ -103,7 +103,7 @@ async fn talk(socket: &Path, verb: &Verb) -> io::Result<(StatusCode, Value)> {
 }
 
 /// The request that a verb is.
-fn request(verb: &Verb) -> (Method, String, String) {
+fn request(verb: &AdminCall) -> (Method, String, String) {
     let get = |path: &str| (Method::GET, path.to_owned(), String::new());
     let with = |method, path: &str, query: Value| {
         let pairs = query.as_object().into_iter().flatten();
@@ -121,31 +121,31 @@ fn request(verb: &Verb) -> (Method, String, String) {
         )
     };
     match verb {
-        Verb::Status => get("/v1/status"),
-        Verb::Origins => get("/v1/origins"),
-        Verb::Added => get("/v1/added"),
-        Verb::Add(origin) => (
+        AdminCall::Status => get("/v1/status"),
+        AdminCall::Origins => get("/v1/origins"),
+        AdminCall::Added => get("/v1/added"),
+        AdminCall::Add(origin) => (
             Method::POST,
             "/v1/added".to_owned(),
             value(origin).to_string(),
         ),
-        Verb::Remove(asked) => with(Method::DELETE, "/v1/added", value(asked)),
-        Verb::Diff => get("/v1/diff"),
-        Verb::Screen(asked) => with(Method::GET, "/v1/screen", value(asked)),
-        Verb::Why(asked) => with(Method::GET, "/v1/why", value(asked)),
-        Verb::Events(asked) => with(Method::GET, "/v1/events", value(asked)),
-        Verb::Flapping(asked) => with(Method::GET, "/v1/flapping", value(asked)),
-        Verb::Overrides(asked) => with(Method::GET, "/v1/overrides", value(asked)),
-        Verb::Evictions => get("/v1/evictions"),
-        Verb::Look(asked) => with(Method::POST, "/v1/look", value(asked)),
-        Verb::Reload(asked) => with(Method::POST, "/v1/reload", value(asked)),
-        Verb::Decide(ask) => (
+        AdminCall::Remove(asked) => with(Method::DELETE, "/v1/added", value(asked)),
+        AdminCall::Diff => get("/v1/diff"),
+        AdminCall::Screen(asked) => with(Method::GET, "/v1/screen", value(asked)),
+        AdminCall::Why(asked) => with(Method::GET, "/v1/why", value(asked)),
+        AdminCall::Events(asked) => with(Method::GET, "/v1/events", value(asked)),
+        AdminCall::Flapping(asked) => with(Method::GET, "/v1/flapping", value(asked)),
+        AdminCall::Overrides(asked) => with(Method::GET, "/v1/overrides", value(asked)),
+        AdminCall::Evictions => get("/v1/evictions"),
+        AdminCall::Query(asked) => with(Method::POST, "/v1/query", value(asked)),
+        AdminCall::Reload(asked) => with(Method::POST, "/v1/reload", value(asked)),
+        AdminCall::Decide(ask) => (
             Method::POST,
             "/v1/overrides".to_owned(),
             value(ask).to_string(),
         ),
-        Verb::Drain => (Method::POST, "/v1/drain".to_owned(), String::new()),
-        Verb::Undrain => (Method::POST, "/v1/undrain".to_owned(), String::new()),
+        AdminCall::Drain => (Method::POST, "/v1/drain".to_owned(), String::new()),
+        AdminCall::Undrain => (Method::POST, "/v1/undrain".to_owned(), String::new()),
     }
 }
 
@@ -155,7 +155,7 @@ fn value<T: Serialize>(asked: &T) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::asked::{Events, WhyAsked};
+    use super::super::asked::{EventsQuery, WhyAsked};
     use super::*;
 
     #[test]
@@ -164,10 +164,10 @@ mod tests {
             origin: "a b&at_ms=1/ä?#".to_owned(),
             at_ms: None,
         };
-        let (method, target, body) = request(&Verb::Why(asked));
+        let (method, target, body) = request(&AdminCall::Why(asked));
         assert_eq!(target, "/v1/why?origin=a+b%26at_ms%3D1%2F%C3%A4%3F%23");
         assert_eq!((method, body.as_str()), (Method::GET, ""));
-        let (_, target, _) = request(&Verb::Events(Events::default()));
+        let (_, target, _) = request(&AdminCall::Events(EventsQuery::default()));
         assert_eq!(target, "/v1/events?after=0&since_ms=0");
     }
 }

@@ -6,15 +6,16 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::StatusCode;
 use serde::Serialize;
 
-use super::admit::Refusal;
+use super::admit::ApiError;
 use super::asked::{
-    Ended, Events, EventsAnswer, Flapping, FlappingAnswer, Look, Reload, Sentence, WhyAsked,
+    EventsAnswer, EventsQuery, Flapping, FlappingAnswer, OriginQuery, OverridesQuery, Reload,
+    Sentence, WhyAsked,
 };
 use crate::control::added::{AddedOrigin, NewOrigin};
-use crate::control::doors::Peer;
+use crate::control::doors::Caller;
 use crate::control::handles::Handles;
-use crate::control::overrides::{Ask, Done};
-use crate::control::request::{Diff, For, Request};
+use crate::control::overrides::{Done, OverrideRequest};
+use crate::control::request::{ControlRequest, Diff, ReloadScope};
 use crate::control::screen::{Screen, ScreenAsked};
 use crate::gossip::Seen;
 use crate::gossip::command::Command;
@@ -24,26 +25,26 @@ use crate::gossip::why::Why;
 use crate::limits::EVENTS_ANSWERED;
 use crate::recorder::Query as Wanted;
 
-type Answer<T> = Result<Json<T>, Refusal>;
+type JsonResult<T> = Result<Json<T>, ApiError>;
 type Asked<T> = Result<Query<T>, QueryRejection>;
 
-fn answer<T: Serialize>(value: Option<T>) -> Answer<T> {
+fn answer<T: Serialize>(value: Option<T>) -> JsonResult<T> {
     value.map(Json).ok_or_else(ending)
 }
 
-fn ending() -> Refusal {
-    Refusal(
+fn ending() -> ApiError {
+    ApiError(
         StatusCode::SERVICE_UNAVAILABLE,
         "the agent is ending".into(),
     )
 }
 
-fn refused(error: impl ToString) -> Refusal {
-    Refusal(StatusCode::BAD_REQUEST, error.to_string())
+fn refused(error: impl ToString) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// What was asked, or what is wrong with it.
-fn asked<T>(query: Asked<T>) -> Result<T, Refusal> {
+fn asked<T>(query: Asked<T>) -> Result<T, ApiError> {
     match query {
         Ok(Query(query)) => Ok(query),
         Err(rejection) => Err(refused(rejection.body_text())),
@@ -52,7 +53,7 @@ fn asked<T>(query: Asked<T>) -> Result<T, Refusal> {
 
 /// Members, checks, counters.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status, description = "This agent and the POP as it sees it.")))]
-pub(super) async fn status(State(handles): State<Handles>) -> Answer<Status> {
+pub(super) async fn status(State(handles): State<Handles>) -> JsonResult<Status> {
     answer(handles.status().await.map(|status| *status))
 }
 
@@ -62,21 +63,21 @@ pub(super) async fn status(State(handles): State<Handles>) -> Answer<Status> {
 pub(super) async fn screen(
     State(handles): State<Handles>,
     query: Asked<ScreenAsked>,
-) -> Answer<Screen> {
+) -> JsonResult<Screen> {
     let asked = asked(query)?;
     answer(handles.screens.answer(&asked).await)
 }
 
 /// The names of all origins that are configured.
 #[utoipa::path(get, path = "/v1/origins", responses((status = 200, body = Vec<String>, description = "Their names.")))]
-pub(super) async fn origins(State(handles): State<Handles>) -> Answer<Vec<String>> {
+pub(super) async fn origins(State(handles): State<Handles>) -> JsonResult<Vec<String>> {
     answer(handles.gossip.ask(Command::Names).await)
 }
 
 /// The origins that were added to this agent at run time, without keys that may hold
 /// secrets: `/v1/why` tells how each is checked.
 #[utoipa::path(get, path = "/v1/added", responses((status = 200, body = Vec<AddedOrigin>, description = "Each with its definition.")))]
-pub(super) async fn added(State(handles): State<Handles>) -> Answer<Vec<AddedOrigin>> {
+pub(super) async fn added(State(handles): State<Handles>) -> JsonResult<Vec<AddedOrigin>> {
     handles.added.list().await.map(Json).map_err(refused)
 }
 
@@ -87,16 +88,19 @@ pub(super) async fn added(State(handles): State<Handles>) -> Answer<Vec<AddedOri
 pub(super) async fn add(
     State(handles): State<Handles>,
     body: Result<Json<NewOrigin>, JsonRejection>,
-) -> Answer<Sentence> {
+) -> JsonResult<Sentence> {
     let Json(origin) = body.map_err(|rejection| refused(rejection.body_text()))?;
     let done = handles.added.add(origin).await;
     done.map(|done| Json(Sentence { done })).map_err(refused)
 }
 
 /// Removes an origin that was added to this agent.
-#[utoipa::path(delete, path = "/v1/added", params(Look), responses((status = 200, body = Sentence, description = "What was done.")))]
-pub(super) async fn remove(State(handles): State<Handles>, query: Asked<Look>) -> Answer<Sentence> {
-    let Look { origin } = asked(query)?;
+#[utoipa::path(delete, path = "/v1/added", params(OriginQuery), responses((status = 200, body = Sentence, description = "What was done.")))]
+pub(super) async fn remove(
+    State(handles): State<Handles>,
+    query: Asked<OriginQuery>,
+) -> JsonResult<Sentence> {
+    let OriginQuery { origin } = asked(query)?;
     let done = handles.added.remove(&origin).await;
     done.map(|done| Json(Sentence { done })).map_err(refused)
 }
@@ -106,14 +110,14 @@ pub(super) async fn remove(State(handles): State<Handles>, query: Asked<Look>) -
     get, path = "/v1/why", params(WhyAsked),
     responses((status = 200, body = Why, description = "The verdict, who decided it, and what led to it."), (status = 404, description = "No origin has this name."))
 )]
-pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) -> Answer<Why> {
+pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) -> JsonResult<Why> {
     let WhyAsked { origin, at_ms } = asked(query)?;
     let why = handles
         .gossip
         .ask(|reply| Command::Why(origin.clone(), reply))
         .await;
     let Some(mut why) = why.ok_or_else(ending)? else {
-        return Err(Refusal(
+        return Err(ApiError(
             StatusCode::NOT_FOUND,
             format!(
                 "no origin is named \"{origin}\" in this agent's configuration; `watchfire origin \
@@ -121,9 +125,11 @@ pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) 
             ),
         ));
     };
-    handles.sights.recall(&mut why, at_ms.unwrap_or(u64::MAX));
+    handles
+        .inspector
+        .recall(&mut why, at_ms.unwrap_or(u64::MAX));
     if let Some(at_ms) = at_ms {
-        why.turn_back(at_ms, &handles.sights.recorder.decisions());
+        why.turn_back(at_ms, &handles.inspector.recorder.decisions());
     }
     why.told_by = handles.told_by(&origin);
     Ok(Json(why))
@@ -131,16 +137,16 @@ pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) 
 
 /// The last transitions that this agent has kept, POP-wide, the oldest first.
 #[utoipa::path(
-    get, path = "/v1/events", params(Events), responses((status = 200, body = EventsAnswer, description = "The transitions and the number of the last, to ask from next time."))
+    get, path = "/v1/events", params(EventsQuery), responses((status = 200, body = EventsAnswer, description = "The transitions and the number of the last, to ask from next time."))
 )]
 pub(super) async fn events(
     State(handles): State<Handles>,
-    query: Asked<Events>,
-) -> Answer<EventsAnswer> {
+    query: Asked<EventsQuery>,
+) -> JsonResult<EventsAnswer> {
     let asked = asked(query)?;
     let name = asked.name.as_deref().map(glob::Pattern::new).transpose();
     let name = name.map_err(|error| refused(format!("that is not a pattern: {error}")))?;
-    let (events, last) = handles.sights.recorder.journal().find(&Wanted {
+    let (events, last) = handles.inspector.recorder.journal().find(&Wanted {
         after: asked.after,
         since_ms: asked.since_ms,
         name,
@@ -158,22 +164,22 @@ pub(super) async fn events(
 pub(super) async fn flapping(
     State(handles): State<Handles>,
     query: Asked<Flapping>,
-) -> Answer<FlappingAnswer> {
+) -> JsonResult<FlappingAnswer> {
     let since_ms = asked(query)?.since_ms;
-    let journal = handles.sights.recorder.journal();
+    let journal = handles.inspector.recorder.journal();
     let origins = journal.flapping(since_ms, EVENTS_ANSWERED);
     Ok(Json(FlappingAnswer { origins }))
 }
 
 /// What operators decided.
 #[utoipa::path(
-    get, path = "/v1/overrides", params(Ended),
+    get, path = "/v1/overrides", params(OverridesQuery),
     responses((status = 200, body = Vec<OverrideStatus>, description = "Each with who decided it and until when."))
 )]
 pub(super) async fn overrides(
     State(handles): State<Handles>,
-    query: Asked<Ended>,
-) -> Answer<Vec<OverrideStatus>> {
+    query: Asked<OverridesQuery>,
+) -> JsonResult<Vec<OverrideStatus>> {
     let ended = asked(query)?.ended;
     answer(
         handles
@@ -187,31 +193,34 @@ pub(super) async fn overrides(
 #[utoipa::path(
     get, path = "/v1/evictions", responses((status = 200, body = Vec<OverrideStatus>, description = "Each with who decided it and until when."))
 )]
-pub(super) async fn evictions(State(handles): State<Handles>) -> Answer<Vec<OverrideStatus>> {
+pub(super) async fn evictions(State(handles): State<Handles>) -> JsonResult<Vec<OverrideStatus>> {
     answer(handles.gossip.ask(Command::Evictions).await)
 }
 
 /// Every member probes this origin once, now. It changes nothing, but it costs the
 /// origin a probe for each member: not for everybody who may read.
 #[utoipa::path(
-    post, path = "/v1/look", params(Look), responses((status = 200, body = Vec<Seen>, description = "What each member saw."))
+    post, path = "/v1/query", params(OriginQuery), responses((status = 200, body = Vec<Seen>, description = "What each member saw."))
 )]
-pub(super) async fn look(State(handles): State<Handles>, query: Asked<Look>) -> Answer<Vec<Seen>> {
-    let Look { origin } = asked(query)?;
+pub(super) async fn query(
+    State(handles): State<Handles>,
+    query: Asked<OriginQuery>,
+) -> JsonResult<Vec<Seen>> {
+    let OriginQuery { origin } = asked(query)?;
     let seen = handles
         .gossip
-        .ask(|reply| Command::Look(origin, reply))
+        .ask(|reply| Command::Query(origin, reply))
         .await;
     seen.ok_or_else(ending)?.map(Json).map_err(refused)
 }
 
 /// An operator decides of origins, or of the POP.
-#[utoipa::path(post, path = "/v1/overrides", request_body = Ask, responses((status = 200, body = Done, description = "What was decided, and the origins it is about.")))]
+#[utoipa::path(post, path = "/v1/overrides", request_body = OverrideRequest, responses((status = 200, body = Done, description = "What was decided, and the origins it is about.")))]
 pub(super) async fn decide(
     State(handles): State<Handles>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    body: Result<Json<Ask>, JsonRejection>,
-) -> Answer<Done> {
+    ConnectInfo(peer): ConnectInfo<Caller>,
+    body: Result<Json<OverrideRequest>, JsonRejection>,
+) -> JsonResult<Done> {
     let Json(ask) = body.map_err(|rejection| refused(rejection.body_text()))?;
     let done = handles.overrides.decide(ask, &peer.name()).await;
     done.map(Json).map_err(refused)
@@ -219,8 +228,8 @@ pub(super) async fn decide(
 
 /// What a reload would do.
 #[utoipa::path(get, path = "/v1/diff", responses((status = 200, body = Diff, description = "Origins that would be added, changed and removed.")))]
-pub(super) async fn diff(State(handles): State<Handles>) -> Answer<Diff> {
-    let diff = handles.requests.ask(Request::Diff).await;
+pub(super) async fn diff(State(handles): State<Handles>) -> JsonResult<Diff> {
+    let diff = handles.requests.ask(ControlRequest::Diff).await;
     diff.ok_or_else(ending)?.map(Json).map_err(refused)
 }
 
@@ -229,26 +238,26 @@ pub(super) async fn diff(State(handles): State<Handles>) -> Answer<Diff> {
 pub(super) async fn reload(
     State(handles): State<Handles>,
     query: Asked<Reload>,
-) -> Answer<Sentence> {
+) -> JsonResult<Sentence> {
     let Reload { allow_removals } = asked(query)?;
-    let request = |reply| Request::Read(For::All { allow_removals }, reply);
+    let request = |reply| ControlRequest::Read(ReloadScope::All { allow_removals }, reply);
     let done = handles.requests.ask(request).await.ok_or_else(ending)?;
     done.map(|done| Json(Sentence { done })).map_err(refused)
 }
 
 /// Hands over all checks and takes no new ones.
 #[utoipa::path(post, path = "/v1/drain", responses((status = 200, body = Sentence, description = "What was done.")))]
-pub(super) async fn drain(State(handles): State<Handles>) -> Answer<Sentence> {
+pub(super) async fn drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
     order(&handles, Command::Drain(true), "draining").await
 }
 
 /// Takes part again.
 #[utoipa::path(post, path = "/v1/undrain", responses((status = 200, body = Sentence, description = "What was done.")))]
-pub(super) async fn undrain(State(handles): State<Handles>) -> Answer<Sentence> {
+pub(super) async fn undrain(State(handles): State<Handles>) -> JsonResult<Sentence> {
     order(&handles, Command::Drain(false), "not draining any more").await
 }
 
-async fn order(handles: &Handles, command: Command, done: &str) -> Answer<Sentence> {
+async fn order(handles: &Handles, command: Command, done: &str) -> JsonResult<Sentence> {
     if handles.gossip.send(command).await {
         Ok(Json(Sentence { done: done.into() }))
     } else {

@@ -22,15 +22,16 @@ use axum::{Json, Router};
 use tokio::task::AbortHandle;
 use utoipa::OpenApi;
 
-use self::admit::{Refusal, admit};
+use self::admit::{ApiError, admit};
 pub(crate) use self::asked::{
-    Ended, Events, EventsAnswer, Flapping, FlappingAnswer, Look, Reload, Sentence, Verb, WhyAsked,
+    AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnswer, OriginQuery, OverridesQuery,
+    Reload, Sentence, WhyAsked,
 };
 pub(crate) use self::client::ask;
 use self::handlers as h;
-use super::doors::{Door, Few, Peer};
+use super::doors::{Acceptor, Caller, Few};
 use super::handles::Handles;
-use crate::token::Token;
+use crate::token::AdminToken;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -52,7 +53,7 @@ use crate::token::Token;
         h::flapping,
         h::overrides,
         h::evictions,
-        h::look,
+        h::query,
         h::diff,
         h::decide,
         h::reload,
@@ -64,8 +65,12 @@ struct Document;
 
 /// Serves the API on a listener from now on, until it is aborted. The token lets in who
 /// comes over TCP.
-pub(super) fn serve<D: Door>(few: Few<D>, handles: Handles, token: Option<Token>) -> AbortHandle {
-    let app = router(handles, token).into_make_service_with_connect_info::<Peer>();
+pub(super) fn serve<D: Acceptor>(
+    few: Few<D>,
+    handles: Handles,
+    token: Option<AdminToken>,
+) -> AbortHandle {
+    let app = router(handles, token).into_make_service_with_connect_info::<Caller>();
     let serving = tokio::spawn(async move {
         // Never ends by itself.
         let _ = axum::serve(few, app).await;
@@ -73,7 +78,7 @@ pub(super) fn serve<D: Door>(few: Few<D>, handles: Handles, token: Option<Token>
     serving.abort_handle()
 }
 
-fn router(handles: Handles, token: Option<Token>) -> Router {
+fn router(handles: Handles, token: Option<AdminToken>) -> Router {
     Router::new()
         .route("/v1/status", get(h::status))
         .route("/v1/screen", get(h::screen))
@@ -84,20 +89,22 @@ fn router(handles: Handles, token: Option<Token>) -> Router {
         .route("/v1/flapping", get(h::flapping))
         .route("/v1/overrides", get(h::overrides).post(h::decide))
         .route("/v1/evictions", get(h::evictions))
-        .route("/v1/look", post(h::look))
+        .route("/v1/query", post(h::query))
+        // As older clients ask for it.
+        .route("/v1/look", post(h::query))
         .route("/v1/diff", get(h::diff))
         .route("/v1/reload", post(h::reload))
         .route("/v1/drain", post(h::drain))
         .route("/v1/undrain", post(h::undrain))
         .route("/openapi.json", get(|| async { Json(Document::openapi()) }))
         .fallback(|| async {
-            Refusal(
+            ApiError(
                 StatusCode::NOT_FOUND,
                 "there is no such page; /openapi.json says what there is".into(),
             )
         })
         .method_not_allowed_fallback(|| async {
-            Refusal(
+            ApiError(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "this page is asked in another way; /openapi.json says how".into(),
             )

@@ -23,7 +23,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::time::timeout;
 
-use self::page::{Page, Silent};
+use self::page::{FallbackPage, Page};
 use super::doors::Few;
 use super::handles::Handles;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_PER_ADDRESS, METRICS_STATUS};
@@ -51,7 +51,7 @@ async fn scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl Into
     let mut natives = Vec::new();
     let page = match timeout(METRICS_STATUS, handles.status()).await {
         Ok(Some(status)) => {
-            let page = Page::new(*status, &handles.sights);
+            let page = Page::new(*status, &handles.inspector);
             if native {
                 natives = page.natives();
             }
@@ -66,7 +66,7 @@ async fn scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl Into
             );
         }
         // Without it hardly anything is known, but that can be told.
-        Err(_) => render(Silent::new(&handles.sights)),
+        Err(_) => render(FallbackPage::new(&handles.inspector)),
     };
     let open = accept.is_some_and(text::wants_open_metrics);
     let (kind, page) = if native {

@@ -8,9 +8,9 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use super::protobuf::Native;
 use super::put::{Done, Put, Timed, integer, microseconds, milliseconds, nanoseconds, whole};
-use super::series::{Origin, Origins, Speaker};
+use super::series::{AllSeries, OriginSeries, Speaker};
 use crate::clock;
-use crate::control::sights::Sights;
+use crate::control::inspector::Inspector;
 use crate::gossip::Timings;
 use crate::gossip::status::Status;
 
@@ -24,7 +24,7 @@ pub(super) struct Page {
     stats: Stats,
     cpu_us: u64,
     timings: Timings,
-    origins: Origins,
+    origins: AllSeries,
     heartbeat_age_ns: u64,
     lines_lost: u64,
     recorder_bytes: usize,
@@ -35,23 +35,23 @@ pub(super) struct Page {
 }
 
 impl Page {
-    pub(super) fn new(status: Status, sights: &Sights) -> Self {
-        let (happenings_lost, unwritten) = sights.recorder.lost();
-        let posts = sights.recorder.posts().iter();
+    pub(super) fn new(status: Status, inspector: &Inspector) -> Self {
+        let (happenings_lost, unwritten) = inspector.recorder.lost();
+        let posts = inspector.recorder.posts().iter();
         let events = posts.map(|post| (post.name, post.counts()));
         Self {
-            stats: sights.statistics.sum(),
-            cpu_us: sights.statistics.cpu_us(),
-            timings: sights.timings.clone(),
-            origins: Origins::read(
-                &sights.table,
-                &Speaker::of(sights.me, &status),
-                &sights.chosen,
+            stats: inspector.statistics.sum(),
+            cpu_us: inspector.statistics.cpu_us(),
+            timings: inspector.timings.clone(),
+            origins: AllSeries::read(
+                &inspector.table,
+                &Speaker::of(inspector.me, &status),
+                &inspector.chosen,
             ),
-            heartbeat_age_ns: sights.table.freshness(clock::now_ns()).age_ns,
-            lines_lost: sights.lines_lost(),
-            recorder_bytes: sights.recorder_bytes(),
-            probes_forgotten: sights.statistics.trace_size().1,
+            heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
+            lines_lost: inspector.lines_lost(),
+            recorder_bytes: inspector.recorder_bytes(),
+            probes_forgotten: inspector.statistics.trace_size().1,
             happenings_lost,
             events: events.chain([("file", (0, 0, unwritten))]).collect(),
             status,
@@ -323,7 +323,7 @@ impl Page {
             "Always 1; what says whether the POP reaches the world, shown by who probes it.",
             &verdicts_of("reference", &self.origins.references),
         )?;
-        let by_origin = |value: fn(&Origin) -> f64| -> Vec<_> {
+        let by_origin = |value: fn(&OriginSeries) -> f64| -> Vec<_> {
             let each = shown.iter();
             each.map(|origin| ([("origin", origin.name.as_str())], value(origin)))
                 .collect()
@@ -553,19 +553,19 @@ fn heartbeat_age(put: &mut Put<'_, '_>, age_ns: u64) -> Done {
 
 /// What is shown while the gossip thread does not answer: since when.
 #[derive(Debug)]
-pub(super) struct Silent {
+pub(super) struct FallbackPage {
     heartbeat_age_ns: u64,
 }
 
-impl Silent {
-    pub(super) fn new(sights: &Sights) -> Self {
+impl FallbackPage {
+    pub(super) fn new(inspector: &Inspector) -> Self {
         Self {
-            heartbeat_age_ns: sights.table.freshness(clock::now_ns()).age_ns,
+            heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
         }
     }
 }
 
-impl Collector for Silent {
+impl Collector for FallbackPage {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Done {
         heartbeat_age(&mut Put(&mut encoder), self.heartbeat_age_ns)
     }
@@ -589,8 +589,8 @@ impl Collector for Page {
 type Verdicts<'a> = Vec<([(&'a str, &'a str); 3], i64)>;
 
 /// Series that say the verdict by their labels.
-fn verdicts_of<'a>(what: &'a str, all: &'a [Origin]) -> Verdicts<'a> {
-    let labels = |it: &'a Origin| {
+fn verdicts_of<'a>(what: &'a str, all: &'a [OriginSeries]) -> Verdicts<'a> {
+    let labels = |it: &'a OriginSeries| {
         let name = (what, it.name.as_str());
         [name, ("verdict", it.verdict), ("reason", it.reason)]
     };

@@ -14,7 +14,7 @@ use crate::limits::ORIGIN_SERIES;
 
 /// One origin's.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Origin {
+pub(super) struct OriginSeries {
     pub(super) name: String,
     pub(super) verdict: &'static str,
     pub(super) reason: &'static str,
@@ -24,11 +24,11 @@ pub(super) struct Origin {
 
 /// All that are shown, and how many more there are.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Origins {
-    pub(super) shown: Vec<Origin>,
+pub(super) struct AllSeries {
+    pub(super) shown: Vec<OriginSeries>,
     pub(super) left_out: usize,
     /// What says whether the POP reaches the world, whatever its verdict.
-    pub(super) references: Vec<Origin>,
+    pub(super) references: Vec<OriginSeries>,
 }
 
 /// Who of all members shows what.
@@ -40,7 +40,7 @@ pub(super) struct Speaker<'a> {
     references: HashSet<&'a str>,
 }
 
-impl Origins {
+impl AllSeries {
     /// What the table says of those that this member is to show.
     pub(super) fn read(reader: &Reader, speaker: &Speaker<'_>, chosen: &Chosen) -> Self {
         Self::of(reader.entries(), speaker, chosen)
@@ -57,9 +57,9 @@ impl Origins {
                 continue;
             }
             if speaker.references.contains(name.as_str()) {
-                origins.references.push(Origin::of(name, &entry));
+                origins.references.push(OriginSeries::of(name, &entry));
             } else if entry.verdict != TableVerdict::Up || chosen.has(&name) {
-                wanted.push(Origin::of(name, &entry));
+                wanted.push(OriginSeries::of(name, &entry));
             }
         }
         // What is Down comes first, and then the same ones each time.
@@ -71,7 +71,7 @@ impl Origins {
     }
 }
 
-impl Origin {
+impl OriginSeries {
     fn of(name: String, entry: &Entry) -> Self {
         Self {
             name,
@@ -157,7 +157,7 @@ mod tests {
         for me in members {
             let no_way = entry(TableVerdict::Unknown, Unmeasured::NoWay.cause(), me);
             let all = (0..100).map(|n| (format!("o{n}").into_bytes(), no_way));
-            let of = Origins::of(all.collect(), &speaker(me, &members), &Chosen::default());
+            let of = AllSeries::of(all.collect(), &speaker(me, &members), &Chosen::default());
             assert!((10..60).contains(&of.shown.len()), "{}", of.shown.len());
             shown.extend(of.shown.into_iter().map(|it| it.name));
         }
@@ -170,7 +170,7 @@ mod tests {
     fn a_reference_is_no_origin() {
         let down = entry(TableVerdict::Down, Reason::ConnectTimeout.cause(), ME);
         let entries = ["shop", "world-1"].map(|name| (name.as_bytes().to_vec(), down));
-        let of = Origins::of(entries.to_vec(), &speaker(ME, &[ME]), &Chosen::default());
+        let of = AllSeries::of(entries.to_vec(), &speaker(ME, &[ME]), &Chosen::default());
         assert_eq!((&*of.shown[0].name, of.shown.len()), ("shop", 1));
         assert_eq!(
             (&*of.references[0].name, of.references.len()),
@@ -189,7 +189,7 @@ mod tests {
         ];
         let entries = entries.map(|(name, entry)| (name.as_bytes().to_vec(), entry));
         let chosen = Chosen(vec![Pattern::new("ch*").unwrap()]);
-        let origins = Origins::of(entries.to_vec(), &speaker(ME, &[ME]), &chosen);
+        let origins = AllSeries::of(entries.to_vec(), &speaker(ME, &[ME]), &chosen);
         let names: Vec<_> = origins.shown.iter().map(|origin| &origin.name).collect();
         assert_eq!(names, ["down", "chosen"]);
         assert_eq!(origins.shown[0].reason, "connect_refused");
@@ -200,7 +200,7 @@ mod tests {
     fn the_number_of_series_is_bounded_and_what_is_left_out_is_counted() {
         let down = entry(TableVerdict::Down, Cause::from_code(1), ME);
         let entries = (0..ORIGIN_SERIES + 7).map(|n| (format!("o{n}").into_bytes(), down));
-        let origins = Origins::of(entries.collect(), &speaker(ME, &[ME]), &Chosen::default());
+        let origins = AllSeries::of(entries.collect(), &speaker(ME, &[ME]), &Chosen::default());
         assert_eq!((origins.shown.len(), origins.left_out), (ORIGIN_SERIES, 7));
     }
 }

@@ -35,7 +35,7 @@ struct Row {
 
 /// What has come since a look.
 #[derive(Debug)]
-pub(super) struct Changes<'a> {
+pub(super) struct RowChanges<'a> {
     /// Whatever was seen before does not count: this is all.
     pub(super) whole: bool,
     pub(super) rows: Vec<(&'a str, &'a Entry)>,
@@ -117,7 +117,7 @@ impl Mirror {
     }
 
     /// What has changed since that look; all, if it is none of this mirror's.
-    pub(super) fn since(&self, seen: Option<u64>) -> Changes<'_> {
+    pub(super) fn since(&self, seen: Option<u64>) -> RowChanges<'_> {
         let seen = seen.filter(|seen| (self.floor..=self.version).contains(seen));
         let after = seen.unwrap_or(0);
         let rows = self.rows.iter();
@@ -126,7 +126,7 @@ impl Mirror {
         let gone = self.gone.iter().filter(|(version, name)| {
             seen.is_some() && *version > after && !self.rows.contains_key(name)
         });
-        Changes {
+        RowChanges {
             whole: seen.is_none(),
             rows: rows.map(|(name, row)| (&**name, &row.entry)).collect(),
             gone: gone.map(|(_, name)| &**name).collect(),
@@ -149,7 +149,7 @@ mod tests {
             .collect()
     }
 
-    fn names<'a>(changes: &Changes<'a>) -> Vec<&'a str> {
+    fn names<'a>(changes: &RowChanges<'a>) -> Vec<&'a str> {
         let mut names: Vec<_> = changes.rows.iter().map(|(name, _)| *name).collect();
         names.sort_unstable();
         names

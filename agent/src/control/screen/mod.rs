@@ -18,7 +18,7 @@ use utoipa::{IntoParams, ToSchema};
 use watchfire_table::{Entry, Flags, Reader, TableVerdict};
 
 use self::mirror::Mirror;
-use super::sights::Sights;
+use super::inspector::Inspector;
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::glance::Glance;
@@ -105,7 +105,7 @@ pub(crate) struct Rows {
 pub(crate) struct Screens {
     life: String,
     gossip: CommandSender,
-    sights: Arc<Sights>,
+    inspector: Arc<Inspector>,
     places: Semaphore,
     seen: Mutex<Seen>,
     glance: tokio::sync::Mutex<Option<(Instant, Arc<Glance>)>>,
@@ -125,11 +125,11 @@ struct Seen {
 }
 
 impl Screens {
-    pub(super) fn new(life: u64, gossip: CommandSender, sights: Arc<Sights>) -> Self {
+    pub(super) fn new(life: u64, gossip: CommandSender, inspector: Arc<Inspector>) -> Self {
         Self {
             life: format!("{life:016x}"),
             gossip,
-            sights,
+            inspector,
             places: Semaphore::new(FOLLOWERS),
             seen: Mutex::default(),
             glance: tokio::sync::Mutex::default(),
@@ -152,7 +152,7 @@ impl Screens {
             sleep(FOLLOW_EVERY).await;
         }
         let glance = self.glance().await?;
-        let mut screen = self.seen().screen(asked, known, &self.sights);
+        let mut screen = self.seen().screen(asked, known, &self.inspector);
         screen.life.clone_from(&self.life);
         screen.pop = (*glance).clone();
         if asked.follow && !has_place {
@@ -179,7 +179,7 @@ impl Screens {
             return;
         }
         seen.looked = Some(now);
-        let table = &self.sights.table;
+        let table = &self.inspector.table;
         // One that cannot be followed now is tried again; what it said stands.
         let moved = table.refresh().unwrap_or(false);
         let writes = table.writes();
@@ -193,7 +193,7 @@ impl Screens {
 
     fn has_news(&self, asked: &ScreenAsked) -> bool {
         self.seen().mirror.version() != asked.version
-            || self.sights.recorder.journal().last() != asked.last
+            || self.inspector.recorder.journal().last() != asked.last
     }
 
     /// What the gossip thread says, as of a moment ago.
@@ -207,7 +207,7 @@ impl Screens {
         }
         let glance: Arc<Glance> = self.gossip.ask(Command::Glance).await?.into();
         *held = Some((Instant::now(), Arc::clone(&glance)));
-        self.seen().lateness = latency(&self.sights.statistics.sum().lateness_us);
+        self.seen().lateness = latency(&self.inspector.statistics.sum().lateness_us);
         Some(glance)
     }
 }
@@ -228,8 +228,8 @@ fn forget_when_idle(screens: Arc<Screens>) {
 }
 
 impl Seen {
-    fn screen(&self, asked: &ScreenAsked, known: bool, sights: &Sights) -> Screen {
-        let table = &sights.table;
+    fn screen(&self, asked: &ScreenAsked, known: bool, inspector: &Inspector) -> Screen {
+        let table = &inspector.table;
         let mut screen = Screen {
             lateness: self.lateness,
             fresh: table.freshness(clock::now_ns()).fresh,
@@ -242,7 +242,7 @@ impl Seen {
         screen.whole = changes.whole;
         screen.origins = Rows::of(&changes.rows, table);
         screen.gone = changes.gone.into_iter().map(str::to_owned).collect();
-        let journal = sights.recorder.journal();
+        let journal = inspector.recorder.journal();
         (screen.events, screen.last) = journal.find(&Query {
             after: if known { asked.last } else { 0 },
             limit: SCREEN_EVENTS,

@@ -5,20 +5,20 @@ use std::time::Duration;
 use toml::{Table, Value as Toml};
 
 use super::super::converted::Converted;
-use super::super::keys::{Keys, Pace, hex, literally, statuses, step};
-use super::super::remark::Broken;
-use super::transport::Transport;
-use super::tree::{Fields, Node};
+use super::super::keys::{KeyValues, Timing, hex, literally, statuses, step};
+use super::super::remark::ConvertError;
+use super::transport::TransportSocket;
+use super::tree::{Fields, YamlNode};
 
 /// One member of `health_checks`.
-pub(super) struct Check<'a> {
+pub(super) struct EnvoyCheck<'a> {
     fields: Fields<'a>,
 }
 
 const OTHERWISE: &str = "see what it is for, and whether a key of the origin says it";
 
-impl<'a> Check<'a> {
-    pub(super) const fn new(node: &'a Node) -> Self {
+impl<'a> EnvoyCheck<'a> {
+    pub(super) const fn new(node: &'a YamlNode) -> Self {
         Self {
             fields: Fields::new(node),
         }
@@ -30,10 +30,10 @@ impl<'a> Check<'a> {
         name: &str,
         cluster: &Fields<'a>,
         out: &mut Converted,
-    ) -> Result<Keys, Broken> {
+    ) -> Result<KeyValues, ConvertError> {
         let line = self.fields.node.line;
-        let transport = Transport::read(cluster, &self.fields, out);
-        let mut keys = Keys::default();
+        let transport = TransportSocket::read(cluster, &self.fields, out);
+        let mut keys = KeyValues::default();
         let tls = usize::from(transport.tls.is_some());
         if let Some(node) = self.fields.get("http_health_check") {
             http(&Fields::new(node), name, tls, &mut keys, out)?;
@@ -48,7 +48,7 @@ impl<'a> Check<'a> {
         } else if let Some(node) = self.fields.get("custom_health_check") {
             custom(node, tls, &mut keys, out);
         } else {
-            return Err(Broken::new(
+            return Err(ConvertError::new(
                 line,
                 "the health check says nothing of what to ask",
                 "write http_health_check, tcp_health_check or grpc_health_check, as Envoy wants it, too",
@@ -74,14 +74,14 @@ impl<'a> Check<'a> {
         Ok(keys)
     }
 
-    fn pace(&self, keys: &mut Keys, out: &mut Converted) -> Result<(), Broken> {
+    fn pace(&self, keys: &mut KeyValues, out: &mut Converted) -> Result<(), ConvertError> {
         let line = self.fields.node.line;
         let missing = |key: &str| {
             let what = format!("the health check has no {key}");
-            Broken::new(line, what, "write one, as Envoy wants it, too")
+            ConvertError::new(line, what, "write one, as Envoy wants it, too")
         };
         let need = |key| duration(&self.fields, key)?.ok_or_else(|| missing(key));
-        let pace = Pace {
+        let pace = Timing {
             interval: need("interval")?,
             timeout: need("timeout")?,
             fast: None,
@@ -118,7 +118,7 @@ fn is_h2(kind: &Toml) -> bool {
 }
 
 /// A duration as protobuf's JSON has it: `0.5s`.
-fn duration(fields: &Fields<'_>, key: &'static str) -> Result<Option<Duration>, Broken> {
+fn duration(fields: &Fields<'_>, key: &'static str) -> Result<Option<Duration>, ConvertError> {
     let Some(node) = fields.get(key) else {
         return Ok(None);
     };
@@ -128,7 +128,7 @@ fn duration(fields: &Fields<'_>, key: &'static str) -> Result<Option<Duration>, 
     let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     let span = span.filter(|span| !span.is_zero()).ok_or_else(|| {
         let what = format!("{key} is no duration");
-        Broken::new(node.line, what, "write seconds and an s, like 0.5s")
+        ConvertError::new(node.line, what, "write seconds and an s, like 0.5s")
     })?;
     // Origins files know nothing finer.
     let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX).max(1);
@@ -139,9 +139,9 @@ fn http(
     fields: &Fields<'_>,
     cluster: &str,
     tls: usize,
-    keys: &mut Keys,
+    keys: &mut KeyValues,
     out: &mut Converted,
-) -> Result<(), Broken> {
+) -> Result<(), ConvertError> {
     let line = fields.node.line;
     let codec = fields.text("codec_client_type").unwrap_or("HTTP1");
     if codec == "HTTP3" {
@@ -202,7 +202,7 @@ fn http(
 }
 
 /// What the body must hold, each part behind the one before.
-fn received(fields: &Fields<'_>, keys: &mut Keys, out: &mut Converted) {
+fn received(fields: &Fields<'_>, keys: &mut KeyValues, out: &mut Converted) {
     let Some(node) = fields.get("receive") else {
         return;
     };
@@ -220,7 +220,7 @@ fn received(fields: &Fields<'_>, keys: &mut Keys, out: &mut Converted) {
 }
 
 /// The Host, or `:authority`: the cluster's name unless it is said.
-fn host(said: Option<&str>, cluster: &str, line: usize, keys: &mut Keys, out: &mut Converted) {
+fn host(said: Option<&str>, cluster: &str, line: usize, keys: &mut KeyValues, out: &mut Converted) {
     let host = said.filter(|host| !host.is_empty()).unwrap_or(cluster);
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     if host.bytes().all(fits) {
@@ -234,7 +234,7 @@ fn host(said: Option<&str>, cluster: &str, line: usize, keys: &mut Keys, out: &m
     }
 }
 
-fn grpc(fields: &Fields<'_>, cluster: &str, tls: usize, keys: &mut Keys, out: &mut Converted) {
+fn grpc(fields: &Fields<'_>, cluster: &str, tls: usize, keys: &mut KeyValues, out: &mut Converted) {
     keys.set("kind", ["grpc", "grpc-tls"][tls]);
     if let Some(service) = fields.text("service_name").filter(|name| !name.is_empty()) {
         keys.set("service", service);
@@ -250,7 +250,7 @@ fn grpc(fields: &Fields<'_>, cluster: &str, tls: usize, keys: &mut Keys, out: &m
     out.remarks.extend(fields.rest(OTHERWISE));
 }
 
-fn tcp(fields: &Fields<'_>, tls: usize, keys: &mut Keys, out: &mut Converted) {
+fn tcp(fields: &Fields<'_>, tls: usize, keys: &mut KeyValues, out: &mut Converted) {
     let mut steps = Vec::new();
     if let Some(bytes) = fields.get("send").and_then(|node| payload(node)) {
         steps.push(step("send", &bytes));
@@ -287,7 +287,7 @@ fn tcp(fields: &Fields<'_>, tls: usize, keys: &mut Keys, out: &mut Converted) {
 }
 
 /// Redis is known by name; what else is built into an Envoy is not.
-fn custom(node: &Node, tls: usize, keys: &mut Keys, out: &mut Converted) {
+fn custom(node: &YamlNode, tls: usize, keys: &mut KeyValues, out: &mut Converted) {
     let name = node
         .get("name")
         .and_then(|name| name.text())
@@ -317,17 +317,17 @@ fn custom(node: &Node, tls: usize, keys: &mut Keys, out: &mut Converted) {
 }
 
 /// `text` is hexadecimal.
-fn payload(node: &Node) -> Option<Vec<u8>> {
+fn payload(node: &YamlNode) -> Option<Vec<u8>> {
     hex(node.get("text")?.text()?.as_bytes())
 }
 
 /// Half-open ranges: the end is no part of them.
-fn ranges(fields: &Fields<'_>, key: &'static str) -> Result<Vec<(u64, u64)>, Broken> {
-    let read = |node: &std::rc::Rc<Node>| {
+fn ranges(fields: &Fields<'_>, key: &'static str) -> Result<Vec<(u64, u64)>, ConvertError> {
+    let read = |node: &std::rc::Rc<YamlNode>| {
         let bounds = Fields::new(node);
         match (bounds.number("start")?, bounds.number("end")?) {
             (Some(start), Some(end)) if start < end => Ok((start, end)),
-            _ => Err(Broken::new(
+            _ => Err(ConvertError::new(
                 node.line,
                 format!("{key}: start and end are no range"),
                 "the end is the first status that is no part of it",
@@ -344,7 +344,7 @@ fn holds(ranges: &[(u64, u64)], status: u16) -> bool {
         .any(|&(start, end)| (start..end).contains(&status))
 }
 
-fn headers(fields: &Fields<'_>, key: &'static str, keys: &mut Keys, out: &mut Converted) {
+fn headers(fields: &Fields<'_>, key: &'static str, keys: &mut KeyValues, out: &mut Converted) {
     let mut headers = Table::new();
     for node in fields.list(key) {
         let of = |key| node.at(&["header", key]).and_then(|text| text.text());
@@ -378,7 +378,7 @@ fn headers(fields: &Fields<'_>, key: &'static str, keys: &mut Keys, out: &mut Co
 }
 
 /// A matcher of texts as a regular expression.
-fn pattern(matcher: &Node) -> Option<String> {
+fn pattern(matcher: &YamlNode) -> Option<String> {
     let of = |key| matcher.get(key).and_then(|text| text.text());
     let case = if of("ignore_case") == Some("true") {
         "(?i)"

@@ -11,18 +11,18 @@ mod tree;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use super::converted::{Converted, Origin};
-use super::keys::{Keys, join};
-use super::remark::Broken;
-use check::Check;
-use tree::{Fields, Node};
+use super::converted::{Converted, ConvertedOrigin};
+use super::keys::{KeyValues, join};
+use super::remark::ConvertError;
+use check::EnvoyCheck;
+use tree::{Fields, YamlNode};
 
 /// Reads a configuration.
-pub(super) fn read(text: &str) -> Result<Converted, Broken> {
+pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
     let root = tree::read(text)?;
     let (clusters, endpoints) = find(&root);
     if clusters.is_empty() {
-        return Err(Broken::new(
+        return Err(ConvertError::new(
             root.line,
             "there is no cluster in it",
             "name a file with static_resources.clusters, or what the admin interface tells at \
@@ -37,11 +37,11 @@ pub(super) fn read(text: &str) -> Result<Converted, Broken> {
 }
 
 /// Endpoints that a control plane told, by their cluster's name there.
-type Endpoints<'a> = HashMap<&'a str, &'a Node>;
+type Endpoints<'a> = HashMap<&'a str, &'a YamlNode>;
 
 /// Where clusters and endpoints stand in the files that hold them.
-fn find(root: &Node) -> (Vec<&Node>, Endpoints<'_>) {
-    let mut clusters: Vec<&Node> = Vec::new();
+fn find(root: &YamlNode) -> (Vec<&YamlNode>, Endpoints<'_>) {
+    let mut clusters: Vec<&YamlNode> = Vec::new();
     let mut endpoints = Endpoints::new();
     let list = |path: &[&str]| root.at(path).map_or(&[][..], |node| node.list());
     clusters.extend(
@@ -50,7 +50,7 @@ fn find(root: &Node) -> (Vec<&Node>, Endpoints<'_>) {
             .map(|node| &**node),
     );
     // A discovery response, and the dump of the admin interface.
-    let mut told: Vec<&Node> = list(&["resources"]).iter().map(|node| &**node).collect();
+    let mut told: Vec<&YamlNode> = list(&["resources"]).iter().map(|node| &**node).collect();
     for part in list(&["configs"]) {
         for (members, of) in [
             ("static_clusters", "cluster"),
@@ -77,16 +77,16 @@ fn find(root: &Node) -> (Vec<&Node>, Endpoints<'_>) {
 struct Cluster<'a> {
     name: &'a str,
     fields: Fields<'a>,
-    check: Option<Check<'a>>,
+    check: Option<EnvoyCheck<'a>>,
     /// Lists of endpoints, one for each locality and priority.
-    groups: &'a [Rc<Node>],
+    groups: &'a [Rc<YamlNode>],
 }
 
 impl<'a> Cluster<'a> {
-    fn read(node: &'a Node, told: &Endpoints<'a>) -> Result<Self, Broken> {
+    fn read(node: &'a YamlNode, told: &Endpoints<'a>) -> Result<Self, ConvertError> {
         let fields = Fields::new(node);
         let name = fields.text("name").ok_or_else(|| {
-            Broken::new(
+            ConvertError::new(
                 node.line,
                 "a cluster without a name",
                 "name it, as Envoy wants it, too",
@@ -98,7 +98,7 @@ impl<'a> Cluster<'a> {
         let assignment = assignment.or_else(|| told.get(service).copied());
         let checks = fields.list("health_checks");
         if let Some(second) = checks.get(1) {
-            return Err(Broken::new(
+            return Err(ConvertError::new(
                 second.line,
                 "a second health check of one cluster, which Envoy refuses",
                 "keep one",
@@ -106,14 +106,14 @@ impl<'a> Cluster<'a> {
         }
         Ok(Self {
             name,
-            check: checks.first().map(|node| Check::new(node)),
+            check: checks.first().map(|node| EnvoyCheck::new(node)),
             groups: (assignment.and_then(|node| node.get("endpoints")))
                 .map_or(&[], |node| node.list()),
             fields,
         })
     }
 
-    fn convert(&self, out: &mut Converted) -> Result<(), Broken> {
+    fn convert(&self, out: &mut Converted) -> Result<(), ConvertError> {
         let line = self.fields.node.line;
         if let Some(node) = self.fields.get("outlier_detection") {
             out.remark(
@@ -152,7 +152,12 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    fn add(&self, member: &Node, common: &Keys, out: &mut Converted) -> Result<(), Broken> {
+    fn add(
+        &self,
+        member: &YamlNode,
+        common: &KeyValues,
+        out: &mut Converted,
+    ) -> Result<(), ConvertError> {
         let line = member.line;
         let text = |path: &[&str]| member.at(path).and_then(|node| node.text());
         let number = |path: &[&str]| text(path)?.parse::<u16>().ok().filter(|port| *port > 0);
@@ -183,14 +188,8 @@ impl<'a> Cluster<'a> {
             );
             return Ok(());
         }
-        let mut keys = Keys::default();
-        let at = [
-            "endpoint",
-            "health_check_config",
-            "address",
-            "socket_address",
-            "address",
-        ];
+        let mut keys = KeyValues::default();
+        let at = [own[0], own[1], "address", "socket_address", "address"];
         let probed = number(&under(own, "port_value")).unwrap_or(port);
         keys.set("address", join(text(&at).unwrap_or(host), probed));
         for (key, value) in common.iter() {
@@ -220,7 +219,7 @@ impl<'a> Cluster<'a> {
             }
             _ => None,
         };
-        out.add(Origin {
+        out.add(ConvertedOrigin {
             name,
             line,
             keys,

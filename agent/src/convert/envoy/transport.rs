@@ -4,21 +4,21 @@
 use toml::Value as Toml;
 
 use super::super::converted::Converted;
-use super::super::keys::Keys;
-use super::tree::{Fields, Node};
+use super::super::keys::KeyValues;
+use super::tree::{Fields, YamlNode};
 
 /// The layers under a health check.
-pub(super) struct Transport<'a> {
+pub(super) struct TransportSocket<'a> {
     /// `UpstreamTlsContext`.
-    pub(super) tls: Option<&'a Node>,
+    pub(super) tls: Option<&'a YamlNode>,
     /// Whether the PROXY header is of version 2, if there is one.
     proxy_v2: Option<bool>,
     /// Protocols that are offered to health checks alone.
-    alpn: &'a [std::rc::Rc<Node>],
+    alpn: &'a [std::rc::Rc<YamlNode>],
     source: Option<&'a str>,
 }
 
-impl<'a> Transport<'a> {
+impl<'a> TransportSocket<'a> {
     pub(super) fn read(cluster: &Fields<'a>, check: &Fields<'a>, out: &mut Converted) -> Self {
         let mut transport = Self {
             tls: None,
@@ -42,7 +42,7 @@ impl<'a> Transport<'a> {
         let mut socket = cluster.get("transport_socket").map(|node| &**node);
         while let Some(node) = socket {
             let config = node.get("typed_config").map(|config| &**config);
-            let of = |node: &Node, key| {
+            let of = |node: &YamlNode, key| {
                 node.get(key)
                     .and_then(|text| text.text())
                     .map(str::to_owned)
@@ -71,7 +71,7 @@ impl<'a> Transport<'a> {
         transport
     }
 
-    pub(super) fn write(&self, keys: &mut Keys, line: usize, out: &mut Converted) {
+    pub(super) fn write(&self, keys: &mut KeyValues, line: usize, out: &mut Converted) {
         if let Some(source) = self
             .source
             .filter(|source| !["0.0.0.0", "::"].contains(source))
@@ -86,7 +86,7 @@ impl<'a> Transport<'a> {
         }
     }
 
-    fn write_tls(&self, tls: &Node, keys: &mut Keys, out: &mut Converted) {
+    fn write_tls(&self, tls: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
         let common = tls.get("common_tls_context").map_or(tls, |node| node);
         trust(tls, common, keys, out);
         own_certificate(common, keys, out);
@@ -131,13 +131,13 @@ impl<'a> Transport<'a> {
     }
 }
 
-fn text(node: &Node, path: &[&str]) -> Option<String> {
+fn text(node: &YamlNode, path: &[&str]) -> Option<String> {
     let found = node.at(path).and_then(|text| text.text());
     found.map(str::to_owned)
 }
 
 /// Whose certificates are believed, and for which name.
-fn trust(tls: &Node, common: &Node, keys: &mut Keys, out: &mut Converted) {
+fn trust(tls: &YamlNode, common: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
     let sni = text(tls, &["sni"]).filter(|name| !name.is_empty());
     let validation = common
         .get("validation_context")
@@ -176,7 +176,7 @@ fn trust(tls: &Node, common: &Node, keys: &mut Keys, out: &mut Converted) {
 }
 
 /// What the probes show of themselves.
-fn own_certificate(common: &Node, keys: &mut Keys, out: &mut Converted) {
+fn own_certificate(common: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
     let own = common
         .get("tls_certificates")
         .and_then(|node| node.list().first());

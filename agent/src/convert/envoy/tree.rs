@@ -6,22 +6,22 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
-use super::super::remark::{Broken, Remark};
+use super::super::remark::{ConvertError, Remark};
 
 /// Levels of lists and maps within each other. Envoy's own have less than twenty.
 const DEPTH: usize = 100;
 
 /// A value and its line.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct YamlNode {
     pub(super) line: usize,
     value: Value,
     /// Levels below it. What aliases build counts, too.
     levels: usize,
 }
 
-impl Node {
-    fn new(line: usize, value: Value) -> Result<Self, Broken> {
+impl YamlNode {
+    fn new(line: usize, value: Value) -> Result<Self, ConvertError> {
         let below = match &value {
             Value::List(list) => list.iter().map(|node| node.levels + 1).max(),
             Value::Map(map) => map.iter().map(|(_, node)| node.levels + 1).max(),
@@ -39,9 +39,9 @@ impl Node {
     }
 }
 
-fn too_deep(line: usize) -> Broken {
+fn too_deep(line: usize) -> ConvertError {
     let what = format!("more than {DEPTH} levels within each other");
-    Broken::new(line, what, "this is no configuration of Envoy's")
+    ConvertError::new(line, what, "this is no configuration of Envoy's")
 }
 
 /// One that an alias names is shared, so that aliases of aliases take no memory.
@@ -50,20 +50,20 @@ enum Value {
     Scalar(String),
     /// `null`, or nothing at all.
     Nothing,
-    List(Vec<Rc<Node>>),
+    List(Vec<Rc<YamlNode>>),
     /// By keys as protobuf has them: `health_checks` for `healthChecks`, too.
-    Map(Vec<(String, Rc<Node>)>),
+    Map(Vec<(String, Rc<YamlNode>)>),
 }
 
 /// Reads a document.
-pub(super) fn read(text: &str) -> Result<Rc<Node>, Broken> {
+pub(super) fn read(text: &str) -> Result<Rc<YamlNode>, ConvertError> {
     let mut reading = Reading::default();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| broken(&error))?;
         reading.take(event, span.start.line())?;
     }
     reading.root.ok_or_else(|| {
-        Broken::new(
+        ConvertError::new(
             1,
             "there is nothing in it",
             "name Envoy's configuration file",
@@ -71,9 +71,9 @@ pub(super) fn read(text: &str) -> Result<Rc<Node>, Broken> {
     })
 }
 
-fn broken(error: &ScanError) -> Broken {
+fn broken(error: &ScanError) -> ConvertError {
     let what = format!("neither YAML nor JSON: {}", error.info());
-    Broken::new(
+    ConvertError::new(
         error.marker().line().max(1),
         what,
         "correct this line or the one before it",
@@ -85,8 +85,8 @@ struct Reading {
     /// Lists and maps that are open, the outermost first, each with its anchor.
     open: Vec<(usize, Open)>,
     /// What anchors name, by their numbers.
-    anchors: std::collections::HashMap<usize, Rc<Node>>,
-    root: Option<Rc<Node>>,
+    anchors: std::collections::HashMap<usize, Rc<YamlNode>>,
+    root: Option<Rc<YamlNode>>,
 }
 
 struct Open {
@@ -97,7 +97,7 @@ struct Open {
 }
 
 impl Reading {
-    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), Broken> {
+    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), ConvertError> {
         match event {
             Event::Scalar(text, style, anchor, _) => {
                 let plain = style == ScalarStyle::Plain;
@@ -105,24 +105,24 @@ impl Reading {
                     "" | "null" | "~" if plain => Value::Nothing,
                     text => Value::Scalar(text.to_owned()),
                 };
-                self.put(Node::new(line, value)?, anchor)
+                self.put(YamlNode::new(line, value)?, anchor)
             }
             Event::SequenceStart(anchor, _) => self.begin(line, Value::List(Vec::new()), anchor),
             Event::MappingStart(anchor, _) => self.begin(line, Value::Map(Vec::new()), anchor),
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
                 Some((anchor, Open { line, value, .. })) => {
-                    self.put(Node::new(line, value)?, anchor)
+                    self.put(YamlNode::new(line, value)?, anchor)
                 }
                 None => Ok(()),
             },
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
                 let node = known.ok_or_else(|| {
-                    Broken::new(line, "an alias within what it names", "write the value out")
+                    ConvertError::new(line, "an alias within what it names", "write the value out")
                 })?;
                 self.place(node, line)
             }
-            Event::DocumentStart(_) if self.root.is_some() => Err(Broken::new(
+            Event::DocumentStart(_) if self.root.is_some() => Err(ConvertError::new(
                 line,
                 "a second document begins here",
                 "convert each document as a file of its own",
@@ -131,7 +131,7 @@ impl Reading {
         }
     }
 
-    fn begin(&mut self, line: usize, value: Value, anchor: usize) -> Result<(), Broken> {
+    fn begin(&mut self, line: usize, value: Value, anchor: usize) -> Result<(), ConvertError> {
         if self.open.len() >= DEPTH {
             return Err(too_deep(line));
         }
@@ -140,7 +140,7 @@ impl Reading {
         Ok(())
     }
 
-    fn put(&mut self, node: Node, anchor: usize) -> Result<(), Broken> {
+    fn put(&mut self, node: YamlNode, anchor: usize) -> Result<(), ConvertError> {
         let line = node.line;
         let node = Rc::new(node);
         if anchor > 0 {
@@ -150,7 +150,7 @@ impl Reading {
     }
 
     /// Puts a whole value where the next one belongs.
-    fn place(&mut self, node: Rc<Node>, line: usize) -> Result<(), Broken> {
+    fn place(&mut self, node: Rc<YamlNode>, line: usize) -> Result<(), ConvertError> {
         let Some((_, open)) = self.open.last_mut() else {
             self.root = Some(node);
             return Ok(());
@@ -159,13 +159,19 @@ impl Reading {
             (Value::Map(map), Some(key)) => {
                 if map.iter().any(|(known, _)| *known == key) {
                     let what = format!("{key} stands here twice");
-                    return Err(Broken::new(line, what, "keep one of the two"));
+                    return Err(ConvertError::new(line, what, "keep one of the two"));
                 }
                 map.push((key, node));
             }
             (Value::Map(_), None) => match &node.value {
                 Value::Scalar(key) => open.key = Some(snake(key)),
-                _ => return Err(Broken::new(line, "a key is no text", "write it as one")),
+                _ => {
+                    return Err(ConvertError::new(
+                        line,
+                        "a key is no text",
+                        "write it as one",
+                    ));
+                }
             },
             (Value::List(list), _) => list.push(node),
             (Value::Scalar(_) | Value::Nothing, _) => {}
@@ -186,7 +192,7 @@ fn snake(key: &str) -> String {
     out
 }
 
-impl Node {
+impl YamlNode {
     /// What a map has under a key.
     pub(super) fn get(&self, key: &str) -> Option<&Rc<Self>> {
         let Value::Map(map) = &self.value else {
@@ -225,19 +231,19 @@ impl Node {
 
 /// A map whose keys are taken one by one; what nobody took is told.
 pub(super) struct Fields<'a> {
-    pub(super) node: &'a Node,
+    pub(super) node: &'a YamlNode,
     taken: RefCell<Vec<&'static str>>,
 }
 
 impl<'a> Fields<'a> {
-    pub(super) const fn new(node: &'a Node) -> Self {
+    pub(super) const fn new(node: &'a YamlNode) -> Self {
         Self {
             node,
             taken: RefCell::new(Vec::new()),
         }
     }
 
-    pub(super) fn get(&self, key: &'static str) -> Option<&'a Rc<Node>> {
+    pub(super) fn get(&self, key: &'static str) -> Option<&'a Rc<YamlNode>> {
         self.taken.borrow_mut().push(key);
         self.node.get(key)
     }
@@ -246,17 +252,18 @@ impl<'a> Fields<'a> {
         self.get(key)?.text()
     }
 
-    pub(super) fn list(&self, key: &'static str) -> &'a [Rc<Node>] {
+    pub(super) fn list(&self, key: &'static str) -> &'a [Rc<YamlNode>] {
         self.get(key).map_or(&[], |node| node.list())
     }
 
     /// A whole number.
-    pub(super) fn number(&self, key: &'static str) -> Result<Option<u64>, Broken> {
+    pub(super) fn number(&self, key: &'static str) -> Result<Option<u64>, ConvertError> {
         let Some(node) = self.get(key) else {
             return Ok(None);
         };
         let number = node.text().and_then(|text| text.parse().ok());
-        let error = || Broken::new(node.line, format!("{key} is no whole number"), "write one");
+        let error =
+            || ConvertError::new(node.line, format!("{key} is no whole number"), "write one");
         number.ok_or_else(error).map(Some)
     }
 

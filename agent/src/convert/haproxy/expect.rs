@@ -1,6 +1,6 @@
 //! `expect` rules of `http-check` and `tcp-check`.
 
-use super::super::remark::{Broken, Remark};
+use super::super::remark::{ConvertError, Remark};
 use super::server::Words;
 use super::words::{Line, Word, shown};
 
@@ -40,7 +40,7 @@ const TOLD: [&str; 8] = [
 
 impl Expect {
     /// Reads `http-check expect ...` or `tcp-check expect ...`.
-    pub(super) fn read(line: &Line) -> Result<Self, Broken> {
+    pub(super) fn read(line: &Line) -> Result<Self, ConvertError> {
         let mut words = Words { line, at: 2 };
         let (mut not, mut found) = (false, None);
         while let Some(word) = words.next() {
@@ -61,7 +61,7 @@ impl Expect {
         }
         let (what, pattern, value) = found.ok_or_else(|| {
             let hint = "write what is expected, like: expect status 200";
-            Broken::new(line.number, "nothing is expected", hint)
+            ConvertError::new(line.number, "nothing is expected", hint)
         })?;
         Ok(Self {
             line: line.number,
@@ -104,8 +104,8 @@ pub(super) fn of_pcre(pattern: &str) -> String {
 
 /// `name [-m METHOD] NAME [value [-m METHOD] VALUE]`. A name that is not compared as a
 /// whole is given back as the empty one, which no header has.
-fn header(words: &mut Words<'_>, what: &str) -> Result<(Word, Option<Match>), Broken> {
-    let part = |words: &mut Words<'_>| -> Result<Option<Match>, Broken> {
+fn header(words: &mut Words<'_>, what: &str) -> Result<(Word, Option<Match>), ConvertError> {
+    let part = |words: &mut Words<'_>| -> Result<Option<Match>, ConvertError> {
         let Some("name" | "name-lf" | "value" | "value-lf") = words.peek() else {
             return Ok(None);
         };
@@ -120,7 +120,7 @@ fn header(words: &mut Words<'_>, what: &str) -> Result<(Word, Option<Match>), Br
     };
     let name = part(words)?.ok_or_else(|| {
         let hint = "write like: expect hdr name X-Ready value yes";
-        Broken::new(words.line.number, format!("{what} without a name"), hint)
+        ConvertError::new(words.line.number, format!("{what} without a name"), hint)
     })?;
     let value = part(words)?;
     let whole = name.method == "str";

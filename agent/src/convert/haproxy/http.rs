@@ -4,15 +4,15 @@ use toml::{Table, Value as Toml};
 use watchfire_probe_core::pattern::Pattern;
 
 use super::super::converted::Converted;
-use super::super::keys::{Keys, add_header, literally, statuses};
-use super::super::remark::{Broken, Remark};
+use super::super::keys::{KeyValues, add_header, literally, statuses};
+use super::super::remark::{ConvertError, Remark};
 use super::expect::{Expect, Match, of_pcre};
 use super::server::Words;
 use super::words::{Line, shown};
 
 /// What is sent. HAProxy's defaults are those of `option httpchk` alone.
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(super) struct HttpchkRequest {
     line: usize,
     method: String,
     path: String,
@@ -21,7 +21,7 @@ pub(super) struct Request {
     body: Vec<u8>,
 }
 
-impl Request {
+impl HttpchkRequest {
     fn new(line: usize) -> Self {
         Self {
             line,
@@ -72,7 +72,7 @@ impl Request {
         before: Option<Self>,
         line: &Line,
         said: &mut Converted,
-    ) -> Result<Self, Broken> {
+    ) -> Result<Self, ConvertError> {
         let mut request = before.unwrap_or_else(|| Self::new(line.number));
         request.line = line.number;
         let mut words = Words { line, at: 2 };
@@ -105,14 +105,14 @@ impl Request {
                 }
                 _ => {
                     let what = format!("http-check send does not know {word}");
-                    return Err(Broken::new(line.number, what, "correct it"));
+                    return Err(ConvertError::new(line.number, what, "correct it"));
                 }
             }
         }
         Ok(request)
     }
 
-    fn write(self, keys: &mut Keys, said: &mut Converted) {
+    fn write(self, keys: &mut KeyValues, said: &mut Converted) {
         keys.set("method", self.method);
         if self.path == "*" {
             said.remark(
@@ -178,12 +178,12 @@ pub(super) fn literal(format: &str) -> Option<String> {
 
 /// The keys of one request and what is expected of its response.
 pub(super) fn keys(
-    request: Request,
+    request: HttpchkRequest,
     expects: &[Expect],
     disable_on_404: Option<usize>,
     said: &mut Converted,
-) -> Keys {
-    let mut keys = Keys::default();
+) -> KeyValues {
+    let mut keys = KeyValues::default();
     request.write(&mut keys, said);
     let passes = expected_statuses(expects, said);
     if let Some(line) = disable_on_404 {
@@ -299,7 +299,7 @@ fn header(expect: &Expect, known: &Table) -> Result<(String, Toml), Remark> {
 }
 
 /// What the body must hold: one text, and one expression.
-fn body(expect: &Expect, keys: &mut Keys) -> Result<(), Remark> {
+fn body(expect: &Expect, keys: &mut KeyValues) -> Result<(), Remark> {
     if expect.not {
         return Err(expect.lost(NEGATED));
     }

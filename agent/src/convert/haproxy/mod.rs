@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use toml::Value as Toml;
 
-use super::converted::{Converted, Origin};
-use super::keys::{Keys, Pace, join};
-use super::remark::{Broken, Remark};
+use super::converted::{Converted, ConvertedOrigin};
+use super::keys::{KeyValues, Timing, join};
+use super::remark::{ConvertError, Remark};
 use plan::{Connect, Leg, Spoken};
-use sections::{Global, Proxy, Server};
+use sections::{Global, Proxy, ServerLine};
 use server::Settings;
 
 /// What a server's line says nothing of (5.2).
@@ -33,7 +33,10 @@ const RISE: u64 = 2;
 const FALL: u64 = 3;
 
 /// Reads a configuration whose variables have the values that `env` knows.
-pub(super) fn read(text: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Converted, Broken> {
+pub(super) fn read(
+    text: &str,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<Converted, ConvertError> {
     let config = sections::read(words::lines(text, env)?)?;
     let mut out = Converted {
         remarks: config.remarks,
@@ -75,7 +78,10 @@ pub(super) fn read(text: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<C
 
 /// Gives servers that follow another's state the other's check: two names of one check
 /// are probed once.
-fn track(tracking: &[(&Proxy, &Server, &str)], out: &mut Converted) -> Result<(), Broken> {
+fn track(
+    tracking: &[(&Proxy, &ServerLine, &str)],
+    out: &mut Converted,
+) -> Result<(), ConvertError> {
     let full = |proxy: &Proxy, other: &str| match other.contains('/') {
         true => other.to_owned(),
         false => format!("{}/{other}", proxy.name),
@@ -95,14 +101,14 @@ fn track(tracking: &[(&Proxy, &Server, &str)], out: &mut Converted) -> Result<()
             further.clone_into(&mut at);
         }
         let Some(found) = known.get(&at) else {
-            return Err(Broken::new(
+            return Err(ConvertError::new(
                 server.line,
                 format!("it tracks {other}, which is no server that is checked"),
                 "name one that is, like `haproxy -c` wants it, too",
             ));
         };
         let tracked = &out.origins[*found];
-        let origin = Origin {
+        let origin = ConvertedOrigin {
             name: full(proxy, &server.name),
             line: server.line,
             keys: tracked.keys.clone(),
@@ -115,7 +121,7 @@ fn track(tracking: &[(&Proxy, &Server, &str)], out: &mut Converted) -> Result<()
 }
 
 /// Why a server is out of use where it comes from.
-fn off(proxy: &Proxy, server: &Server) -> Option<String> {
+fn off(proxy: &Proxy, server: &ServerLine) -> Option<String> {
     let disabled = proxy.disabled || server.settings.disabled;
     disabled.then(|| "disabled there, and so it is here".to_owned())
 }
@@ -128,7 +134,7 @@ struct Section<'a> {
 }
 
 impl Section<'_> {
-    fn add(&self, server: &Server, out: &mut Converted) -> Result<(), Broken> {
+    fn add(&self, server: &ServerLine, out: &mut Converted) -> Result<(), ConvertError> {
         out.remarks.extend(server.settings.lost.iter().cloned());
         let name = format!("{}/{}", self.proxy.name, server.name);
         let mut off = off(self.proxy, server);
@@ -168,7 +174,7 @@ impl Section<'_> {
         }
         let checks = if checks.len() > 1 { checks } else { Vec::new() };
         let Some((low, high)) = server.numbers else {
-            return out.add(Origin {
+            return out.add(ConvertedOrigin {
                 name,
                 line: server.line,
                 keys,
@@ -193,7 +199,7 @@ impl Section<'_> {
             );
         }
         for number in low..=high {
-            out.add(Origin {
+            out.add(ConvertedOrigin {
                 name: format!("{name}{number}"),
                 line: server.line,
                 keys: keys.clone(),
@@ -205,9 +211,14 @@ impl Section<'_> {
     }
 
     /// The keys of a server's check on one connection, or why there can be none.
-    fn keys(&self, server: &Server, leg: &Leg, out: &mut Converted) -> Result<Keys, Remark> {
+    fn keys(
+        &self,
+        server: &ServerLine,
+        leg: &Leg,
+        out: &mut Converted,
+    ) -> Result<KeyValues, Remark> {
         let settings = &server.settings;
-        let mut keys = Keys::default();
+        let mut keys = KeyValues::default();
         keys.set("address", self.address(server, &leg.connect)?);
         let tls = self.is_tls(settings, leg);
         let h2 = self.is_h2(settings, &leg.connect, tls, server.line, out);
@@ -252,7 +263,7 @@ impl Section<'_> {
     }
 
     /// Where the check connects.
-    fn address(&self, server: &Server, connect: &Connect) -> Result<String, Remark> {
+    fn address(&self, server: &ServerLine, connect: &Connect) -> Result<String, Remark> {
         let settings = &server.settings;
         let own = connect.addr.as_deref().or(settings.addr.as_deref());
         let at = own.unwrap_or(&server.address);
@@ -329,7 +340,7 @@ impl Section<'_> {
         offered == ["h2"]
     }
 
-    fn write_tls(&self, settings: &Settings, leg: &Leg, keys: &mut Keys) {
+    fn write_tls(&self, settings: &Settings, leg: &Leg, keys: &mut KeyValues) {
         let from_server = settings
             .check_sni
             .as_ref()
@@ -379,10 +390,10 @@ impl Section<'_> {
     /// Without `timeout check` a check may take `inter` in all. With it, it may take so
     /// long once it is connected, and the shorter of `inter` and `timeout connect` until
     /// then: here the longer of the two counts for both together.
-    fn pace(&self, settings: &Settings) -> Pace {
+    fn pace(&self, settings: &Settings) -> Timing {
         let interval = settings.inter.unwrap_or(INTER);
         let connect = self.proxy.timeout_connect.unwrap_or(interval).min(interval);
-        Pace {
+        Timing {
             interval,
             timeout: self
                 .proxy

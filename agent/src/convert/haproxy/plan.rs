@@ -2,10 +2,10 @@
 //! is said on each.
 
 use super::super::converted::Converted;
-use super::super::keys::Keys;
-use super::super::remark::Broken;
+use super::super::keys::KeyValues;
+use super::super::remark::ConvertError;
 use super::expect::Expect;
-use super::http::{self, Request};
+use super::http::{self, HttpchkRequest};
 use super::sections::Rules;
 use super::server::{Words, port};
 use super::talk::{Talk, ready_made};
@@ -23,8 +23,8 @@ pub(super) struct Leg {
 pub(super) enum Spoken {
     /// Nothing: that it stands is enough.
     Nothing,
-    Http(Keys),
-    Steps(Keys),
+    Http(KeyValues),
+    Steps(KeyValues),
     /// A handshake of TLS, whatever the server's traffic is.
     Handshake,
 }
@@ -53,7 +53,7 @@ impl Connect {
         }
     }
 
-    fn read(line: &Line, said: &mut Converted) -> Result<Self, Broken> {
+    fn read(line: &Line, said: &mut Converted) -> Result<Self, ConvertError> {
         let mut connect = Self {
             line: Some(line.number),
             ..Self::default()
@@ -96,7 +96,7 @@ impl Connect {
 /// # Errors
 ///
 /// A rule that HAProxy refuses, too.
-pub(super) fn legs(rules: &Rules, said: &mut Converted) -> Result<Vec<Leg>, Broken> {
+pub(super) fn legs(rules: &Rules, said: &mut Converted) -> Result<Vec<Leg>, ConvertError> {
     let one = |talk| {
         Ok(vec![Leg {
             connect: Connect::implied(),
@@ -132,7 +132,7 @@ pub(super) fn legs(rules: &Rules, said: &mut Converted) -> Result<Vec<Leg>, Brok
         (rules.in_force().iter()).partition(|line| line.word(0) == Some("option"));
     let mut legs = Vec::new();
     let mut part = Part::new(Connect::implied());
-    part.request = options.last().map(|line| Request::of_option(line));
+    part.request = options.last().map(|line| HttpchkRequest::of_option(line));
     for line in others {
         if line.word(1) == Some("connect") {
             let next = Part::new(Connect::read(line, said)?);
@@ -162,7 +162,7 @@ pub(super) fn legs(rules: &Rules, said: &mut Converted) -> Result<Vec<Leg>, Brok
 /// The rules of one connection, as they are read.
 struct Part {
     connect: Connect,
-    request: Option<Request>,
+    request: Option<HttpchkRequest>,
     expects: Vec<Expect>,
     talk: Talk,
     /// Whether a rule says what to do on it.
@@ -187,12 +187,12 @@ impl Part {
         !self.said && self.connect.line.is_none()
     }
 
-    fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), Broken> {
+    fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), ConvertError> {
         self.line = line.number;
         match (line.word(0), line.word(1)) {
             (Some("tcp-check"), _) => self.talk.take(line, said)?,
             (_, Some("send")) => {
-                self.request = Some(Request::of_rule(self.request.take(), line, said)?);
+                self.request = Some(HttpchkRequest::of_rule(self.request.take(), line, said)?);
             }
             (_, Some("expect")) => self.expects.push(Expect::read(line)?),
             (_, Some("comment")) => return Ok(()),

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::super::remark::{Broken, Remark};
+use super::super::remark::{ConvertError, Remark};
 use super::server::{From, Settings, Words};
 use super::words::Line;
 
 /// All that is said of checks.
 #[derive(Debug, Default)]
-pub(super) struct Config {
+pub(super) struct HaproxyConfig {
     pub(super) global: Global,
     /// `backend` and `listen` sections.
     pub(super) proxies: Vec<Proxy>,
@@ -36,13 +36,13 @@ pub(super) struct Proxy {
     pub(super) timeout_connect: Option<Duration>,
     pub(super) source: Option<From>,
     pub(super) default_server: Settings,
-    pub(super) servers: Vec<Server>,
+    pub(super) servers: Vec<ServerLine>,
     lost: Vec<Remark>,
 }
 
 /// A `server` or `server-template` line.
 #[derive(Clone, Debug)]
-pub(super) struct Server {
+pub(super) struct ServerLine {
     pub(super) line: usize,
     pub(super) name: String,
     /// The numbers that a template appends to the name.
@@ -129,7 +129,7 @@ impl Proxy {
         }
     }
 
-    fn take(&mut self, line: &Rc<Line>) -> Result<(), Broken> {
+    fn take(&mut self, line: &Rc<Line>) -> Result<(), ConvertError> {
         let mut words = Words { line, at: 1 };
         match line.word(0).unwrap_or_default() {
             "disabled" => self.disabled = true,
@@ -163,7 +163,7 @@ impl Proxy {
             "tcp-check" => self.rules.add(Kind::Tcp, line),
             "default-server" => self.default_server.take(line, 1)?,
             "server" | "server-template" => {
-                let server = Server::read(line, &self.default_server)?;
+                let server = ServerLine::read(line, &self.default_server)?;
                 self.servers.push(server);
             }
             _ => {}
@@ -173,7 +173,7 @@ impl Proxy {
 }
 
 /// A duration after the second word of a line.
-fn after(line: &Rc<Line>, word: &str) -> Result<Duration, Broken> {
+fn after(line: &Rc<Line>, word: &str) -> Result<Duration, ConvertError> {
     Words { line, at: 2 }.span(word)
 }
 
@@ -182,8 +182,8 @@ fn is_check(option: Option<&str>) -> bool {
     option.ends_with("-check") || ["httpchk", "smtpchk", "ssl-hello-chk"].contains(&option)
 }
 
-impl Server {
-    fn read(line: &Line, default: &Settings) -> Result<Self, Broken> {
+impl ServerLine {
+    fn read(line: &Line, default: &Settings) -> Result<Self, ConvertError> {
         let mut words = Words { line, at: 1 };
         let name = words.text("server")?;
         let numbers = match line.word(0) {
@@ -204,14 +204,14 @@ impl Server {
 }
 
 /// The servers of a template: `3` for 1 to 3, or `5-7`.
-fn range(text: &str, line: usize) -> Result<(u32, u32), Broken> {
+fn range(text: &str, line: usize) -> Result<(u32, u32), ConvertError> {
     let read = match text.split_once('-') {
         Some((low, high)) => low.parse().ok().zip(high.parse().ok()),
         None => Some(1).zip(text.parse().ok()),
     };
     read.filter(|(low, high)| low <= high).ok_or_else(|| {
         let what = format!("{text} is neither a number of servers nor a range");
-        Broken::new(line, what, "write it like 5 or 1-5")
+        ConvertError::new(line, what, "write it like 5 or 1-5")
     })
 }
 
@@ -238,8 +238,8 @@ const SECTIONS: [&str; 18] = [
 ];
 
 /// Reads the sections.
-pub(super) fn read(lines: Vec<Line>) -> Result<Config, Broken> {
-    let mut config = Config::default();
+pub(super) fn read(lines: Vec<Line>) -> Result<HaproxyConfig, ConvertError> {
+    let mut config = HaproxyConfig::default();
     let mut defaults = Defaults::default();
     let mut section = Section::Other;
     let mut has_begun = false;
@@ -254,7 +254,7 @@ pub(super) fn read(lines: Vec<Line>) -> Result<Config, Broken> {
             if !has_begun {
                 let what = format!("{first} stands before any section");
                 let hint = "name a configuration of HAProxy";
-                return Err(Broken::new(line.number, what, hint));
+                return Err(ConvertError::new(line.number, what, hint));
             }
             section.take(&line, &mut config)?;
             continue;
@@ -267,7 +267,7 @@ pub(super) fn read(lines: Vec<Line>) -> Result<Config, Broken> {
             "defaults" => Section::Defaults(defaults.begin(&line)?),
             "backend" | "listen" => {
                 let name = line.word(1).ok_or_else(|| {
-                    Broken::new(line.number, format!("a {first} without a name"), "name it")
+                    ConvertError::new(line.number, format!("a {first} without a name"), "name it")
                 })?;
                 Section::Proxy(defaults.of(&line)?.for_section(name))
             }
@@ -289,7 +289,7 @@ enum Section {
 }
 
 impl Section {
-    fn take(&mut self, line: &Rc<Line>, config: &mut Config) -> Result<(), Broken> {
+    fn take(&mut self, line: &Rc<Line>, config: &mut HaproxyConfig) -> Result<(), ConvertError> {
         match self {
             Self::Global => config.take_global(line),
             Self::Defaults((_, proxy)) | Self::Proxy(proxy) => proxy.take(line)?,
@@ -298,7 +298,7 @@ impl Section {
         Ok(())
     }
 
-    fn end(self, config: &mut Config, defaults: &mut Defaults) {
+    fn end(self, config: &mut HaproxyConfig, defaults: &mut Defaults) {
         match self {
             Self::Defaults((name, proxy)) => {
                 defaults.last = proxy.clone();
@@ -326,7 +326,7 @@ struct Defaults {
 
 impl Defaults {
     /// `defaults [NAME] [from OTHER]`, which begins anew unless it takes others.
-    fn begin(&self, line: &Line) -> Result<(Option<String>, Proxy), Broken> {
+    fn begin(&self, line: &Line) -> Result<(Option<String>, Proxy), ConvertError> {
         let name = line
             .word(1)
             .filter(|word| *word != "from" || line.word(3) == Some("from"));
@@ -337,13 +337,13 @@ impl Defaults {
         Ok((name.map(str::to_owned), base))
     }
 
-    fn of(&self, line: &Line) -> Result<&Proxy, Broken> {
+    fn of(&self, line: &Line) -> Result<&Proxy, ConvertError> {
         let Some(name) = from(line) else {
             return Ok(&self.last);
         };
         self.named.get(name).ok_or_else(|| {
             let what = format!("there are no defaults named {name} before this line");
-            Broken::new(line.number, what, "correct the name behind \"from\"")
+            ConvertError::new(line.number, what, "correct the name behind \"from\"")
         })
     }
 }
@@ -356,7 +356,7 @@ fn from(line: &Line) -> Option<&str> {
     line.word(at? + 1)
 }
 
-impl Config {
+impl HaproxyConfig {
     fn take_global(&mut self, line: &Line) {
         let value = line.word(1).map(str::to_owned);
         match line.word(0).unwrap_or_default() {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::super::remark::{Broken, Remark};
+use super::super::remark::{ConvertError, Remark};
 use super::words::{Line, keyword};
 
 /// What is known of a server: `default-server`'s, and then its own line's.
@@ -152,7 +152,7 @@ const PROXY: &str = "keep it in the proxy: it is about what the proxy does at a 
 
 impl Settings {
     /// Takes the words of a line from `at` on.
-    pub(super) fn take(&mut self, line: &Line, at: usize) -> Result<(), Broken> {
+    pub(super) fn take(&mut self, line: &Line, at: usize) -> Result<(), ConvertError> {
         let mut words = Words { line, at };
         while let Some(word) = words.next() {
             self.take_one(word, &mut words)?;
@@ -160,7 +160,7 @@ impl Settings {
         Ok(())
     }
 
-    fn take_one(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), Broken> {
+    fn take_one(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), ConvertError> {
         match word {
             "check" => self.check = true,
             "no-check" => self.check = false,
@@ -210,7 +210,7 @@ impl Settings {
         Ok(())
     }
 
-    fn pass_over(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), Broken> {
+    fn pass_over(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), ConvertError> {
         let line = words.line.number;
         if let Some((_, follow)) = OTHERS.iter().find(|(name, _)| *name == word) {
             return words.skip(word, *follow);
@@ -236,7 +236,7 @@ impl Settings {
 
 impl From {
     /// Takes the words that follow `source`.
-    pub(super) fn take(words: &mut Words<'_>) -> Result<(Self, Option<Remark>), Broken> {
+    pub(super) fn take(words: &mut Words<'_>) -> Result<(Self, Option<Remark>), ConvertError> {
         let address = words.text("source")?;
         // A port or a range of ports is the proxy's need, for many connections.
         let address = super::address::split(&address).0.to_owned();
@@ -281,9 +281,9 @@ impl<'a> Words<'a> {
     }
 
     /// The bytes of the next word, which `after` needs.
-    pub(super) fn bytes(&mut self, after: &str) -> Result<&'a [u8], Broken> {
+    pub(super) fn bytes(&mut self, after: &str) -> Result<&'a [u8], ConvertError> {
         let word = self.line.words.get(self.at).ok_or_else(|| {
-            Broken::new(
+            ConvertError::new(
                 self.line.number,
                 format!("nothing follows {after}"),
                 "write its value, as `haproxy -c` wants it, too",
@@ -293,29 +293,29 @@ impl<'a> Words<'a> {
         Ok(word)
     }
 
-    pub(super) fn text(&mut self, after: &str) -> Result<String, Broken> {
+    pub(super) fn text(&mut self, after: &str) -> Result<String, ConvertError> {
         Ok(keyword(self.bytes(after)?).to_owned())
     }
 
-    fn number(&mut self, after: &str) -> Result<u64, Broken> {
+    fn number(&mut self, after: &str) -> Result<u64, ConvertError> {
         let text = self.text(after)?;
         text.parse().map_err(|_| {
             let what = format!("{after} {text}: that is no number");
-            Broken::new(self.line.number, what, "write a whole number")
+            ConvertError::new(self.line.number, what, "write a whole number")
         })
     }
 
     /// A duration: milliseconds unless it has a unit (2.5).
-    pub(super) fn span(&mut self, after: &str) -> Result<Duration, Broken> {
+    pub(super) fn span(&mut self, after: &str) -> Result<Duration, ConvertError> {
         let text = self.text(after)?;
         span(&text).ok_or_else(|| {
             let what = format!("{after} {text}: that is no duration");
             let hint = "write a number and us, ms, s, m, h or d; without a unit it is ms";
-            Broken::new(self.line.number, what, hint)
+            ConvertError::new(self.line.number, what, hint)
         })
     }
 
-    fn skip(&mut self, after: &str, count: usize) -> Result<(), Broken> {
+    fn skip(&mut self, after: &str, count: usize) -> Result<(), ConvertError> {
         for _ in 0..count {
             self.bytes(after)?;
         }
@@ -339,7 +339,7 @@ fn span(text: &str) -> Option<Duration> {
 }
 
 /// A port that can be connected to.
-pub(super) fn port(number: u64, line: usize) -> Result<u16, Broken> {
+pub(super) fn port(number: u64, line: usize) -> Result<u16, ConvertError> {
     let port = u16::try_from(number).ok().filter(|port| *port > 0);
-    port.ok_or_else(|| Broken::new(line, format!("{number} is no port"), "write 1 to 65535"))
+    port.ok_or_else(|| ConvertError::new(line, format!("{number} is no port"), "write 1 to 65535"))
 }

@@ -5,8 +5,8 @@ use toml::Value as Toml;
 use watchfire_probe_core::pattern::Pattern;
 
 use super::super::converted::Converted;
-use super::super::keys::{Keys, hex, step};
-use super::super::remark::{Broken, Remark};
+use super::super::keys::{KeyValues, hex, step};
+use super::super::remark::{ConvertError, Remark};
 use super::expect::{Expect, of_pcre};
 use super::http::literal;
 use super::server::Words;
@@ -23,7 +23,7 @@ pub(super) struct Talk {
 
 impl Talk {
     /// Takes a `tcp-check` rule that is no `connect`.
-    pub(super) fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), Broken> {
+    pub(super) fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), ConvertError> {
         let word = line.word(1).unwrap_or_default();
         let mut words = Words { line, at: 2 };
         match word {
@@ -104,7 +104,7 @@ impl Talk {
     }
 
     /// The keys; nothing if no step expects anything, for then the connection is all.
-    pub(super) fn keys(self, line: usize, said: &mut Converted) -> Option<Keys> {
+    pub(super) fn keys(self, line: usize, said: &mut Converted) -> Option<KeyValues> {
         if !self.expects {
             if !self.steps.is_empty() {
                 said.remark(
@@ -115,7 +115,7 @@ impl Talk {
             }
             return None;
         }
-        let mut keys = Keys::default();
+        let mut keys = KeyValues::default();
         keys.set("steps", self.steps);
         Some(keys)
     }
@@ -155,8 +155,11 @@ fn sent(word: &str, bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// A ready-made check: `option redis-check` and its kin. Nothing for one that only
 /// HAProxy can do.
-pub(super) fn ready_made(line: &Line, said: &mut Converted) -> Result<Option<Keys>, Broken> {
-    let mut keys = Keys::default();
+pub(super) fn ready_made(
+    line: &Line,
+    said: &mut Converted,
+) -> Result<Option<KeyValues>, ConvertError> {
+    let mut keys = KeyValues::default();
     let recipe = match line.word(1).unwrap_or_default() {
         "redis-check" => "redis",
         "ldap-check" => "ldap",
@@ -187,11 +190,15 @@ pub(super) fn ready_made(line: &Line, said: &mut Converted) -> Result<Option<Key
 }
 
 /// The name behind `user`.
-fn user(line: &Line) -> Result<Vec<u8>, Broken> {
+fn user(line: &Line) -> Result<Vec<u8>, ConvertError> {
     let mut words = Words { line, at: 3 };
     if line.word(2) != Some("user") {
         let what = format!("{} without a user", line.shown(1));
-        return Err(Broken::new(line.number, what, "write user and its name"));
+        return Err(ConvertError::new(
+            line.number,
+            what,
+            "write user and its name",
+        ));
     }
     Ok(words.bytes("user")?.to_vec())
 }

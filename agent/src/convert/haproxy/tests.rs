@@ -1,6 +1,6 @@
 //! What lines become, by HAProxy's own rules; `agent/tests/agent/convert.rs` asks HAProxy.
 
-use super::super::converted::{Converted, Origin};
+use super::super::converted::{Converted, ConvertedOrigin};
 use super::*;
 
 fn convert(text: &str) -> Converted {
@@ -8,7 +8,7 @@ fn convert(text: &str) -> Converted {
 }
 
 /// The only origin of a section with these lines, and the remarks.
-fn one(lines: &str) -> (Origin, Vec<Remark>) {
+fn one(lines: &str) -> (ConvertedOrigin, Vec<Remark>) {
     let mut converted = convert(&format!("backend b\n{lines}\n"));
     assert_eq!(converted.origins.len(), 1, "{lines}: {converted:?}");
     (converted.origins.remove(0), converted.remarks)

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use super::super::remark::Broken;
+use super::super::remark::ConvertError;
 
 /// Words of one line. HAProxy itself takes no more.
 const WORDS: usize = 64;
@@ -44,7 +44,10 @@ pub(super) fn shown(word: &[u8]) -> Cow<'_, str> {
 }
 
 /// Every line of `text` that has words. Variables have the values that `env` knows.
-pub(super) fn lines(text: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Vec<Line>, Broken> {
+pub(super) fn lines(
+    text: &str,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<Vec<Line>, ConvertError> {
     let mut lines = Vec::new();
     let mut variables = Variables {
         env,
@@ -126,7 +129,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn read(&mut self) -> Result<(), Broken> {
+    fn read(&mut self) -> Result<(), ConvertError> {
         let mut quote = None;
         while let Some((&byte, rest)) = self.rest.split_first() {
             self.rest = rest;
@@ -154,7 +157,7 @@ impl Reader<'_> {
         self.word.get_or_insert_default().push(byte);
     }
 
-    fn end_word(&mut self) -> Result<(), Broken> {
+    fn end_word(&mut self) -> Result<(), ConvertError> {
         self.words.extend(self.word.take());
         if self.words.len() > WORDS {
             let what = format!("the line has more than {WORDS} words");
@@ -165,7 +168,7 @@ impl Reader<'_> {
 
     /// What stands behind a backslash. One before anything else stays, like that of
     /// `\d` in a regular expression.
-    fn escape(&mut self, quoted: bool) -> Result<(), Broken> {
+    fn escape(&mut self, quoted: bool) -> Result<(), ConvertError> {
         let (byte, taken) = match self.rest {
             [b't', ..] => (b'\t', 1),
             [b'n', ..] => (b'\n', 1),
@@ -189,7 +192,7 @@ impl Reader<'_> {
 
     /// A variable within double quotes: `$NAME`, `${NAME}`, `${NAME-default}` or
     /// `${NAME[*]}`, whose parts are words of their own.
-    fn variable(&mut self) -> Result<(), Broken> {
+    fn variable(&mut self) -> Result<(), ConvertError> {
         let braces = self.rest.first() == Some(&b'{');
         self.rest = &self.rest[usize::from(braces)..];
         let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.".contains(byte);
@@ -242,8 +245,8 @@ impl Reader<'_> {
         String::from_utf8_lossy(taken).into_owned()
     }
 
-    fn broken(&self, what: impl Into<String>, hint: impl Into<String>) -> Broken {
-        Broken::new(self.number, what, hint)
+    fn broken(&self, what: impl Into<String>, hint: impl Into<String>) -> ConvertError {
+        ConvertError::new(self.number, what, hint)
     }
 }
 
@@ -251,7 +254,7 @@ impl Reader<'_> {
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Result<Vec<Word>, Broken> {
+    fn words(line: &str) -> Result<Vec<Word>, ConvertError> {
         let env = |name: &str| (name == "HOSTS").then(|| "a b".to_owned());
         let mut lines = lines(line, &env)?;
         Ok(lines.pop().map(|line| line.words).unwrap_or_default())

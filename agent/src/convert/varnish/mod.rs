@@ -11,13 +11,13 @@ use std::time::Duration;
 use toml::Table;
 use watchfire_probe_core::limits::WINDOW_MAX;
 
-use super::converted::{Converted, Origin};
-use super::keys::{Keys, Pace, add_header, join};
-use super::remark::Broken;
+use super::converted::{Converted, ConvertedOrigin};
+use super::keys::{KeyValues, Timing, add_header, join};
+use super::remark::ConvertError;
 use tokens::{Text, Token};
 
 /// Reads a program.
-pub(super) fn read(text: &str) -> Result<Converted, Broken> {
+pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
     let tokens = tokens::read(text)?;
     let mut reader = Reader {
         tokens: &tokens,
@@ -104,14 +104,14 @@ impl Block {
         name: &str,
         read: impl Fn(&str) -> Option<T>,
         wanted: &str,
-    ) -> Result<Option<T>, Broken> {
+    ) -> Result<Option<T>, ConvertError> {
         let Some((line, ..)) = self.attributes.iter().find(|(_, known, _)| known == name) else {
             return Ok(None);
         };
         // A number and its unit may stand apart.
         let text = &self.words(name).unwrap_or_default().concat();
         let error = || {
-            Broken::new(
+            ConvertError::new(
                 *line,
                 format!(".{name} = {text} is no {wanted}"),
                 "correct it",
@@ -120,12 +120,12 @@ impl Block {
         read(text).ok_or_else(error).map(Some)
     }
 
-    fn span(&self, name: &str, otherwise: u64) -> Result<Duration, Broken> {
+    fn span(&self, name: &str, otherwise: u64) -> Result<Duration, ConvertError> {
         let read = self.read(name, span, "duration")?;
         Ok(read.unwrap_or(Duration::from_secs(otherwise)))
     }
 
-    fn number(&self, name: &str) -> Result<Option<u64>, Broken> {
+    fn number(&self, name: &str) -> Result<Option<u64>, ConvertError> {
         self.read(name, |text| text.parse().ok(), "number")
     }
 }
@@ -152,7 +152,7 @@ fn add<'a>(
     probes: &'a HashMap<String, Block>,
     used: &mut Vec<&'a str>,
     out: &mut Converted,
-) -> Result<(), Broken> {
+) -> Result<(), ConvertError> {
     let own = backend
         .attributes
         .iter()
@@ -167,7 +167,7 @@ fn add<'a>(
             let name = words.first().map_or("", String::as_str);
             Some(named(name, used).ok_or_else(|| {
                 let hint = "declare it in this file: what is included is not read";
-                Broken::new(*line, format!("there is no probe {name}"), hint)
+                ConvertError::new(*line, format!("there is no probe {name}"), hint)
             })?)
         }
         None => named("default", used),
@@ -189,7 +189,7 @@ fn add<'a>(
         return Ok(());
     };
     let (host, port) = place(host, backend)?;
-    let mut keys = Keys::default();
+    let mut keys = KeyValues::default();
     keys.set("address", join(host, port));
     keys.set("kind", "http");
     request(probe, backend, host, &mut keys, out)?;
@@ -198,7 +198,7 @@ fn add<'a>(
     if let Some(version) = backend.text("proxy_header") {
         keys.set("proxy_protocol", if version == "2" { "v2" } else { "v1" });
     }
-    let pace = Pace {
+    let pace = Timing {
         interval: probe.span("interval", 5)?,
         timeout: probe.span("timeout", 2)?,
         fast: None,
@@ -215,7 +215,7 @@ fn add<'a>(
             );
         }
     }
-    out.add(Origin {
+    out.add(ConvertedOrigin {
         name: name.to_owned(),
         line: backend.line,
         keys,
@@ -225,7 +225,7 @@ fn add<'a>(
 }
 
 /// `.host` may have the port, too.
-fn place<'a>(host: &'a str, backend: &'a Block) -> Result<(&'a str, u16), Broken> {
+fn place<'a>(host: &'a str, backend: &'a Block) -> Result<(&'a str, u16), ConvertError> {
     let (host, own) = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, port)) => (address, port.strip_prefix(':')),
         None => match host.rsplit_once(':') {
@@ -238,7 +238,7 @@ fn place<'a>(host: &'a str, backend: &'a Block) -> Result<(&'a str, u16), Broken
         "https" => Some(443),
         port => port.parse().ok().filter(|port| *port > 0),
     };
-    let error = || Broken::new(backend.line, "its port is none", "write a number for .port");
+    let error = || ConvertError::new(backend.line, "its port is none", "write a number for .port");
     Ok((host, port.ok_or_else(error)?))
 }
 
@@ -247,9 +247,9 @@ fn request(
     probe: &Block,
     backend: &Block,
     host: &str,
-    keys: &mut Keys,
+    keys: &mut KeyValues,
     out: &mut Converted,
-) -> Result<(), Broken> {
+) -> Result<(), ConvertError> {
     let Some([first, lines @ ..]) = probe.words("request") else {
         keys.set("path", probe.text("url").unwrap_or("/"));
         keys.set("host", backend.text("host_header").unwrap_or(host));
@@ -258,7 +258,7 @@ fn request(
     let mut words = first.split_whitespace();
     let (Some(method), Some(path)) = (words.next(), words.next()) else {
         let what = format!(".request begins with \"{first}\", which is no line of a request");
-        return Err(Broken::new(
+        return Err(ConvertError::new(
             probe.line,
             what,
             "begin it like \"GET / HTTP/1.1\"",
@@ -299,11 +299,11 @@ fn request(
     Ok(())
 }
 
-fn window(probe: &Block, keys: &mut Keys, out: &mut Converted) -> Result<(), Broken> {
+fn window(probe: &Block, keys: &mut KeyValues, out: &mut Converted) -> Result<(), ConvertError> {
     let window = probe.number("window")?.unwrap_or(8);
     let threshold = probe.number("threshold")?.unwrap_or(3);
     if !(1..=u64::from(WINDOW_MAX)).contains(&window) || !(1..=window).contains(&threshold) {
-        return Err(Broken::new(
+        return Err(ConvertError::new(
             probe.line,
             format!("a window of {window} and a threshold of {threshold} do not go together"),
             format!("a window is 1 to {WINDOW_MAX}, and a threshold 1 to the window"),
@@ -340,17 +340,17 @@ impl<'a> Reader<'a> {
         self.tokens.get(self.at).map(|token| &token.text)
     }
 
-    fn wrong(&self, wanted: &str) -> Broken {
+    fn wrong(&self, wanted: &str) -> ConvertError {
         let at = self.at.min(self.tokens.len().saturating_sub(1));
         let line = self.tokens.get(at).map_or(1, |token| token.line);
-        Broken::new(
+        ConvertError::new(
             line,
             format!("{wanted} is missing here"),
             "correct it, as varnishd wants it, too",
         )
     }
 
-    fn word(&mut self, what: &str) -> Result<String, Broken> {
+    fn word(&mut self, what: &str) -> Result<String, ConvertError> {
         match self.peek() {
             Some(Text::Word(word)) => {
                 self.at += 1;
@@ -360,7 +360,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn sign(&mut self, sign: char) -> Result<(), Broken> {
+    fn sign(&mut self, sign: char) -> Result<(), ConvertError> {
         match self.peek() {
             Some(Text::Sign(found)) if *found == sign => {
                 self.at += 1;
@@ -371,7 +371,7 @@ impl<'a> Reader<'a> {
     }
 
     /// `{ .name = value; ... }`, with a probe written out in it or not.
-    fn block(&mut self, line: usize, holds_probe: bool) -> Result<Block, Broken> {
+    fn block(&mut self, line: usize, holds_probe: bool) -> Result<Block, ConvertError> {
         self.sign('{')?;
         let mut attributes = Vec::new();
         while !matches!(self.peek(), Some(Text::Sign('}'))) {
@@ -396,7 +396,7 @@ impl<'a> Reader<'a> {
         Ok(Block { line, attributes })
     }
 
-    fn value(&mut self) -> Result<Vec<String>, Broken> {
+    fn value(&mut self) -> Result<Vec<String>, ConvertError> {
         let mut words = Vec::new();
         loop {
             match self.peek() {
@@ -413,7 +413,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes over a block whose opening was taken.
-    fn pass_over(&mut self, line: usize) -> Result<(), Broken> {
+    fn pass_over(&mut self, line: usize) -> Result<(), ConvertError> {
         let mut open = 1;
         while open > 0 {
             match self.next().map(|token| &token.text) {
@@ -422,7 +422,7 @@ impl<'a> Reader<'a> {
                 Some(_) => {}
                 None => {
                     let what = "the block that begins here is not closed";
-                    return Err(Broken::new(line, what, "close it with }"));
+                    return Err(ConvertError::new(line, what, "close it with }"));
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The words of VCL, as far as declarations need them.
 
-use super::super::remark::Broken;
+use super::super::remark::ConvertError;
 
 /// One word and its line.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,7 +20,7 @@ pub(super) enum Text {
 }
 
 /// The words of a program. Comments and inline C are none.
-pub(super) fn read(text: &str) -> Result<Vec<Token>, Broken> {
+pub(super) fn read(text: &str) -> Result<Vec<Token>, ConvertError> {
     let mut reader = Reader {
         rest: text,
         line: 1,
@@ -48,7 +48,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Token>, Broken> {
             let found = reader.until(1, "\"", "a text")?;
             if found.contains('\n') {
                 let hint = "close it on its line, or write {\"...\"} for several lines";
-                return Err(Broken::new(line, "a text is not closed", hint));
+                return Err(ConvertError::new(line, "a text is not closed", hint));
             }
             Text::Quoted(found.to_owned())
         } else if is_word(c) {
@@ -82,11 +82,11 @@ impl<'a> Reader<'a> {
     }
 
     /// What stands between an opening of so many bytes and its end.
-    fn until(&mut self, opening: usize, end: &str, what: &str) -> Result<&'a str, Broken> {
+    fn until(&mut self, opening: usize, end: &str, what: &str) -> Result<&'a str, ConvertError> {
         let inner = &self.rest[opening..];
         let length = inner.find(end).ok_or_else(|| {
             let hint = format!("close it with {end}");
-            Broken::new(
+            ConvertError::new(
                 self.line,
                 format!("{what} that begins here is not closed"),
                 hint,

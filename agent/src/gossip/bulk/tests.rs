@@ -39,7 +39,7 @@ impl Bed {
     }
 
     /// Turns the loop until something arrives or a second has passed.
-    fn arrivals(&mut self) -> Vec<Arrival> {
+    fn arrivals(&mut self) -> Vec<StreamEvent> {
         let mut events = Events::with_capacity(64);
         let mut out = Vec::new();
         for _ in 0..100 {
@@ -78,7 +78,7 @@ fn frames_arrive_whole_whatever_the_pieces() {
     client.write_all(&FRAME[20..]).unwrap();
     assert_eq!(
         bed.arrivals(),
-        [Arrival::Frame(ConnId(ConnId::ACCEPTED), FRAME.to_vec())]
+        [StreamEvent::Frame(ConnId(ConnId::ACCEPTED), FRAME.to_vec())]
     );
 }
 
@@ -105,7 +105,7 @@ fn a_stranger_may_say_one_frame_and_is_closed_when_it_draws_nothing() {
     let arrivals = bed.arrivals();
     assert_eq!(
         arrivals.last(),
-        Some(&Arrival::Closed(ConnId(theirs.0 + 1)))
+        Some(&StreamEvent::Closed(ConnId(theirs.0 + 1)))
     );
 }
 
@@ -114,7 +114,10 @@ fn lengths_that_no_frame_has_end_the_stream_at_once() {
     let mut bed = Bed::new();
     let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
     client.write_all(&[0; 64 << 10]).unwrap();
-    assert_eq!(bed.arrivals(), [Arrival::Closed(ConnId(ConnId::ACCEPTED))]);
+    assert_eq!(
+        bed.arrivals(),
+        [StreamEvent::Closed(ConnId(ConnId::ACCEPTED))]
+    );
 }
 
 #[test]
@@ -122,7 +125,10 @@ fn a_claimed_length_above_the_limit_ends_the_stream() {
     let mut bed = Bed::new();
     let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
     client.write_all(&u32::MAX.to_le_bytes()).unwrap();
-    assert_eq!(bed.arrivals(), [Arrival::Closed(ConnId(ConnId::ACCEPTED))]);
+    assert_eq!(
+        bed.arrivals(),
+        [StreamEvent::Closed(ConnId(ConnId::ACCEPTED))]
+    );
 }
 
 #[test]
@@ -160,13 +166,13 @@ fn strangers_from_many_addresses_leave_places_for_members() {
         .map(|n| connect_from([127, 0, 7, n], bed.address()))
         .collect();
     bed.arrivals();
-    assert_eq!(bed.streams.by_token.len(), BULK_STRANGERS);
+    assert_eq!(bed.streams.by_token.len(), BULK_NON_MEMBERS);
     let mut client = connect_from(member, bed.address());
     client.write_all(&FRAME_LENGTH.to_le_bytes()).unwrap();
     client.write_all(&FRAME).unwrap();
     let arrived = bed.arrivals();
     assert!(
-        matches!(arrived.last(), Some(Arrival::Frame(..))),
+        matches!(arrived.last(), Some(StreamEvent::Frame(..))),
         "{arrived:?}"
     );
     drop(unknown);
@@ -181,7 +187,7 @@ fn a_large_answer_crosses_two_streams_of_one_loop() {
     bed.streams
         .connect(ours, to, &FRAME, &registry, bed.now)
         .unwrap();
-    let Some(Arrival::Frame(theirs, _)) = bed.arrivals().pop() else {
+    let Some(StreamEvent::Frame(theirs, _)) = bed.arrivals().pop() else {
         panic!("the hello did not arrive");
     };
     let frame = vec![7; BULK_FRAME_BYTES];
@@ -196,11 +202,11 @@ fn a_large_answer_crosses_two_streams_of_one_loop() {
         assert!(!arrivals.is_empty(), "stuck after {frames} frames");
         for arrival in arrivals {
             match arrival {
-                Arrival::Frame(conn, bytes) => {
+                StreamEvent::Frame(conn, bytes) => {
                     assert_eq!((conn, bytes.len()), (ours, BULK_FRAME_BYTES));
                     frames += 1;
                 }
-                Arrival::Closed(conn) => closed |= conn == ours,
+                StreamEvent::Closed(conn) => closed |= conn == ours,
             }
         }
     }

@@ -9,7 +9,7 @@ use super::name::HostName;
 use super::rule::HealthRule;
 use crate::egress::Egress;
 use crate::kind::{Kind, Transport, http, tcp};
-use crate::manner::Manner;
+use crate::socket_mode::SocketMode;
 use crate::stream::TlsSpec;
 use crate::stream::proxy::ProxyHeader;
 
@@ -162,8 +162,8 @@ impl CheckDraft {
 
     /// How its sockets meet the origin.
     #[must_use]
-    pub fn manner(&self) -> Manner {
-        Manner::of(self.transport(), self.proxy.is_some())
+    pub fn socket_mode(&self) -> SocketMode {
+        SocketMode::of(self.transport(), self.proxy.is_some())
     }
 
     /// What it wants of the network.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use watchfire_wire::{First, Verdict};
 
 use crate::limits::CHECKS;
-use crate::manner::Manner;
 use crate::schedule::Schedule;
+use crate::socket_mode::SocketMode;
 use crate::stream::tls::TlsContext;
 
 /// Names a slot: a place for one connection.
@@ -18,28 +18,28 @@ pub type Slot = u32;
 pub(super) const NONE: u32 = u32::MAX;
 
 /// What a driver is to do. One operation is in progress per slot at most (an
-/// exchange continues a watch), and each ends in exactly one [`Event`], but for the close that a half-open
-/// probe implies (see [`Manner::HalfOpen`]).
+/// exchange continues a watch), and each ends in exactly one [`Completion`], but for the close that a half-open
+/// probe implies (see [`SocketMode::HalfOpen`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum SocketAction {
     /// Make a socket and connect it to [`Engine::target`](super::Engine::target). Ends in
-    /// [`Event::Connected`] or [`Event::Failed`]; then, half-open, by itself
-    /// in [`Event::Closed`].
+    /// [`Completion::Connected`] or [`Completion::Failed`]; then, half-open, by itself
+    /// in [`Completion::Closed`].
     Open(Slot),
     /// Send all of [`Engine::outgoing`](super::Engine::outgoing), then receive once. Ends in
-    /// [`Event::Received`], [`Event::Eof`] or [`Event::Failed`]. Of datagrams it may come
+    /// [`Completion::Received`], [`Completion::Eof`] or [`Completion::Failed`]. Of datagrams it may come
     /// again while the receive is in progress, which then goes on.
     Exchange(Slot),
     /// Receive once more. Ends as an exchange does.
     Receive(Slot),
     /// Receive while no request is outstanding, on a connection that is kept.
-    /// Ends as a receive does; an [`Action::Exchange`] on the slot takes it up
+    /// Ends as a receive does; an [`SocketAction::Exchange`] on the slot takes it up
     /// and is ended by it.
     Watch(Slot),
     /// Make the operation in progress end now. It still ends in its event,
     /// whatever that is.
     Cancel(Slot),
-    /// Close the connection, if there is one. Ends in [`Event::Closed`].
+    /// Close the connection, if there is one. Ends in [`Completion::Closed`].
     Close {
         /// Which.
         slot: Slot,
@@ -50,7 +50,7 @@ pub enum Action {
 
 /// What happened to a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event<'a> {
+pub enum Completion<'a> {
     /// The connection stands.
     Connected,
     /// Bytes came; none only in a datagram that is empty, or that another address than
@@ -87,11 +87,11 @@ pub enum During {
 
 /// Where and how to open a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct Endpoint {
     /// Where to.
     pub addr: SocketAddr,
     /// How.
-    pub manner: Manner,
+    pub socket_mode: SocketMode,
 }
 
 /// How whoever takes a check begins with it.
@@ -140,7 +140,7 @@ pub enum Pacing {
 
 /// What an engine is built from.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct EngineConfig {
     /// Connections at once; at most [`SLOTS`](crate::limits::SLOTS).
     pub slots: u32,
     /// When probes start.

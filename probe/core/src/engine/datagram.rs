@@ -12,11 +12,11 @@ use watchfire_wire::Unmeasured;
 use super::boundary::During;
 use super::nonces::Nonces;
 use crate::check::CheckSpec;
-use crate::errno::{Fault, Step, classify, classify_datagram};
+use crate::errno::{Blame, Syscall, classify, classify_datagram};
 use crate::kind::Fresh;
-use crate::manner::Manner;
+use crate::socket_mode::SocketMode;
 
-impl Manner {
+impl SocketMode {
     /// For how long something is waited for before something is done about it.
     pub(super) fn patience(self, timeout: Duration) -> Duration {
         if self.is_datagram() {
@@ -27,11 +27,11 @@ impl Manner {
     }
 
     /// Whose fault an error number is that ended a probe at `step`.
-    pub(super) const fn blame(self, during: During, step: Step, errno: i32) -> Fault {
+    pub(super) const fn blame(self, during: During, step: Syscall, errno: i32) -> Blame {
         match (self, during) {
-            (Self::Echo, During::Open) if errno == libc::EACCES => Fault::Ours(Unmeasured::NoPing),
+            (Self::Echo, During::Open) if errno == libc::EACCES => Blame::Ours(Unmeasured::NoPing),
             // Nothing has left this host.
-            (Self::Udp | Self::Echo, During::Connect) => classify_datagram(Step::Open, errno),
+            (Self::Udp | Self::Echo, During::Connect) => classify_datagram(Syscall::Open, errno),
             (Self::Udp | Self::Echo, _) => classify_datagram(step, errno),
             (Self::HalfOpen | Self::Full | Self::OriginFirst, _) => classify(step, errno),
         }
@@ -40,9 +40,9 @@ impl Manner {
 
 impl Fresh {
     /// Of a probe that begins.
-    pub(super) fn of(manner: Manner, spec: &CheckSpec, nonces: &mut Nonces) -> Self {
+    pub(super) fn of(socket_mode: SocketMode, spec: &CheckSpec, nonces: &mut Nonces) -> Self {
         Self {
-            nonce: if manner.is_datagram() {
+            nonce: if socket_mode.is_datagram() {
                 nonces.next()
             } else {
                 0

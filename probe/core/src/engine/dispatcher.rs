@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use watchfire_wire::{Time, Unmeasured};
 
-use super::boundary::{Action, Config, Event, NONE, Slot, TooManyChecks};
-use super::entry::{Entries, Entry, Flags};
+use super::boundary::{Completion, EngineConfig, NONE, Slot, SocketAction, TooManyChecks};
+use super::entry::{CheckFlags, Entries, RunningCheck};
 use super::flight::Stage;
-use super::news::News;
+use super::news::ReportQueue;
 use super::nonces::Nonces;
 use super::probe::{Found, Probe, Then, TimeUp};
 use super::report::Report;
@@ -32,7 +32,7 @@ pub(super) struct Dispatcher {
     pub(super) timetable: Timetable,
     pub(super) slots: Slots,
     pub(super) sessions: Sessions,
-    pub(super) news: News,
+    pub(super) news: ReportQueue,
     pub(super) stats: Stats,
     nonces: Nonces,
     /// Questions that have no answer yet.
@@ -42,13 +42,13 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) fn new(config: Config, now: Time) -> Self {
+    pub(super) fn new(config: EngineConfig, now: Time) -> Self {
         Self {
             entries: Entries::default(),
             timetable: Timetable::new(config.pacing, config.schedule, now),
             slots: Slots::new(config.slots, config.pacing, now),
             sessions: Sessions::new(config.tls),
-            news: News::default(),
+            news: ReportQueue::default(),
             stats: Stats::new(),
             nonces: Nonces::new(config.seed),
             asking: 0,
@@ -57,7 +57,7 @@ impl Dispatcher {
     }
 
     /// Takes a check in. It is not due yet.
-    pub(super) fn insert(&mut self, entry: Entry) -> Result<u32, TooManyChecks> {
+    pub(super) fn insert(&mut self, entry: RunningCheck) -> Result<u32, TooManyChecks> {
         let index = self.entries.insert(entry)?;
         let entry = &mut self.entries[index];
         let addr = entry.spec.target.ip().to_canonical();
@@ -66,7 +66,7 @@ impl Dispatcher {
     }
 
     /// Takes a question in, which is due now.
-    pub(super) fn ask(&mut self, question: Entry, now: Time) {
+    pub(super) fn ask(&mut self, question: RunningCheck, now: Time) {
         let (id, ask) = (question.id, question.ask);
         let until = now + question.spec.timeout;
         let asked = if self.asking < ASKS {
@@ -100,16 +100,16 @@ impl Dispatcher {
     /// last slot is closed. Its probe ends now, and gives its place back.
     pub(super) fn retire(&mut self, index: u32) {
         let entry = &mut self.entries[index];
-        if entry.flags.has(Flags::STOPPED) {
+        if entry.flags.has(CheckFlags::STOPPED) {
             return;
         }
-        entry.flags.set(Flags::STOPPED);
+        entry.flags.set(CheckFlags::STOPPED);
         let flight = core::mem::replace(&mut entry.flight, NONE);
-        if entry.flags.has(Flags::WAITING) && self.timetable.is_scheduled() {
-            entry.flags.clear(Flags::WAITING);
+        if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
+            entry.flags.clear(CheckFlags::WAITING);
             self.slots.places.forgo(entry.destination, index);
         }
-        if entry.flags.has(Flags::ONCE) {
+        if entry.flags.has(CheckFlags::ONCE) {
             self.asking -= 1;
         }
         self.timetable.disarm(index);
@@ -125,7 +125,7 @@ impl Dispatcher {
     /// Nobody waits for answers any more.
     pub(super) fn retire_questions(&mut self) {
         let questions = self.entries.iter_mut();
-        let questions = questions.filter(|(_, entry)| entry.flags.has(Flags::ONCE));
+        let questions = questions.filter(|(_, entry)| entry.flags.has(CheckFlags::ONCE));
         for index in questions.map(|(index, _)| index).collect::<Vec<_>>() {
             self.retire(index);
         }
@@ -142,9 +142,9 @@ impl Dispatcher {
         let places = &mut self.slots.places;
         let before = entry.destination;
         let destination = places.enroll(caps.tenant, spec.target.ip().to_canonical());
-        if entry.flags.has(Flags::WAITING) && self.timetable.is_scheduled() {
+        if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
             places.forgo(before, index);
-            places.wait(destination, entry.flags.has(Flags::SLOW), index);
+            places.wait(destination, entry.flags.has(CheckFlags::SLOW), index);
         }
         for _ in 0..entry.slots {
             places.give(before);
@@ -160,8 +160,8 @@ impl Dispatcher {
     /// Forgets a check that was taken out, once nothing refers to it.
     fn release_if_idle(&mut self, index: u32) {
         let entry = &mut self.entries[index];
-        let held = Flags::WAITING | Flags::LISTED | Flags::FREE;
-        if entry.flags.has(Flags::STOPPED) && !entry.flags.any(held) && entry.slots == 0 {
+        let held = CheckFlags::WAITING | CheckFlags::LISTED | CheckFlags::FREE;
+        if entry.flags.has(CheckFlags::STOPPED) && !entry.flags.any(held) && entry.slots == 0 {
             self.slots.places.leave(entry.destination);
             self.sessions.forget(entry);
             self.entries.release(index);
@@ -178,7 +178,7 @@ impl Dispatcher {
             if let Some(report) = entry.take_report() {
                 return Some(report);
             }
-            entry.flags.clear(Flags::LISTED);
+            entry.flags.clear(CheckFlags::LISTED);
             self.news.listed.pop_front();
             self.release_if_idle(index);
         }
@@ -194,7 +194,7 @@ impl Dispatcher {
         }
         self.timetable.expire(now, |index| fired.push(index));
         for index in fired.drain(..) {
-            if self.entries[index].flags.has(Flags::WAITING) {
+            if self.entries[index].flags.has(CheckFlags::WAITING) {
                 self.give_up(index, now);
             } else {
                 self.fall_due(index, now);
@@ -202,7 +202,7 @@ impl Dispatcher {
         }
         self.fired = fired;
         while let Some(index) = self.slots.places.next(self.slots.left()) {
-            self.entries[index].flags.clear(Flags::WAITING);
+            self.entries[index].flags.clear(CheckFlags::WAITING);
             self.timetable.disarm(index);
             self.launch(index, now);
         }
@@ -212,12 +212,12 @@ impl Dispatcher {
                 break;
             };
             let entry = &mut self.entries[index];
-            let stopped = entry.flags.has(Flags::STOPPED);
+            let stopped = entry.flags.has(CheckFlags::STOPPED);
             if !stopped && entry.parked == NONE && self.slots.left() == 0 {
                 break;
             }
             self.timetable.take_first();
-            entry.flags.clear(Flags::WAITING);
+            entry.flags.clear(CheckFlags::WAITING);
             if stopped {
                 self.release_if_idle(index);
             } else {
@@ -235,7 +235,7 @@ impl Dispatcher {
                 self.conclude_unstarted(index, Unmeasured::Late, now);
             }
             Due::Until(until) => {
-                let slow = entry.flags.has(Flags::SLOW);
+                let slow = entry.flags.has(CheckFlags::SLOW);
                 let left = self.slots.left();
                 let keeps = entry.parked != NONE;
                 if keeps || self.slots.places.admits(entry.destination, slow, left) {
@@ -250,8 +250,8 @@ impl Dispatcher {
     /// Queues a due check for a place, until then.
     fn wait(&mut self, index: u32, until: Time) {
         let entry = &mut self.entries[index];
-        entry.flags.set(Flags::WAITING);
-        let slow = entry.flags.has(Flags::SLOW);
+        entry.flags.set(CheckFlags::WAITING);
+        let slow = entry.flags.has(CheckFlags::SLOW);
         self.slots.places.wait(entry.destination, slow, index);
         self.timetable.arm(index, until);
     }
@@ -260,9 +260,9 @@ impl Dispatcher {
     /// nothing.
     fn give_up(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
-        entry.flags.clear(Flags::WAITING);
+        entry.flags.clear(CheckFlags::WAITING);
         self.slots.places.forgo(entry.destination, index);
-        if !entry.flags.has(Flags::ONCE) {
+        if !entry.flags.has(CheckFlags::ONCE) {
             self.stats.skipped += self.timetable.reschedule(index, entry, now);
             self.timetable.shift(index, entry);
         }
@@ -272,7 +272,7 @@ impl Dispatcher {
     /// Starts a probe: on the parked connection, or on a new one.
     fn launch(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
-        if !entry.flags.has(Flags::ONCE) && self.timetable.is_scheduled() {
+        if !entry.flags.has(CheckFlags::ONCE) && self.timetable.is_scheduled() {
             let late_us = now.0.saturating_sub(entry.due.0);
             self.stats.lateness_us.saturating_record(late_us.max(1));
         }
@@ -292,36 +292,36 @@ impl Dispatcher {
         let slot = parked.unwrap_or_else(|| self.slots.occupy(index, entry, now));
         entry.flight = slot;
         let flight = &mut self.slots[slot];
-        let fresh = Fresh::of(flight.manner, &entry.spec, &mut self.nonces);
-        let exchange = (!flight.manner.is_half_open()).then(|| entry.spec.kind.begin(fresh));
+        let fresh = Fresh::of(flight.socket_mode, &entry.spec, &mut self.nonces);
+        let exchange = (!flight.socket_mode.is_half_open()).then(|| entry.spec.kind.begin(fresh));
         flight.begin(now, exchange);
         if parked.is_none() {
-            self.slots.act(Action::Open(slot));
+            self.slots.act(SocketAction::Open(slot));
         } else {
             let then = self.probe(slot, now).resumed();
             self.go_on(slot, then, now);
         }
         let flight = &self.slots[slot];
         if flight.in_progress() {
-            let patience = flight.manner.patience(timeout);
+            let patience = flight.socket_mode.patience(timeout);
             self.slots.arm(slot, now + patience);
         }
     }
 
     /// Something happened to a slot.
-    pub(super) fn on_event(&mut self, now: Time, slot: Slot, event: Event<'_>) {
+    pub(super) fn on_event(&mut self, now: Time, slot: Slot, event: Completion<'_>) {
         let flight = self.slots.look_at(slot);
         match (flight.stage, event) {
-            (Stage::Closing | Stage::Ending, Event::Closed) => {
+            (Stage::Closing | Stage::Ending, Completion::Closed) => {
                 let index = flight.check;
                 self.slots.vacate(slot, &mut self.entries[index]);
                 self.release_if_idle(index);
             }
-            (Stage::Opening, Event::Connected) => {
-                if !flight.manner.is_datagram() {
+            (Stage::Opening, Completion::Connected) => {
+                if !flight.socket_mode.is_datagram() {
                     flight.connect_us = flight.elapsed_us(now);
                 }
-                if flight.manner.is_half_open() {
+                if flight.socket_mode.is_half_open() {
                     // The driver resets it by itself.
                     flight.stage = Stage::Closing;
                     self.conclude(slot, Outcome::Pass, now);
@@ -330,30 +330,30 @@ impl Dispatcher {
                     self.go_on(slot, then, now);
                 }
             }
-            (Stage::Opening, Event::Failed { during, errno }) => {
+            (Stage::Opening, Completion::Failed { during, errno }) => {
                 let outcome = self.probe(slot, now).refused(during, errno);
-                if self.slots[slot].manner.is_half_open() {
+                if self.slots[slot].socket_mode.is_half_open() {
                     self.slots[slot].stage = Stage::Closing;
                     self.conclude(slot, outcome, now);
                 } else {
                     self.finish(slot, outcome, false, now);
                 }
             }
-            (Stage::Exchanging, Event::Received(bytes)) => {
+            (Stage::Exchanging, Completion::Received(bytes)) => {
                 let then = self.probe(slot, now).received(bytes);
                 self.go_on(slot, then, now);
             }
-            (Stage::Exchanging, Event::Eof) => {
+            (Stage::Exchanging, Completion::Eof) => {
                 let then = self.probe(slot, now).ended();
                 self.go_on(slot, then, now);
             }
-            (Stage::Exchanging, Event::Failed { during, errno }) => {
+            (Stage::Exchanging, Completion::Failed { during, errno }) => {
                 let then = self.probe(slot, now).broke(during, errno);
                 self.go_on(slot, then, now);
             }
             (Stage::Parked, event) => self.idle_ended(slot, event),
             (Stage::Ending, _) => {
-                if flight.manner.is_half_open() {
+                if flight.socket_mode.is_half_open() {
                     flight.stage = Stage::Closing;
                 } else {
                     self.slots.close(slot, true);
@@ -370,7 +370,7 @@ impl Dispatcher {
         if !flight.in_progress() {
             return;
         }
-        if flight.manner.is_datagram() && !flight.repeated {
+        if flight.socket_mode.is_datagram() && !flight.repeated {
             // Half of the time is up and nothing answered: the datagram, or its answer, may
             // be lost.
             flight.repeated = true;
@@ -378,7 +378,7 @@ impl Dispatcher {
             let is_sent = flight.stage == Stage::Exchanging;
             self.slots.arm(slot, until);
             if is_sent {
-                self.slots.act(Action::Exchange(slot));
+                self.slots.act(SocketAction::Exchange(slot));
             }
             return;
         }
@@ -408,8 +408,8 @@ impl Dispatcher {
     /// Does what is next for a probe.
     fn go_on(&mut self, slot: Slot, then: Then, now: Time) {
         match then {
-            Then::Exchange => self.slots.act(Action::Exchange(slot)),
-            Then::Receive => self.slots.act(Action::Receive(slot)),
+            Then::Exchange => self.slots.act(SocketAction::Exchange(slot)),
+            Then::Receive => self.slots.act(SocketAction::Receive(slot)),
             Then::End { outcome, reset } => self.finish(slot, outcome, reset, now),
             Then::Keep { reset } => self.keep(slot, reset, now),
             Then::Reopen => {
@@ -426,7 +426,7 @@ impl Dispatcher {
         let entry = &mut self.entries[self.slots[slot].check];
         if !self.slots.may_park(entry) {
             self.finish(slot, Outcome::Pass, reset, now);
-        } else if entry.flags.any(Flags::STOPPED | Flags::ONCE) {
+        } else if entry.flags.any(CheckFlags::STOPPED | CheckFlags::ONCE) {
             self.finish(slot, Outcome::Pass, true, now);
         } else {
             self.slots.park(slot, entry);
@@ -438,13 +438,13 @@ impl Dispatcher {
     /// It is no answer to anything (RFC 9112, section 9.2), whatever it looks
     /// like: the connection goes, and the next probe has one of its own. TLS
     /// alone may speak of itself there, with a new ticket or key.
-    fn idle_ended(&mut self, slot: Slot, event: Event<'_>) {
+    fn idle_ended(&mut self, slot: Slot, event: Completion<'_>) {
         let flight = &mut self.slots[slot];
         let index = flight.check;
-        if let (Some(session), Event::Received(bytes)) = (&mut flight.tls, event)
+        if let (Some(session), Completion::Received(bytes)) = (&mut flight.tls, event)
             && session.is_housekeeping(bytes)
         {
-            return self.slots.act(Action::Watch(slot));
+            return self.slots.act(SocketAction::Watch(slot));
         }
         self.slots.unpark(&mut self.entries[index]);
         self.stats.reopened += 1;
@@ -497,7 +497,7 @@ impl Dispatcher {
         flight.late_us = late_us;
         flight.late_turn = late_turn;
         self.slots.arm(fresh, started + entry.spec.timeout);
-        self.slots.act(Action::Open(fresh));
+        self.slots.act(SocketAction::Open(fresh));
     }
 
     /// The outcome is known and the connection goes.
@@ -545,7 +545,7 @@ impl Dispatcher {
         self.news.tell_of(index, entry, outcome, phases, now);
         self.stats.count(outcome);
         self.slots.places.count(entry.destination, outcome);
-        if entry.flags.has(Flags::ONCE) {
+        if entry.flags.has(CheckFlags::ONCE) {
             let report = Report::opinion(entry.id, entry.ask, outcome, phases);
             self.news.opinions.push_back(report);
             self.retire(index);

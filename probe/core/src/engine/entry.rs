@@ -15,7 +15,7 @@ use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::schedule::step;
 use crate::stream::proxy::ProxyHeader;
-use crate::stream::tls::Memory;
+use crate::stream::tls::TlsMemory;
 
 /// Unmeasured probes in a row that are each reported; later ones only when
 /// their number has doubled.
@@ -23,7 +23,7 @@ const REPORTED_IN_A_ROW: u32 = 8;
 
 /// A check and its state.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct RunningCheck {
     /// The time for which the current or the next probe is scheduled.
     pub(super) due: Time,
     /// The slot of the probe in flight.
@@ -34,7 +34,7 @@ pub(super) struct Entry {
     pub(super) slots: u32,
     /// Where it stands among those that share places.
     pub(super) destination: u32,
-    pub(super) flags: Flags,
+    pub(super) flags: CheckFlags,
     /// The last measured outcome's reason.
     pub(super) reason: Reason,
     /// The last unmeasured outcome's.
@@ -56,7 +56,7 @@ pub(super) struct Entry {
     pub(super) spec: Arc<CheckSpec>,
     pub(super) id: CheckId,
     /// What it keeps of TLS from one probe to the next.
-    pub(super) tls: Option<Box<Memory>>,
+    pub(super) tls: Option<Box<TlsMemory>>,
     /// Names the question that this entry answers.
     pub(super) ask: u64,
     pub(super) caps: Caps,
@@ -65,28 +65,28 @@ pub(super) struct Entry {
 /// All checks of an engine, each at a place that is its own as long as it is there.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    all: Vec<Entry>,
+    all: Vec<RunningCheck>,
     free: Vec<u32>,
 }
 
 impl Index<u32> for Entries {
-    type Output = Entry;
+    type Output = RunningCheck;
 
     #[inline]
-    fn index(&self, index: u32) -> &Entry {
+    fn index(&self, index: u32) -> &RunningCheck {
         &self.all[index as usize]
     }
 }
 
 impl IndexMut<u32> for Entries {
     #[inline]
-    fn index_mut(&mut self, index: u32) -> &mut Entry {
+    fn index_mut(&mut self, index: u32) -> &mut RunningCheck {
         &mut self.all[index as usize]
     }
 }
 
 impl Entries {
-    pub(super) fn insert(&mut self, entry: Entry) -> Result<u32, TooManyChecks> {
+    pub(super) fn insert(&mut self, entry: RunningCheck) -> Result<u32, TooManyChecks> {
         if let Some(index) = self.free.pop() {
             self[index] = entry;
             return Ok(index);
@@ -100,21 +100,21 @@ impl Entries {
 
     /// The check at this place is gone.
     pub(super) fn release(&mut self, index: u32) {
-        self[index] = Entry::vacant();
+        self[index] = RunningCheck::vacant();
         self.free.push(index);
     }
 
     /// All places, those of no check among them.
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Entry)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut RunningCheck)> {
         (0..).zip(&mut self.all)
     }
 }
 
 /// What is true of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Flags(u16);
+pub(super) struct CheckFlags(u16);
 
-impl Flags {
+impl CheckFlags {
     /// Probed no more; waits for its slots to close.
     pub(super) const STOPPED: u16 = 1;
     /// The next measured outcome is reported.
@@ -155,7 +155,7 @@ impl Flags {
     }
 }
 
-impl Entry {
+impl RunningCheck {
     pub(super) fn new(
         id: CheckId,
         spec: &Arc<CheckSpec>,
@@ -171,7 +171,7 @@ impl Entry {
             parked: NONE,
             slots: 0,
             destination: NONE,
-            flags: Flags(Flags::ATTEND),
+            flags: CheckFlags(CheckFlags::ATTEND),
             reason: Reason::Passed,
             unmeasured: Unmeasured::NotYet,
             kind: spec.kind.index(spec.tls.is_some()) as u8,
@@ -214,7 +214,7 @@ impl Entry {
         let nobody = NOBODY.with(Arc::clone);
         let health = Health::new(nobody.rule);
         let mut entry = Self::new(CheckId([0; 16]), &nobody, 0, health, Caps::default(), "");
-        entry.flags = Flags(Flags::STOPPED | Flags::FREE);
+        entry.flags = CheckFlags(CheckFlags::STOPPED | CheckFlags::FREE);
         entry
     }
 
@@ -234,7 +234,7 @@ impl Entry {
         };
         self.reason = reason;
         self.unmeasured_in_a_row = 0;
-        self.flags.clear(Flags::UNMEASURED);
+        self.flags.clear(CheckFlags::UNMEASURED);
         self.latency_us = phases.total_us;
         let was_contrary = self.health.contrary() > 0;
         let transition = if at_once && !passed {
@@ -242,26 +242,26 @@ impl Entry {
         } else {
             self.health.record(passed)
         };
-        let was_degraded = self.flags.has(Flags::DEGRADED);
+        let was_degraded = self.flags.has(CheckFlags::DEGRADED);
         if phases.degraded {
-            self.flags.set(Flags::DEGRADED);
+            self.flags.set(CheckFlags::DEGRADED);
             self.clean_in_a_row = 0;
         } else if passed {
             // An origin on the edge is no news at each probe.
             self.clean_in_a_row = self.clean_in_a_row.saturating_add(1);
             if self.clean_in_a_row >= CLEAN_IN_A_ROW {
-                self.flags.clear(Flags::DEGRADED);
+                self.flags.clear(CheckFlags::DEGRADED);
             }
         }
         // The core weighs first failures against each other.
         let turned = was_contrary != (self.health.contrary() > 0);
         let is_news = transition.is_some()
             || turned
-            || was_degraded != self.flags.has(Flags::DEGRADED)
-            || self.flags.has(Flags::ATTEND);
+            || was_degraded != self.flags.has(CheckFlags::DEGRADED)
+            || self.flags.has(CheckFlags::ATTEND);
         if is_news {
-            self.flags.clear(Flags::ATTEND);
-            self.flags.set(Flags::MEASURED);
+            self.flags.clear(CheckFlags::ATTEND);
+            self.flags.set(CheckFlags::MEASURED);
         }
         (transition, is_news)
     }
@@ -274,34 +274,34 @@ impl Entry {
         let is_news = count <= REPORTED_IN_A_ROW || count.is_power_of_two();
         if is_news {
             // Whoever heard of the trouble hears of its end.
-            self.flags.set(Flags::ATTEND | Flags::UNMEASURED);
+            self.flags.set(CheckFlags::ATTEND | CheckFlags::UNMEASURED);
         }
         is_news
     }
 
     /// Builds the next report of what is new, if anything is.
     pub(super) fn take_report(&mut self) -> Option<Report> {
-        if self.flags.has(Flags::STOPPED) {
+        if self.flags.has(CheckFlags::STOPPED) {
             return None;
         }
-        let kind = if self.flags.has(Flags::MEASURED) {
-            self.flags.clear(Flags::MEASURED);
+        let kind = if self.flags.has(CheckFlags::MEASURED) {
+            self.flags.clear(CheckFlags::MEASURED);
             ReportKind::Measured {
                 verdict: self.health.verdict(),
                 reason: self.reason,
                 contrary: self.health.contrary(),
                 latency_us: self.latency_us,
             }
-        } else if self.flags.has(Flags::UNMEASURED) {
-            self.flags.clear(Flags::UNMEASURED);
+        } else if self.flags.has(CheckFlags::UNMEASURED) {
+            self.flags.clear(CheckFlags::UNMEASURED);
             ReportKind::Unmeasured {
                 reason: self.unmeasured,
                 in_a_row: self.unmeasured_in_a_row,
             }
-        } else if self.flags.has(Flags::CERTIFICATE)
+        } else if self.flags.has(CheckFlags::CERTIFICATE)
             && let Some(not_after_s) = self.tls.as_ref().and_then(|tls| tls.not_after_s())
         {
-            self.flags.clear(Flags::CERTIFICATE);
+            self.flags.clear(CheckFlags::CERTIFICATE);
             ReportKind::Certificate { not_after_s }
         } else {
             return None;
@@ -310,7 +310,7 @@ impl Entry {
             check: self.id,
             generation: self.generation,
             kind,
-            degraded: self.flags.has(Flags::DEGRADED),
+            degraded: self.flags.has(CheckFlags::DEGRADED),
         })
     }
 }

@@ -3,10 +3,10 @@
 use watchfire_wire::Time;
 
 use super::boundary::NONE;
-use super::entry::Entry;
+use super::entry::RunningCheck;
 use crate::kind::AnyExchange;
-use crate::manner::Manner;
 use crate::outcome::Phases;
+use crate::socket_mode::SocketMode;
 use crate::stream::tls::Session;
 
 /// Where a slot is in its life.
@@ -32,7 +32,7 @@ pub(super) struct Flight {
     /// Whose probe it is.
     pub(super) check: u32,
     pub(super) stage: Stage,
-    pub(super) manner: Manner,
+    pub(super) socket_mode: SocketMode,
     /// What the kind had to say is on its way.
     pub(super) sending: bool,
     /// The header that stands before all else has yet to leave.
@@ -64,7 +64,7 @@ impl Flight {
         Self {
             check: NONE,
             stage: Stage::Free,
-            manner: Manner::Full,
+            socket_mode: SocketMode::Full,
             sending: false,
             headed: false,
             reused: false,
@@ -106,7 +106,7 @@ impl Flight {
     }
 
     /// What it is to send.
-    pub(super) fn outgoing<'a>(&'a self, entry: &'a Entry) -> &'a [u8] {
+    pub(super) fn outgoing<'a>(&'a self, entry: &'a RunningCheck) -> &'a [u8] {
         match (&self.tls, &self.exchange) {
             (Some(session), _) => session.outgoing(),
             (None, Some(exchange)) => {

@@ -2,7 +2,7 @@
 //! found.
 //!
 //! The engine owns no socket and reads no clock. A driver tells it the time
-//! and what happened to each slot, and carries out the [`Action`]s that it
+//! and what happened to each slot, and carries out the [`SocketAction`]s that it
 //! asks for; io_uring, epoll and virtual time drive the same engine.
 //!
 //! A turn of a driver is: [`begin_turn`](Engine::begin_turn) with the clock,
@@ -38,16 +38,17 @@ use crate::rate::Caps;
 use crate::stats::Stats;
 use crate::stream::tls::TlsContext;
 use crate::tape::Recorder;
-use crate::trace::Probed;
+use crate::trace::EndedProbe;
 
 pub use boundary::{
-    Action, Config, During, Event, Inherited, Pacing, Slot, Start, Target, TooManyChecks,
+    Completion, During, Endpoint, EngineConfig, Inherited, Pacing, Slot, SocketAction, Start,
+    TooManyChecks,
 };
 use dispatcher::Dispatcher;
-use entry::{Entry, Flags};
+use entry::{CheckFlags, RunningCheck};
 pub use report::{Report, ReportKind};
 
-pub use crate::manner::Manner;
+pub use crate::socket_mode::SocketMode;
 
 /// The probe engine of one thread.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ pub struct Engine {
 impl Engine {
     /// An engine without checks.
     #[must_use]
-    pub fn new(mut config: Config, now: Time) -> Self {
+    pub fn new(mut config: EngineConfig, now: Time) -> Self {
         Self {
             user_agent: core::mem::take(&mut config.user_agent),
             index: HashMap::new(),
@@ -95,7 +96,9 @@ impl Engine {
             entry.generation = generation;
             entry.caps = caps;
             // Whoever starts it may not have heard of its certificate.
-            entry.flags.set(Flags::ATTEND | Flags::CERTIFICATE);
+            entry
+                .flags
+                .set(CheckFlags::ATTEND | CheckFlags::CERTIFICATE);
             return Ok(());
         }
         let health = match inherited {
@@ -105,7 +108,7 @@ impl Engine {
             Some(known) => Health::inherited(spec.rule, known.verdict, known.contrary),
             None => Health::new(spec.rule),
         };
-        let entry = Entry::new(id, spec, generation, health, caps, &self.user_agent);
+        let entry = RunningCheck::new(id, spec, generation, health, caps, &self.user_agent);
         let index = self.dispatcher.insert(entry)?;
         self.index.insert(id, index);
         let Dispatcher {
@@ -161,7 +164,7 @@ impl Engine {
     /// Reports the next measured outcome of a check even if nothing changes.
     pub fn attend(&mut self, id: CheckId) {
         if let Some(&index) = self.index.get(&id) {
-            self.dispatcher.entries[index].flags.set(Flags::ATTEND);
+            self.dispatcher.entries[index].flags.set(CheckFlags::ATTEND);
         }
     }
 
@@ -183,10 +186,10 @@ impl Engine {
     /// at once.
     pub fn ask(&mut self, id: CheckId, spec: &Arc<CheckSpec>, ask: u64, caps: Caps, now: Time) {
         let health = Health::new(spec.rule);
-        let mut entry = Entry::new(id, spec, 0, health, caps, &self.user_agent);
+        let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
         entry.due = now;
         entry.ask = ask;
-        entry.flags.set(Flags::ONCE);
+        entry.flags.set(CheckFlags::ONCE);
         self.dispatcher.ask(entry, now);
     }
 
@@ -223,7 +226,7 @@ impl Engine {
 
     /// Moves what it has told of probes to the end of `into`. Whoever had it told
     /// takes it every turn.
-    pub fn take_probed(&mut self, into: &mut Vec<Probed>) {
+    pub fn take_probed(&mut self, into: &mut Vec<EndedProbe>) {
         if let Some(probed) = &mut self.dispatcher.news.probed {
             into.append(probed);
         }
@@ -264,7 +267,7 @@ impl Engine {
     }
 
     /// Tells what happened to a slot.
-    pub fn on_event(&mut self, now: Time, slot: Slot, event: Event<'_>) {
+    pub fn on_event(&mut self, now: Time, slot: Slot, event: Completion<'_>) {
         self.dispatcher.on_event(now, slot, event);
     }
 
@@ -276,7 +279,7 @@ impl Engine {
 
     /// What the driver is to do, in order; `into` takes the place of the
     /// engine's own list, so that both keep their room.
-    pub fn take_actions(&mut self, into: &mut Vec<Action>) {
+    pub fn take_actions(&mut self, into: &mut Vec<SocketAction>) {
         self.dispatcher.slots.take_actions(into);
     }
 
@@ -294,11 +297,11 @@ impl Engine {
 
     /// Where and how to open slot `slot`.
     #[must_use]
-    pub fn target(&self, slot: Slot) -> Target {
+    pub fn target(&self, slot: Slot) -> Endpoint {
         let flight = &self.dispatcher.slots[slot];
-        Target {
+        Endpoint {
             addr: self.dispatcher.entries[flight.check].spec.target,
-            manner: flight.manner,
+            socket_mode: flight.socket_mode,
         }
     }
 

@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use watchfire_wire::Time;
 
-use super::entry::{Entry, Flags};
+use super::entry::{CheckFlags, RunningCheck};
 use super::flight::Flight;
 use super::report::Report;
 use crate::health::Transition;
 use crate::outcome::{Outcome, Phases};
 use crate::tape::Recorder;
-use crate::trace::{Probed, Turned, shown};
+use crate::trace::{Deciding, EndedProbe, shown};
 
 /// What waits to be told.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct ReportQueue {
     /// Checks with something to report.
     pub(super) listed: VecDeque<u32>,
     /// Answers to questions.
     pub(super) opinions: VecDeque<Report>,
     /// Probes that have ended, for whoever remembers them; nothing unless
     /// somebody does.
-    pub(super) probed: Option<Vec<Probed>>,
+    pub(super) probed: Option<Vec<EndedProbe>>,
     /// For people who look at one probe.
     pub(super) recorder: Option<Arc<Recorder>>,
 }
 
-impl News {
+impl ReportQueue {
     /// A check has something to report.
-    pub(super) fn list(&mut self, index: u32, entry: &mut Entry) {
-        if !entry.flags.has(Flags::LISTED) {
-            entry.flags.set(Flags::LISTED);
+    pub(super) fn list(&mut self, index: u32, entry: &mut RunningCheck) {
+        if !entry.flags.has(CheckFlags::LISTED) {
+            entry.flags.set(CheckFlags::LISTED);
             self.listed.push_back(index);
         }
     }
@@ -41,7 +41,7 @@ impl News {
     pub(super) fn tell_of(
         &mut self,
         index: u32,
-        entry: &Entry,
+        entry: &RunningCheck,
         outcome: Outcome,
         phases: Phases,
         now: Time,
@@ -49,8 +49,8 @@ impl News {
         let Some(probed) = &mut self.probed else {
             return;
         };
-        if !entry.flags.has(Flags::ONCE) {
-            probed.push(Probed {
+        if !entry.flags.has(CheckFlags::ONCE) {
+            probed.push(EndedProbe {
                 place: index,
                 check: entry.id,
                 at: now,
@@ -62,7 +62,12 @@ impl News {
     }
 
     /// Tells that the probe that was told of last, this one, turned the verdict.
-    pub(super) fn tell_of_turn(&mut self, flight: &Flight, entry: &Entry, transition: Transition) {
+    pub(super) fn tell_of_turn(
+        &mut self,
+        flight: &Flight,
+        entry: &RunningCheck,
+        transition: Transition,
+    ) {
         if !transition.is_news() {
             return;
         }
@@ -71,7 +76,7 @@ impl News {
         };
         let fails = matches!(probed.outcome, Outcome::Fail(_));
         let tls = flight.tls.as_ref().filter(|_| fails);
-        probed.turned = Some(Box::new(Turned {
+        probed.turned = Some(Box::new(Deciding {
             to: transition.to,
             answer: shown(&entry.spec.kind.legible(&flight.heard)),
             tls: tls.and_then(|session| session.complaint()),

@@ -8,11 +8,11 @@ use core::time::Duration;
 use watchfire_wire::{Reason, Time, Unmeasured};
 
 use super::boundary::{During, NONE};
-use super::entry::{Entry, Flags};
+use super::entry::{CheckFlags, RunningCheck};
 use super::flight::{Flight, Stage};
-use super::news::News;
+use super::news::ReportQueue;
 use super::sessions::Sessions;
-use crate::errno::{Fault, Step};
+use crate::errno::{Blame, Syscall};
 use crate::kind::{AnyExchange, Kind, Next, Transport};
 use crate::limits::{DATAGRAMS, GRACE_FACTOR, TRACED_HEARD_BYTES};
 use crate::outcome::{Outcome, Phases};
@@ -22,9 +22,9 @@ use crate::tape::{self, Recorder};
 /// A probe to which something happens now.
 pub(super) struct Probe<'a> {
     pub(super) flight: &'a mut Flight,
-    pub(super) entry: &'a mut Entry,
+    pub(super) entry: &'a mut RunningCheck,
     pub(super) sessions: &'a mut Sessions,
-    pub(super) news: &'a mut News,
+    pub(super) news: &'a mut ReportQueue,
     pub(super) now: Time,
 }
 
@@ -123,9 +123,9 @@ impl Probe<'_> {
     /// There will be no connection.
     pub(super) fn refused(&self, during: During, errno: i32) -> Outcome {
         let step = step_of(during, false, false);
-        let fault = self.flight.manner.blame(during, step, errno);
+        let fault = self.flight.socket_mode.blame(during, step, errno);
         match &self.entry.spec.egress {
-            _ if fault == Fault::Ours(Unmeasured::NoPing) => outcome_of(fault),
+            _ if fault == Blame::Ours(Unmeasured::NoPing) => outcome_of(fault),
             Some(_) if lacks_way(during, errno) => Outcome::NotMeasured(Unmeasured::NoWay),
             _ => outcome_of(fault),
         }
@@ -155,7 +155,8 @@ impl Probe<'_> {
             let next = ear.hear(exchange, kind, bytes);
             let datagrams = self.flight.datagrams.saturating_add(1);
             self.flight.datagrams = datagrams;
-            if next == Next::More && self.flight.manner.is_datagram() && datagrams >= DATAGRAMS {
+            if next == Next::More && self.flight.socket_mode.is_datagram() && datagrams >= DATAGRAMS
+            {
                 return Then::End {
                     outcome: self.waited(),
                     reset: false,
@@ -214,9 +215,9 @@ impl Probe<'_> {
         if let (Some(session), Some(memory)) = (&self.flight.tls, &mut self.entry.tls)
             && !session.is_resumed()
             && memory.shown(self.now, session.not_after_s())
-            && !self.entry.flags.any(Flags::ONCE | Flags::STOPPED)
+            && !self.entry.flags.any(CheckFlags::ONCE | CheckFlags::STOPPED)
         {
-            self.entry.flags.set(Flags::CERTIFICATE);
+            self.entry.flags.set(CheckFlags::CERTIFICATE);
             self.news.list(self.flight.check, self.entry);
         }
     }
@@ -291,7 +292,7 @@ impl Probe<'_> {
             return self.shake_again();
         }
         let kind = &self.entry.spec.kind;
-        let outcome = if self.step() == Step::Tls {
+        let outcome = if self.step() == Syscall::Tls {
             Outcome::Fail(Reason::TlsHandshake)
         } else {
             let exchange = self.flight.exchange.as_mut();
@@ -310,17 +311,17 @@ impl Probe<'_> {
 
     /// Sending or receiving failed.
     pub(super) fn broke(&mut self, during: During, errno: i32) -> Then {
-        let is_tls = self.step() == Step::Tls;
+        let is_tls = self.step() == Syscall::Tls;
         let begun = self.flight.first_byte_us != NONE;
         let step = step_of(during, is_tls, begun);
-        let fault = self.flight.manner.blame(during, step, errno);
+        let fault = self.flight.socket_mode.blame(during, step, errno);
         let reset = matches!(
             fault,
-            Fault::Origin(Reason::SendReset | Reason::ReceiveReset)
+            Blame::Origin(Reason::SendReset | Reason::ReceiveReset)
         );
         if self.flight.reused && !begun && reset {
             Then::Reopen
-        } else if is_tls && matches!(fault, Fault::Origin(_)) && self.may_shake_again() {
+        } else if is_tls && matches!(fault, Blame::Origin(_)) && self.may_shake_again() {
             self.shake_again()
         } else {
             let told = self.broke_off().filter(|_| reset);
@@ -341,7 +342,7 @@ impl Probe<'_> {
         let timeout_us = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         let elapsed_us = flight.elapsed_us(self.now);
         if elapsed_us.saturating_sub(flight.late_us) >= timeout_us {
-            if flight.manner.is_datagram() {
+            if flight.socket_mode.is_datagram() {
                 TimeUp::Ended(self.waited())
             } else if flight.reused && flight.first_byte_us == NONE {
                 TimeUp::Forgotten
@@ -406,20 +407,20 @@ impl Probe<'_> {
     }
 
     /// What it is doing now.
-    fn step(&self) -> Step {
+    fn step(&self) -> Syscall {
         if self.flight.stage == Stage::Opening {
-            Step::Connect
+            Syscall::Connect
         } else if self
             .flight
             .tls
             .as_ref()
             .is_some_and(|tls| tls.handshaking())
         {
-            Step::Tls
+            Syscall::Tls
         } else if self.flight.first_byte_us != NONE {
-            Step::Rest
+            Syscall::Rest
         } else {
-            Step::FirstByte
+            Syscall::FirstByte
         }
     }
 }
@@ -436,7 +437,12 @@ pub(super) struct Found {
 impl Found {
     /// The outcome of a probe is known.
     #[inline]
-    pub(super) fn of(flight: &Flight, entry: &mut Entry, outcome: Outcome, now: Time) -> Self {
+    pub(super) fn of(
+        flight: &Flight,
+        entry: &mut RunningCheck,
+        outcome: Outcome,
+        now: Time,
+    ) -> Self {
         let outcome = excuse(outcome, flight.late_us, entry.spec.timeout);
         if let (Outcome::Fail(_), Some(memory)) = (outcome, &mut entry.tls) {
             // No fail counts twice because of what we remember.
@@ -444,9 +450,9 @@ impl Found {
         }
         let mut phases = flight.phases(now);
         if u128::from(phases.total_us) * 2 >= entry.spec.timeout.as_micros() {
-            entry.flags.set(Flags::SLOW);
+            entry.flags.set(CheckFlags::SLOW);
         } else {
-            entry.flags.clear(Flags::SLOW);
+            entry.flags.clear(CheckFlags::SLOW);
         }
         let mut at_once = false;
         if let Some(exchange) = &flight.exchange {
@@ -455,7 +461,7 @@ impl Found {
                 outcome == Outcome::Pass && exchange.is_degraded(kind, flight.first_byte_us);
             at_once = exchange.is_down_at_once();
             phases.silent = outcome == Outcome::Pass
-                && flight.manner.is_datagram()
+                && flight.socket_mode.is_datagram()
                 && flight.first_byte_us == NONE;
         }
         Self {
@@ -553,21 +559,21 @@ const fn lacks_way(during: During, errno: i32) -> bool {
         )
 }
 
-const fn outcome_of(fault: Fault) -> Outcome {
+const fn outcome_of(fault: Blame) -> Outcome {
     match fault {
-        Fault::Origin(reason) => Outcome::Fail(reason),
-        Fault::Ours(unmeasured) => Outcome::NotMeasured(unmeasured),
+        Blame::Origin(reason) => Outcome::Fail(reason),
+        Blame::Ours(unmeasured) => Outcome::NotMeasured(unmeasured),
     }
 }
 
 /// The step of a probe that failed during `during`.
-const fn step_of(during: During, tls: bool, begun: bool) -> Step {
+const fn step_of(during: During, tls: bool, begun: bool) -> Syscall {
     match (during, tls, begun) {
-        (During::Open | During::Route, ..) => Step::Open,
-        (During::Connect, ..) => Step::Connect,
-        (_, true, _) => Step::Tls,
-        (During::Send, ..) => Step::Send,
-        (During::Receive, _, false) => Step::FirstByte,
-        (During::Receive, _, true) => Step::Rest,
+        (During::Open | During::Route, ..) => Syscall::Open,
+        (During::Connect, ..) => Syscall::Connect,
+        (_, true, _) => Syscall::Tls,
+        (During::Send, ..) => Syscall::Send,
+        (During::Receive, _, false) => Syscall::FirstByte,
+        (During::Receive, _, true) => Syscall::Rest,
     }
 }

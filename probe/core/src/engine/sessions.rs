@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use watchfire_wire::{Time, Unmeasured};
 
-use super::entry::{Entry, Flags};
+use super::entry::{CheckFlags, RunningCheck};
 use crate::limits::TLS_SESSIONS;
 use crate::outcome::Outcome;
-use crate::stream::tls::{Memory, Session, TlsContext};
+use crate::stream::tls::{Session, TlsContext, TlsMemory};
 
 /// The TLS of one engine.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Sessions {
     /// shown in it.
     pub(super) fn begin(
         &mut self,
-        entry: &mut Entry,
+        entry: &mut RunningCheck,
         is_watched: bool,
         now: Time,
     ) -> Result<Box<Session>, Outcome> {
@@ -35,10 +35,10 @@ impl Sessions {
             return Err(Outcome::NotMeasured(Unmeasured::Unsupported));
         };
         let memory = entry.tls.get_or_insert_with(|| {
-            let once = entry.flags.has(Flags::ONCE);
+            let once = entry.flags.has(CheckFlags::ONCE);
             let remembers = !once && tls.resumes() && self.kept < TLS_SESSIONS;
             self.kept += u32::from(remembers);
-            Box::new(Memory::new(remembers))
+            Box::new(TlsMemory::new(remembers))
         });
         if is_watched {
             memory.be_curious();
@@ -48,7 +48,7 @@ impl Sessions {
 
     /// Whether a check's connection may be kept: a kept one shows no certificate.
     #[inline]
-    pub(super) fn may_keep(&self, entry: &Entry, now: Time) -> bool {
+    pub(super) fn may_keep(&self, entry: &RunningCheck, now: Time) -> bool {
         match (&entry.tls, &self.context) {
             (Some(memory), Some(context)) => !memory.wants_full(now, context.wall_s()),
             _ => true,
@@ -56,7 +56,7 @@ impl Sessions {
     }
 
     /// Forgets what a check keeps.
-    pub(super) fn forget(&mut self, entry: &mut Entry) {
+    pub(super) fn forget(&mut self, entry: &mut RunningCheck) {
         if entry.tls.take().is_some_and(|tls| tls.remembers()) {
             self.kept -= 1;
         }

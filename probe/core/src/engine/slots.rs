@@ -5,8 +5,8 @@ use core::ops::{Index, IndexMut};
 
 use watchfire_wire::Time;
 
-use super::boundary::{Action, NONE, Pacing, Slot};
-use super::entry::Entry;
+use super::boundary::{NONE, Pacing, Slot, SocketAction};
+use super::entry::RunningCheck;
 use super::flight::{Flight, Stage};
 use super::places::Places;
 use super::turn::Turn;
@@ -23,7 +23,7 @@ pub(super) struct Slots {
     parked: u32,
     parked_max: u32,
     deadlines: Wheel,
-    actions: Vec<Action>,
+    actions: Vec<SocketAction>,
     turn: Turn,
     /// Who holds slots, and which due checks wait for one.
     pub(super) places: Places,
@@ -86,7 +86,7 @@ impl Slots {
 
     /// Takes a free slot for a check. The caller saw that there is one.
     #[inline]
-    pub(super) fn occupy(&mut self, index: u32, entry: &mut Entry, now: Time) -> Slot {
+    pub(super) fn occupy(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.flights.push(Flight::free());
             (self.flights.len() - 1) as Slot
@@ -97,7 +97,7 @@ impl Slots {
         let flight = &mut self.flights[slot as usize];
         flight.check = index;
         flight.stage = Stage::Opening;
-        flight.manner = entry.spec.manner();
+        flight.socket_mode = entry.spec.socket_mode();
         flight.reused = false;
         flight.started = now;
         slot
@@ -105,7 +105,7 @@ impl Slots {
 
     /// A slot's connection is gone.
     #[inline]
-    pub(super) fn vacate(&mut self, slot: Slot, entry: &mut Entry) {
+    pub(super) fn vacate(&mut self, slot: Slot, entry: &mut RunningCheck) {
         let flight = &mut self.flights[slot as usize];
         flight.stage = Stage::Free;
         flight.tls = None;
@@ -118,23 +118,23 @@ impl Slots {
     }
 
     /// Whether one more connection of a check may be kept.
-    pub(super) fn may_park(&self, entry: &Entry) -> bool {
+    pub(super) fn may_park(&self, entry: &RunningCheck) -> bool {
         let room = self.parked_max.saturating_sub(self.parked);
         self.places.may_park(entry.destination, room)
     }
 
     /// A connection stays for its check's next probe.
-    pub(super) fn park(&mut self, slot: Slot, entry: &mut Entry) {
+    pub(super) fn park(&mut self, slot: Slot, entry: &mut RunningCheck) {
         self.flights[slot as usize].stage = Stage::Parked;
         entry.parked = slot;
         self.parked += 1;
         self.places.parked(entry.destination, true);
-        self.actions.push(Action::Watch(slot));
+        self.actions.push(SocketAction::Watch(slot));
     }
 
     /// A check's kept connection, if it has one, is kept no longer: it is taken up, or goes.
     #[inline]
-    pub(super) fn unpark(&mut self, entry: &mut Entry) -> Option<Slot> {
+    pub(super) fn unpark(&mut self, entry: &mut RunningCheck) -> Option<Slot> {
         let parked = core::mem::replace(&mut entry.parked, NONE);
         if parked == NONE {
             return None;
@@ -146,7 +146,7 @@ impl Slots {
 
     /// The driver is to do this.
     #[inline]
-    pub(super) fn act(&mut self, action: Action) {
+    pub(super) fn act(&mut self, action: SocketAction) {
         self.actions.push(action);
     }
 
@@ -155,15 +155,15 @@ impl Slots {
     pub(super) fn close(&mut self, slot: Slot, reset: bool) {
         let flight = &mut self.flights[slot as usize];
         flight.stage = Stage::Closing;
-        let reset = reset && !flight.manner.is_datagram();
-        self.actions.push(Action::Close { slot, reset });
+        let reset = reset && !flight.socket_mode.is_datagram();
+        self.actions.push(SocketAction::Close { slot, reset });
     }
 
     /// Ends what is in progress on a slot: nobody waits for it any more.
     pub(super) fn cancel(&mut self, slot: Slot) {
         self.flights[slot as usize].stage = Stage::Ending;
         self.deadlines.disarm(slot);
-        self.actions.push(Action::Cancel(slot));
+        self.actions.push(SocketAction::Cancel(slot));
     }
 
     /// Ends every probe.
@@ -211,7 +211,7 @@ impl Slots {
     }
 
     /// What the driver is to do, in order.
-    pub(super) fn take_actions(&mut self, into: &mut Vec<Action>) {
+    pub(super) fn take_actions(&mut self, into: &mut Vec<SocketAction>) {
         into.clear();
         core::mem::swap(&mut self.actions, into);
         self.turn.hand_over(into);

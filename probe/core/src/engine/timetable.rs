@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use watchfire_wire::{First, Time};
 
 use super::boundary::Pacing;
-use super::entry::{Entry, Flags};
+use super::entry::{CheckFlags, RunningCheck};
 use crate::check::CheckSpec;
 use crate::schedule::Schedule;
 use crate::wheel::Wheel;
@@ -56,7 +56,7 @@ impl Timetable {
     }
 
     /// A check is probed from now on.
-    pub(super) fn enter(&mut self, index: u32, entry: &mut Entry, first: First, now: Time) {
+    pub(super) fn enter(&mut self, index: u32, entry: &mut RunningCheck, first: First, now: Time) {
         self.per_1000_s += per_1000_s(&entry.spec);
         self.schedule.gather(self.per_1000_s);
         if self.is_scheduled() {
@@ -74,9 +74,9 @@ impl Timetable {
     }
 
     /// Queues a check for its next turn, where all have theirs in a round.
-    pub(super) fn line_up(&mut self, index: u32, entry: &mut Entry, due: Time) {
+    pub(super) fn line_up(&mut self, index: u32, entry: &mut RunningCheck, due: Time) {
         entry.due = due;
-        entry.flags.set(Flags::WAITING);
+        entry.flags.set(CheckFlags::WAITING);
         self.round.push_back(index);
     }
 
@@ -117,7 +117,7 @@ impl Timetable {
 
     /// A check's time has come; one that was missed has its next one.
     #[inline]
-    pub(super) fn fall_due(&mut self, index: u32, entry: &mut Entry, now: Time) -> Due {
+    pub(super) fn fall_due(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> Due {
         let (step, _) = entry.step(self.hurry);
         if now.since(entry.due) > step / 2 {
             // The one that fell due was not started either.
@@ -129,8 +129,8 @@ impl Timetable {
 
     /// Sets the time of a check's next probe. Gives how many due times went by without one.
     #[inline]
-    pub(super) fn reschedule(&mut self, index: u32, entry: &mut Entry, now: Time) -> u64 {
-        if entry.flags.any(Flags::STOPPED | Flags::ONCE) {
+    pub(super) fn reschedule(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
+        if entry.flags.any(CheckFlags::STOPPED | CheckFlags::ONCE) {
             return 0;
         }
         if !self.is_scheduled() {
@@ -141,7 +141,7 @@ impl Timetable {
     }
 
     #[inline]
-    fn set_next(&mut self, index: u32, entry: &mut Entry, now: Time) -> u64 {
+    fn set_next(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         let (step, align) = entry.step(self.hurry);
         let next = (self.schedule).next(entry.id, entry.due, step, align, now);
         entry.due = next.due;
@@ -152,7 +152,7 @@ impl Timetable {
     /// Moves a capped check's next probe off its phase, by another part of its
     /// step each time: the cap has a phase of its own, and would let the same
     /// checks pass for ever.
-    pub(super) fn shift(&mut self, index: u32, entry: &mut Entry) {
+    pub(super) fn shift(&mut self, index: u32, entry: &mut RunningCheck) {
         if !self.timers.is_armed(index) {
             return;
         }

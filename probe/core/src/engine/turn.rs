@@ -1,6 +1,6 @@
 //! How late a turn of the driver is: what we spend looking elsewhere is no origin's fault.
 
-use super::boundary::{Action, Slot};
+use super::boundary::{Slot, SocketAction};
 use super::flight::Flight;
 use crate::limits::{PUNCTUAL_US, STALL_US};
 
@@ -41,9 +41,12 @@ impl Turn {
     }
 
     /// The driver is handed these.
-    pub(super) fn hand_over(&mut self, actions: &[Action]) {
+    pub(super) fn hand_over(&mut self, actions: &[SocketAction]) {
         for action in actions {
-            if let Action::Open(slot) | Action::Exchange(slot) | Action::Receive(slot) = *action {
+            if let SocketAction::Open(slot)
+            | SocketAction::Exchange(slot)
+            | SocketAction::Receive(slot) = *action
+            {
                 self.submitted.push(slot);
             }
         }

@@ -9,7 +9,7 @@
 use watchfire_wire::Reason;
 
 use super::connection::{STREAM, TABLE_BYTES};
-use super::frame::{self, Frames, Head, Take};
+use super::frame::{self, FrameHeader, Frames, Take};
 use super::hpack::{Decoder, FIELD_OVERHEAD};
 use crate::limits::{
     HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
@@ -17,7 +17,7 @@ use crate::limits::{
 
 /// What is known after some bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum StreamProgress {
     /// The response goes on.
     More,
     /// It ended, or enough of it came.
@@ -50,7 +50,7 @@ pub(crate) trait Hears {
 
 /// A client's side of one connection.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct Http2Client {
     frames: Frames,
     stream: Stream,
     /// What left, or is leaving.
@@ -108,7 +108,7 @@ struct Stream {
     acks: Vec<u8>,
 }
 
-impl Client {
+impl Http2Client {
     /// A client whose request is HEAD or another, with so many bytes of body.
     pub(crate) const fn new(head_only: bool, body_sent: usize) -> Self {
         let left = FIRST_WINDOW - body_sent as i64;
@@ -166,15 +166,15 @@ impl Client {
     }
 
     /// Takes the next bytes. After anything but `More` nothing is read.
-    pub(crate) fn feed(&mut self, bytes: &[u8], hears: &mut impl Hears) -> Progress {
+    pub(crate) fn feed(&mut self, bytes: &[u8], hears: &mut impl Hears) -> StreamProgress {
         let mut conversation = Conversation {
             stream: &mut self.stream,
             hears,
         };
         match self.frames.feed(bytes, &mut conversation) {
-            None => Progress::More,
-            Some(Ok(())) => Progress::Done,
-            Some(Err(reason)) => Progress::Failed(reason),
+            None => StreamProgress::More,
+            Some(Ok(())) => StreamProgress::Done,
+            Some(Err(reason)) => StreamProgress::Failed(reason),
         }
     }
 
@@ -206,11 +206,11 @@ struct Conversation<'a, H> {
 }
 
 impl<H: Hears> Take<Result<(), Reason>> for Conversation<'_, H> {
-    fn begins(&mut self, head: &Head) -> End {
+    fn begins(&mut self, head: &FrameHeader) -> End {
         self.stream.begins(head).err().map(Err)
     }
 
-    fn whole(&mut self, head: &Head, payload: &[u8]) -> End {
+    fn whole(&mut self, head: &FrameHeader, payload: &[u8]) -> End {
         match self.take(head, payload) {
             Ok(false) => None,
             Ok(true) => Some(Ok(())),
@@ -221,7 +221,7 @@ impl<H: Hears> Take<Result<(), Reason>> for Conversation<'_, H> {
 
 impl Stream {
     /// Whether a frame may come now, and be as long as it says.
-    fn begins(&mut self, head: &Head) -> Result<(), Reason> {
+    fn begins(&mut self, head: &FrameHeader) -> Result<(), Reason> {
         if !self.greeted {
             match head.kind {
                 frame::SETTINGS if head.stream == 0 && !head.has(frame::ACK) => {}
@@ -249,7 +249,7 @@ impl Stream {
         Ok(())
     }
 
-    fn settings(&mut self, head: &Head, payload: &[u8]) -> Result<(), Reason> {
+    fn settings(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         const ENABLE_PUSH: u16 = 2;
         const INITIAL_WINDOW_SIZE: u16 = 4;
         const MAX_FRAME_SIZE: u16 = 5;
@@ -284,7 +284,7 @@ impl Stream {
         Ok(())
     }
 
-    fn ping(&mut self, head: &Head, payload: &[u8]) -> Result<(), Reason> {
+    fn ping(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         allowed(head.stream == 0)?;
         fits(payload.len() == 8)?;
         if !head.has(frame::ACK) {
@@ -294,7 +294,7 @@ impl Stream {
     }
 
     /// The origin takes no more requests; it may end this one.
-    fn goaway(head: &Head, payload: &[u8]) -> Result<(), Reason> {
+    fn goaway(head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         allowed(head.stream == 0)?;
         let (numbers, _) = payload.as_chunks::<4>();
         let [last, error, ..] = numbers else {
@@ -307,7 +307,7 @@ impl Stream {
         Ok(())
     }
 
-    fn window_update(&mut self, head: &Head, payload: &[u8]) -> Result<(), Reason> {
+    fn window_update(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         let bytes = payload.try_into().map_err(|_| Reason::Http2FrameSize)?;
         let more = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
         allowed(more > 0 && head.stream <= STREAM)?;
@@ -335,7 +335,7 @@ impl Stream {
 
 impl<H: Hears> Conversation<'_, H> {
     /// Takes a frame; whether that was all.
-    fn take(&mut self, head: &Head, payload: &[u8]) -> Result<bool, Reason> {
+    fn take(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         match head.kind {
             frame::DATA => return self.data(head, payload),
@@ -364,7 +364,7 @@ impl<H: Hears> Conversation<'_, H> {
         Ok(false)
     }
 
-    fn data(&mut self, head: &Head, payload: &[u8]) -> Result<bool, Reason> {
+    fn data(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         allowed(head.stream == STREAM && stream.stage == Stage::Body)?;
         stream.flow += head.length as u32;
@@ -384,7 +384,7 @@ impl<H: Hears> Conversation<'_, H> {
         Ok(enough)
     }
 
-    fn headers(&mut self, head: &Head, payload: &[u8]) -> Result<bool, Reason> {
+    fn headers(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         allowed(head.stream == STREAM)?;
         self.stream.answered = true;
         let mut block = head.unpadded(payload)?;
@@ -395,7 +395,7 @@ impl<H: Hears> Conversation<'_, H> {
     }
 
     /// A piece of a block of headers.
-    fn block(&mut self, head: &Head, piece: &[u8], ends: bool) -> Result<bool, Reason> {
+    fn block(&mut self, head: &FrameHeader, piece: &[u8], ends: bool) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         if stream.block.len() + piece.len() > HEAD_BYTES {
             return Err(Reason::HeadersTooLarge);

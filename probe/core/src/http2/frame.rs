@@ -26,14 +26,14 @@ pub(super) const WITH_PRIORITY: u8 = 0x20;
 
 /// What stands before a frame's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct FrameHeader {
     pub(super) length: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) stream: u32,
 }
 
-impl Head {
+impl FrameHeader {
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let &[a, b, c, kind, flags, d, e, f, g] = bytes.first_chunk::<HEAD_BYTES>()?;
         Some(Self {
@@ -76,10 +76,10 @@ pub(super) fn put(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Ve
 /// is not nothing.
 pub(super) trait Take<T> {
     /// A frame begins: its payload comes next, if this does not refuse it.
-    fn begins(&mut self, head: &Head) -> Option<T>;
+    fn begins(&mut self, head: &FrameHeader) -> Option<T>;
 
     /// A frame is whole.
-    fn whole(&mut self, head: &Head, payload: &[u8]) -> Option<T>;
+    fn whole(&mut self, head: &FrameHeader, payload: &[u8]) -> Option<T>;
 }
 
 /// Frames as they come.
@@ -109,7 +109,7 @@ impl Frames {
 
     /// A frame begins with these bytes: mostly it ends among them.
     fn next<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
-        let Some(head) = Head::read(rest) else {
+        let Some(head) = FrameHeader::read(rest) else {
             self.partial.extend_from_slice(rest);
             *rest = &[];
             return None;
@@ -130,12 +130,12 @@ impl Frames {
     fn go_on<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
         if self.partial.len() < HEAD_BYTES {
             self.fill(HEAD_BYTES, rest);
-            let head = Head::read(&self.partial)?;
+            let head = FrameHeader::read(&self.partial)?;
             if let Some(answer) = take.begins(&head) {
                 return Some(answer);
             }
         }
-        let head = Head::read(&self.partial)?;
+        let head = FrameHeader::read(&self.partial)?;
         let whole = HEAD_BYTES + head.length;
         self.fill(whole, rest);
         if self.partial.len() < whole {

@@ -4,7 +4,7 @@
 use watchfire_wire::Reason;
 
 use super::connection::{PREFACE, TABLE_BYTES};
-use super::frame::{self, HEAD_BYTES, Head};
+use super::frame::{self, FrameHeader, HEAD_BYTES};
 use super::hpack::Decoder;
 use crate::limits::HTTP2_FRAME_BYTES;
 
@@ -17,7 +17,7 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
         .windows(PREFACE.len())
         .position(|part| part == PREFACE);
     let mut rest = preface.map_or(bytes, |at| &bytes[at + PREFACE.len()..]);
-    let first = Head::read(rest);
+    let first = FrameHeader::read(rest);
     if first.is_none_or(|head| head.kind > frame::CONTINUATION || head.length > HTTP2_FRAME_BYTES) {
         return bytes.to_vec();
     }
@@ -25,7 +25,7 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
     let mut decoder = Decoder::new(TABLE_BYTES as usize);
     let mut block = Vec::new();
     let mut in_body = false;
-    while let Some(head) = Head::read(rest) {
+    while let Some(head) = FrameHeader::read(rest) {
         let after = &rest[HEAD_BYTES..];
         let (payload, next) = after.split_at_checked(head.length).unwrap_or((after, &[]));
         rest = next;
@@ -118,12 +118,12 @@ fn put_end(what: &str, error: Option<&[u8]>, in_body: bool, text: &mut Vec<u8>) 
 
 #[cfg(test)]
 mod tests {
-    use super::super::Request;
+    use super::super::Http2Request;
     use super::*;
 
     #[test]
     fn a_request_and_a_response_read_like_those_of_http_1() {
-        let request = Request {
+        let request = Http2Request {
             method: "GET",
             tls: true,
             path: "/health",

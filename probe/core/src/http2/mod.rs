@@ -17,9 +17,9 @@ mod static_table;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use client::{Client, Hears, Progress};
+pub(crate) use client::{Hears, Http2Client, StreamProgress};
 pub(crate) use legible::legible;
-pub(crate) use request::{FORBIDDEN, Request};
+pub(crate) use request::{FORBIDDEN, Http2Request};
 
 /// The protocol's name in TLS (ALPN).
 pub(crate) const ALPN: &str = "h2";

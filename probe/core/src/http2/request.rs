@@ -14,7 +14,7 @@ use crate::limits::{
 pub(crate) const FORBIDDEN: [&str; 5] = OF_CONNECTIONS;
 
 /// What is asked.
-pub(crate) struct Request<'a> {
+pub(crate) struct Http2Request<'a> {
     pub(crate) method: &'a str,
     pub(crate) tls: bool,
     pub(crate) path: &'a str,
@@ -27,7 +27,7 @@ pub(crate) struct Request<'a> {
     pub(crate) body: &'a [u8],
 }
 
-impl Request<'_> {
+impl Http2Request<'_> {
     /// The bytes of it: the preface, what we announce, and the request. A user agent
     /// is cut at its limit, and what no field may hold is left out of it.
     pub(crate) fn build(&self) -> Box<[u8]> {

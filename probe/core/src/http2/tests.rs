@@ -7,7 +7,7 @@ use watchfire_wire::Reason;
 
 use super::frame::{self, END_HEADERS, END_STREAM, PADDED, put};
 use super::hpack::encode;
-use crate::keys::{Keys, Value};
+use crate::keys::{KeyValue, Keys};
 use crate::kind::{CheckKind, Exchange, Fresh, Next, h2};
 use crate::limits::{HEADERS, HTTP2_FRAMES, INTERIM_HEADS};
 
@@ -60,24 +60,24 @@ fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     block
 }
 
-struct Given(Vec<(&'static str, Value)>);
+struct Given(Vec<(&'static str, KeyValue)>);
 
 impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
 }
 
-pub(crate) fn read<S: CheckKind>(keys: &[(&'static str, Value)]) -> S {
+pub(crate) fn read<S: CheckKind>(keys: &[(&'static str, KeyValue)]) -> S {
     let target = "192.0.2.7:80".parse().unwrap();
     let spec = S::read(&mut Given(keys.to_vec()), &target).unwrap();
     spec.validate().unwrap();
     spec
 }
 
-pub(crate) fn text(text: &str) -> Value {
-    Value::Text(text.to_owned())
+pub(crate) fn text(text: &str) -> KeyValue {
+    KeyValue::Text(text.to_owned())
 }
 
 /// What a probe comes to if these bytes come, cut here, and then the end; and what it
@@ -155,7 +155,7 @@ fn what_http_expects_is_expected_here_too() {
     let bad = Say::hello().headers(END_STREAM, &[(":status", "503")]);
     assert_eq!(outcome(&plain, &bad), Err(Reason::BadStatus));
 
-    let table = |name: &str, value: &str| Value::Table(vec![(name.to_owned(), text(value))]);
+    let table = |name: &str, value: &str| KeyValue::Table(vec![(name.to_owned(), text(value))]);
     let ready: h2::Spec = read(&[("expect_headers", table("X-Ready", "yes"))]);
     assert_eq!(outcome(&ready, &body(b"")), Ok(()));
     let not = Say::hello().headers(END_STREAM, &[(":status", "200")]);

@@ -9,11 +9,11 @@ use crate::outcome::Phases;
 
 /// A probe, packed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cell([u16; 5]);
+pub(super) struct PackedProbe([u16; 5]);
 
 /// What a cell holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct ProbeFacts {
     /// Since the probe before, milliseconds.
     pub(super) ago_ms: u64,
     /// The reason's number.
@@ -27,8 +27,8 @@ const AGO: u32 = 9;
 /// Bits of the exponent of both.
 const EXPONENT: u32 = 5;
 
-impl Cell {
-    pub(super) fn pack(facts: &Facts) -> Self {
+impl PackedProbe {
+    pub(super) fn pack(facts: &ProbeFacts) -> Self {
         let mut bits = Bits(0);
         let phases = &facts.phases;
         let before_the_end = [phases.connect_us, phases.tls_us, phases.first_byte_us];
@@ -44,7 +44,7 @@ impl Cell {
         Self([0, 1, 2, 3, 4].map(|part| (bits.0 >> (16 * part)) as u16))
     }
 
-    pub(super) fn unpack(self) -> Facts {
+    pub(super) fn unpack(self) -> ProbeFacts {
         let parts = self.0.iter().rev();
         let mut bits = Bits(parts.fold(0, |bits, part| bits << 16 | u128::from(*part)));
         let cause = Cause::from_code(bits.take(8) as u8);
@@ -56,7 +56,7 @@ impl Cell {
         };
         let total_us = phase().unwrap_or(0);
         let [first_byte_us, tls_us, connect_us] = [phase(), phase(), phase()];
-        Facts {
+        ProbeFacts {
             ago_ms,
             cause,
             phases: Phases {
@@ -135,8 +135,8 @@ mod tests {
                 degraded: false,
                 silent: false,
             };
-            let facts = Facts { ago_ms, cause, phases };
-            let kept = Cell::pack(&facts).unpack();
+            let facts = ProbeFacts { ago_ms, cause, phases };
+            let kept = PackedProbe::pack(&facts).unpack();
             prop_assert_eq!((kept.cause, kept.phases.status), (cause, status));
             prop_assert!(kept.ago_ms <= ago_ms && ago_ms - kept.ago_ms <= ago_ms / 500);
             for (kept, us) in [

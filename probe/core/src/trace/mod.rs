@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 
 use watchfire_wire::{Cause, CheckId, Time, Verdict};
 
-use self::cell::{Cell, Facts};
+use self::cell::{PackedProbe, ProbeFacts};
 use crate::limits::{TRACED_ANSWERS, TRACED_PROBES};
 use crate::outcome::{Outcome, Phases};
 
@@ -21,7 +21,7 @@ pub(crate) use self::shown::shown;
 
 /// A probe that has ended, as the engine tells it.
 #[derive(Debug)]
-pub struct Probed {
+pub struct EndedProbe {
     /// Where the engine keeps the check: below the number of checks that it holds.
     pub place: u32,
     /// Which check.
@@ -33,12 +33,12 @@ pub struct Probed {
     /// What it took.
     pub phases: Phases,
     /// It turned the check's verdict.
-    pub turned: Option<Box<Turned>>,
+    pub turned: Option<Box<Deciding>>,
 }
 
 /// What a probe saw that turned a verdict.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Turned {
+pub struct Deciding {
     /// What the verdict is now, before any second opinion.
     pub to: Verdict,
     /// The head of what the origin answered, without secrets, escaped, line by line.
@@ -55,7 +55,7 @@ pub struct Trace {
     /// By place.
     rings: Vec<Ring>,
     places: HashMap<CheckId, u32>,
-    answers: VecDeque<Answer>,
+    answers: VecDeque<Excerpt>,
     /// Checks that are remembered at most.
     most: u32,
 }
@@ -63,7 +63,7 @@ pub struct Trace {
 /// Rings of a page, so that the arena grows without being copied.
 const RINGS: usize = 16;
 
-type Page = Box<[Cell; RINGS * TRACED_PROBES]>;
+type Page = Box<[PackedProbe; RINGS * TRACED_PROBES]>;
 
 /// Where a check's probes lie.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub struct Past {
 
 /// What an origin answered when its verdict turned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Excerpt {
     check: CheckId,
     /// When.
     pub at: Time,
@@ -97,9 +97,9 @@ pub struct Answer {
     pub to: Verdict,
     /// The number of the probe's reason.
     pub cause: Cause,
-    /// See [`Turned::answer`].
+    /// See [`Deciding::answer`].
     pub answer: Box<str>,
-    /// See [`Turned::tls`].
+    /// See [`Deciding::tls`].
     pub tls: Option<Box<str>>,
 }
 
@@ -110,7 +110,7 @@ pub struct Traced {
     pub probes: Vec<Past>,
     /// The last answer that turned it to each verdict, the oldest first; of a first
     /// Up nothing is kept.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<Excerpt>,
 }
 
 impl Trace {
@@ -125,8 +125,8 @@ impl Trace {
     }
 
     /// Remembers a probe.
-    pub fn record(&mut self, probed: Probed) {
-        let Probed {
+    pub fn record(&mut self, probed: EndedProbe) {
+        let EndedProbe {
             place,
             check,
             at,
@@ -144,7 +144,7 @@ impl Trace {
         while self.rings.len() <= place_of {
             if self.rings.len().is_multiple_of(RINGS) {
                 self.pages
-                    .push(Box::new([Cell::default(); RINGS * TRACED_PROBES]));
+                    .push(Box::new([PackedProbe::default(); RINGS * TRACED_PROBES]));
             }
             self.rings.push(Ring::of(CheckId([0; 16]), at));
         }
@@ -156,26 +156,27 @@ impl Trace {
             *ring = Ring::of(check, at);
             self.places.insert(check, place);
         }
-        let facts = Facts {
+        let facts = ProbeFacts {
             ago_ms: at.0.saturating_sub(ring.last.0) / 1_000,
             cause: outcome.cause(),
             phases,
         };
         let cells = &mut self.pages[place_of / RINGS];
-        cells[place_of % RINGS * TRACED_PROBES + usize::from(ring.next)] = Cell::pack(&facts);
+        cells[place_of % RINGS * TRACED_PROBES + usize::from(ring.next)] =
+            PackedProbe::pack(&facts);
         ring.last = at;
         ring.next = (ring.next + 1) % TRACED_PROBES as u8;
         ring.count = (ring.count + 1).min(TRACED_PROBES as u8);
     }
 
-    fn answered(&mut self, check: CheckId, at: Time, cause: Cause, turned: Turned) {
-        let same = |it: &Answer| it.check == check && it.to == turned.to;
+    fn answered(&mut self, check: CheckId, at: Time, cause: Cause, turned: Deciding) {
+        let same = |it: &Excerpt| it.check == check && it.to == turned.to;
         if let Some(before) = self.answers.iter().position(same) {
             self.answers.remove(before);
         } else if self.answers.len() >= TRACED_ANSWERS {
             self.answers.pop_front();
         }
-        self.answers.push_back(Answer {
+        self.answers.push_back(Excerpt {
             check,
             at,
             to: turned.to,
@@ -195,7 +196,7 @@ impl Trace {
         let mut probes: Vec<Past> = (1..=usize::from(ring.count))
             .map(|back| {
                 let which = (usize::from(ring.next) + TRACED_PROBES - back) % TRACED_PROBES;
-                let Facts {
+                let ProbeFacts {
                     ago_ms,
                     cause,
                     phases,
@@ -216,13 +217,13 @@ impl Trace {
     /// Memory that it holds, bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let texts = |it: &Answer| it.answer.len() + it.tls.as_ref().map_or(0, |tls| tls.len());
-        self.pages.len() * size_of::<[Cell; RINGS * TRACED_PROBES]>()
+        let texts = |it: &Excerpt| it.answer.len() + it.tls.as_ref().map_or(0, |tls| tls.len());
+        self.pages.len() * size_of::<[PackedProbe; RINGS * TRACED_PROBES]>()
             + self.pages.capacity() * size_of::<Page>()
             + self.rings.capacity() * size_of::<Ring>()
             // A table of this kind is filled to seven eighths, and has a byte for each.
             + self.places.capacity() * 8 / 7 * (size_of::<(CheckId, u32)>() + 1)
-            + self.answers.capacity() * size_of::<Answer>()
+            + self.answers.capacity() * size_of::<Excerpt>()
             + self.answers.iter().map(texts).sum::<usize>()
     }
 }
@@ -251,8 +252,8 @@ mod tests {
         CheckId::of_canonical(&n.to_le_bytes())
     }
 
-    fn probed(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> Probed {
-        Probed {
+    fn probed(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {
+        EndedProbe {
             place,
             check,
             at: Time(at_ms * 1_000),
@@ -311,7 +312,7 @@ mod tests {
         for n in 0..20_000 {
             for at in 0..2 {
                 let mut it = probed(n, id(n), at, Outcome::Pass);
-                it.turned = Some(Box::new(Turned {
+                it.turned = Some(Box::new(Deciding {
                     to: Verdict::Up,
                     answer: "x".repeat(TRACED_TEXT_BYTES),
                     tls: None,
@@ -332,7 +333,7 @@ mod tests {
             .enumerate()
         {
             let mut it = probed(0, id(0), at as u64, Outcome::Pass);
-            it.turned = Some(Box::new(Turned {
+            it.turned = Some(Box::new(Deciding {
                 to,
                 answer: format!("{at}\n"),
                 tls: None,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use watchfire_probe_core::CheckDraft;
-use watchfire_probe_core::engine::{Action, Event, Inherited};
+use watchfire_probe_core::engine::{Completion, Inherited, SocketAction};
 use watchfire_wire::{Reason, Verdict};
 
 use crate::world::{End, Net, OK, SECOND, World, http, tcp};
@@ -105,16 +105,16 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
                     let mut actions = Vec::new();
                     world.engine.take_actions(&mut actions);
                     match actions.first() {
-                        Some(&Action::Open(slot)) if http_check => {
+                        Some(&SocketAction::Open(slot)) if http_check => {
                             world.engine.begin_turn(0);
-                            let (now, event) = (world.now, Event::Connected);
+                            let (now, event) = (world.now, Completion::Connected);
                             world.engine.on_event(now, slot, event);
                             world.engine.advance(now);
                             world.engine.take_actions(&mut actions);
-                            assert_eq!(actions, [Action::Exchange(slot)]);
+                            assert_eq!(actions, [SocketAction::Exchange(slot)]);
                             break (slot, End::Answer(OK));
                         }
-                        Some(&Action::Open(slot)) => break (slot, End::Connected),
+                        Some(&SocketAction::Open(slot)) => break (slot, End::Connected),
                         _ => {}
                     }
                 };

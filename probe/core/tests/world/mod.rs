@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_probe_core::engine::{
-    Action, Config, During, Engine, Event, Inherited, Pacing, Report, ReportKind, Slot, Start,
+    Completion, During, Engine, EngineConfig, Inherited, Pacing, Report, ReportKind, Slot,
+    SocketAction, Start,
 };
 use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
 use watchfire_probe_core::{CheckDraft, Kind, Schedule, Tenant};
@@ -68,7 +69,7 @@ pub enum End {
 impl World {
     pub fn new(slots: u32) -> Self {
         let now = Time(5_000_000);
-        let config = Config {
+        let config = EngineConfig {
             slots,
             pacing: Pacing::Scheduled,
             user_agent: "test".to_owned(),
@@ -142,24 +143,26 @@ impl World {
         self.engine.take_actions(&mut actions);
         for action in actions {
             let (delay, mut net) = (self.delay, self.net);
-            if let Action::Open(slot) | Action::Exchange(slot) = action
+            if let SocketAction::Open(slot) | SocketAction::Exchange(slot) = action
                 && Some(self.engine.target(slot).addr) == self.silent
             {
                 net = Net::Hangs;
             }
             match action {
-                Action::Open(slot) => {
+                SocketAction::Open(slot) => {
                     self.starts.push(self.now);
                     self.targets.push(self.engine.target(slot).addr);
                     let end = match net {
                         Net::Refuses => End::Failed(During::Connect, libc::ECONNREFUSED),
                         Net::NoFiles => End::Failed(During::Open, libc::EMFILE),
-                        Net::Hangs if self.engine.target(slot).manner.is_half_open() => continue,
+                        Net::Hangs if self.engine.target(slot).socket_mode.is_half_open() => {
+                            continue;
+                        }
                         _ => End::Connected,
                     };
                     self.later(slot, delay, end);
                 }
-                Action::Exchange(slot) => match net {
+                SocketAction::Exchange(slot) => match net {
                     Net::Hangs => {}
                     Net::Resets => {
                         self.later(slot, delay, End::Failed(During::Receive, libc::ECONNRESET));
@@ -167,8 +170,8 @@ impl World {
                     Net::Expires => self.later(slot, delay, End::Answer(EXPIRED)),
                     _ => self.later(slot, delay, End::Answer(OK)),
                 },
-                Action::Receive(_) | Action::Watch(_) => {}
-                Action::Cancel(slot) => {
+                SocketAction::Receive(_) | SocketAction::Watch(_) => {}
+                SocketAction::Cancel(slot) => {
                     if let Some(key) = self.doing.remove(&slot) {
                         self.due.remove(&key);
                     }
@@ -178,7 +181,7 @@ impl World {
                         End::Failed(During::Connect, libc::ECANCELED),
                     );
                 }
-                Action::Close { slot, .. } => self.later(slot, delay, End::Closed),
+                SocketAction::Close { slot, .. } => self.later(slot, delay, End::Closed),
             }
         }
     }
@@ -192,18 +195,18 @@ impl World {
             }
             self.due.remove(&key);
             self.doing.remove(&slot);
-            let half_open = self.engine.target(slot).manner.is_half_open();
+            let half_open = self.engine.target(slot).socket_mode.is_half_open();
             let (now, engine) = (self.now, &mut self.engine);
             match end {
-                End::Connected => engine.on_event(now, slot, Event::Connected),
-                End::Answer(bytes) => engine.on_event(now, slot, Event::Received(bytes)),
+                End::Connected => engine.on_event(now, slot, Completion::Connected),
+                End::Answer(bytes) => engine.on_event(now, slot, Completion::Received(bytes)),
                 End::Failed(during, errno) => {
-                    engine.on_event(now, slot, Event::Failed { during, errno });
+                    engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
-                End::Closed => engine.on_event(now, slot, Event::Closed),
+                End::Closed => engine.on_event(now, slot, Completion::Closed),
             }
             if half_open && !matches!(end, End::Closed) {
-                engine.on_event(now, slot, Event::Closed);
+                engine.on_event(now, slot, Completion::Closed);
             }
         }
         self.engine.advance(self.now);

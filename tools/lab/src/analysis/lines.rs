@@ -1,6 +1,6 @@
 //! Lines of the origins' log and of the agents' text, taken apart.
 
-use super::probes::Probe;
+use super::probes::LoggedProbe;
 use crate::clock::{SECOND, Us};
 use crate::net;
 
@@ -9,16 +9,20 @@ pub(crate) const CHANGED_PATH: &str = "/other";
 
 /// What a line of an agent's text says, if it is of interest.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Line {
+pub(crate) enum LogLine {
     /// Something became of a member.
-    Member { at: Us, of: usize, what: Word },
+    Member {
+        at: Us,
+        of: usize,
+        what: MemberEvent,
+    },
     /// So many origins are Down now.
     Down { origins: u64 },
 }
 
 /// What an agent may say of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum MemberEvent {
     /// It is a member now.
     Joined,
     /// It does not answer.
@@ -32,14 +36,14 @@ pub(crate) enum Word {
 }
 
 /// A line of the origins' log: seconds, prober, origin, status, path.
-pub(crate) fn probe(line: &str) -> Option<Probe> {
+pub(crate) fn probe(line: &str) -> Option<LoggedProbe> {
     let mut words = line.split(' ');
     let at = seconds(words.next()?)?;
     let who = net::agent_of(words.next()?.parse().ok()?)?;
     let origin = net::origin_of(words.next()?.parse().ok()?)?;
     let status = words.next()?.parse().ok()?;
     let changed = words.next()? == CHANGED_PATH;
-    Some(Probe {
+    Some(LoggedProbe {
         at,
         origin: u32::try_from(origin).ok()?,
         who: u16::try_from(who).ok()?,
@@ -56,26 +60,26 @@ fn seconds(text: &str) -> Option<Us> {
 }
 
 /// A line of an agent's text.
-pub(crate) fn agent(line: &str) -> Option<Line> {
+pub(crate) fn agent(line: &str) -> Option<LogLine> {
     let (stamp, rest) = line.split_once("  ").or_else(|| line.split_once(' '))?;
     let (_, message) = rest.trim_start().split_once(' ')?;
     if message.starts_with("verdict changed ") && message.contains("to=down") {
         let origins = quoted(message, "origins=\"")?.split(", ").count() as u64;
-        return Some(Line::Down { origins });
+        return Some(LogLine::Down { origins });
     }
     let words = [
-        ("joined ", Word::Joined),
-        ("suspected ", Word::Suspected),
-        ("refuted ", Word::Refuted),
-        ("died ", Word::Died),
-        ("left ", Word::Left),
+        ("joined ", MemberEvent::Joined),
+        ("suspected ", MemberEvent::Suspected),
+        ("refuted ", MemberEvent::Refuted),
+        ("died ", MemberEvent::Died),
+        ("left ", MemberEvent::Left),
     ];
     let (_, what) = words.iter().find(|(word, _)| message.starts_with(word))?;
     let of = quoted(message, "member=\"")?
         .strip_prefix('n')?
         .parse()
         .ok()?;
-    Some(Line::Member {
+    Some(LogLine::Member {
         at: timestamp(stamp)?,
         of,
         what: *what,
@@ -119,17 +123,17 @@ mod tests {
     #[test]
     fn an_agents_lines_are_words_on_members() {
         let died = agent("2026-11-26T01:09:01.599485Z  WARN died member=\"n3\"").unwrap();
-        let Line::Member { at, of, what } = died else {
+        let LogLine::Member { at, of, what } = died else {
             panic!("{died:?}");
         };
-        assert_eq!((of, what), (3, Word::Died));
+        assert_eq!((of, what), (3, MemberEvent::Died));
         assert_eq!(at % SECOND, 599_485);
         let refuted = "2026-11-26T01:09:01.5Z  INFO refuted a suspicion member=\"n12\"";
         assert!(matches!(
             agent(refuted),
-            Some(Line::Member {
+            Some(LogLine::Member {
                 of: 12,
-                what: Word::Refuted,
+                what: MemberEvent::Refuted,
                 ..
             })
         ));
@@ -141,6 +145,6 @@ mod tests {
     fn a_verdict_may_be_that_of_several_origins() {
         let line =
             "2026-11-26T01:09:01.5Z  INFO verdict changed origins=\"o1, o2\" from=up to=down";
-        assert_eq!(agent(line), Some(Line::Down { origins: 2 }));
+        assert_eq!(agent(line), Some(LogLine::Down { origins: 2 }));
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::span::Span;
+use super::span::Stretch;
 use crate::clock::{SECOND, Us};
 
 /// One request at one origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct LoggedProbe {
     /// When it was answered.
     pub(crate) at: Us,
     /// Which origin.
@@ -23,8 +23,8 @@ pub(crate) struct Probe {
 
 /// The probes of a run, by origin and then by time.
 #[derive(Debug)]
-pub(crate) struct Log {
-    by_origin: Vec<Vec<Probe>>,
+pub(crate) struct AccessLog {
+    by_origin: Vec<Vec<LoggedProbe>>,
 }
 
 /// Two probes of an origin with none between them.
@@ -33,12 +33,12 @@ pub(crate) struct Gap {
     /// Which origin.
     pub(crate) origin: u32,
     /// From the one to the other.
-    pub(crate) span: Span,
+    pub(crate) span: Stretch,
 }
 
-impl Log {
+impl AccessLog {
     /// Sorts the probes of a span of time.
-    pub(crate) fn new(origins: usize, probes: &[Probe]) -> Self {
+    pub(crate) fn new(origins: usize, probes: &[LoggedProbe]) -> Self {
         let mut by_origin = vec![Vec::new(); origins];
         for probe in probes {
             if let Some(list) = by_origin.get_mut(probe.origin as usize) {
@@ -60,13 +60,13 @@ impl Log {
     }
 
     /// Probes in a span.
-    pub(crate) fn count(&self, span: Span) -> u64 {
+    pub(crate) fn count(&self, span: Stretch) -> u64 {
         let lists = self.by_origin.iter();
         lists.map(|list| within(list, span).len() as u64).sum()
     }
 
     /// Origins that two agents or more probed in a span.
-    pub(crate) fn by_two(&self, span: Span) -> u64 {
+    pub(crate) fn by_two(&self, span: Stretch) -> u64 {
         let lists = self.by_origin.iter();
         lists
             .filter(|list| probers(within(list, span)).len() > 1)
@@ -75,7 +75,7 @@ impl Log {
 
     /// The first few of those in words: who probed each how often, and when first,
     /// seconds from the span's beginning.
-    pub(crate) fn who_by_two(&self, span: Span, most: usize) -> Vec<String> {
+    pub(crate) fn who_by_two(&self, span: Stretch, most: usize) -> Vec<String> {
         let lists = self.by_origin.iter().enumerate();
         let by_two = lists.filter_map(|(origin, list)| {
             let list = within(list, span);
@@ -94,20 +94,20 @@ impl Log {
     }
 
     /// Origins that nobody probed in a span.
-    pub(crate) fn unprobed(&self, span: Span) -> u64 {
+    pub(crate) fn unprobed(&self, span: Stretch) -> u64 {
         let lists = self.by_origin.iter();
         lists.filter(|list| within(list, span).is_empty()).count() as u64
     }
 
     /// Most agents that probed one origin in a span.
-    pub(crate) fn most_probers(&self, span: Span) -> u64 {
+    pub(crate) fn most_probers(&self, span: Stretch) -> u64 {
         let lists = self.by_origin.iter();
         let counts = lists.map(|list| probers(within(list, span)).len() as u64);
         counts.max().unwrap_or(0)
     }
 
     /// Probes of each whole second from the beginning of a span.
-    pub(crate) fn per_second(&self, span: Span) -> Vec<u64> {
+    pub(crate) fn per_second(&self, span: Stretch) -> Vec<u64> {
         let mut seconds = vec![0; (span.length() / SECOND) as usize];
         for probe in self.by_origin.iter().flat_map(|list| within(list, span)) {
             if let Some(second) = seconds.get_mut(((probe.at - span.from) / SECOND) as usize) {
@@ -122,7 +122,7 @@ impl Log {
     /// nobody took over by the end have a gap that lasts until then.
     pub(crate) fn takeovers(&self, victims: &[usize], killed: Us, end: Us) -> Vec<Gap> {
         let mut gaps = Vec::new();
-        let dead = |probe: &Probe| victims.contains(&usize::from(probe.who));
+        let dead = |probe: &LoggedProbe| victims.contains(&usize::from(probe.who));
         for (origin, list) in self.by_origin.iter().enumerate() {
             // Answers to probes under way at the kill come a little after it.
             let cut = list.partition_point(|probe| probe.at < killed);
@@ -132,7 +132,7 @@ impl Log {
             let next = list[cut..].iter().find(|probe| !dead(probe));
             gaps.push(Gap {
                 origin: origin as u32,
-                span: Span {
+                span: Stretch {
                     from: last.at,
                     to: next.map_or(end, |next| next.at),
                 },
@@ -143,7 +143,7 @@ impl Log {
 
     /// The longest time that each origin went unprobed in a span, both ends of
     /// the span included.
-    pub(crate) fn longest_gaps(&self, span: Span) -> Vec<Gap> {
+    pub(crate) fn longest_gaps(&self, span: Stretch) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for (origin, list) in self.by_origin.iter().enumerate() {
             let inner = within(list, span).iter().map(|probe| probe.at);
@@ -155,7 +155,7 @@ impl Log {
             if let Some(&[from, to]) = longest {
                 gaps.push(Gap {
                     origin: origin as u32,
-                    span: Span { from, to },
+                    span: Stretch { from, to },
                 });
             }
         }
@@ -189,20 +189,20 @@ impl Log {
     }
 
     /// The last answer by anybody in a span.
-    pub(crate) fn last_answer(&self, origin: u32, span: Span) -> Option<Us> {
+    pub(crate) fn last_answer(&self, origin: u32, span: Stretch) -> Option<Us> {
         let list = within(&self.by_origin[origin as usize], span);
         Some(list.last()?.at)
     }
 }
 
 /// The part of a list that lies in a span.
-fn within(list: &[Probe], span: Span) -> &[Probe] {
+fn within(list: &[LoggedProbe], span: Stretch) -> &[LoggedProbe] {
     let from = list.partition_point(|probe| probe.at < span.from);
     let to = list.partition_point(|probe| probe.at < span.to);
     &list[from..to.max(from)]
 }
 
-fn probers(list: &[Probe]) -> BTreeSet<u16> {
+fn probers(list: &[LoggedProbe]) -> BTreeSet<u16> {
     list.iter().map(|probe| probe.who).collect()
 }
 
@@ -210,8 +210,8 @@ fn probers(list: &[Probe]) -> BTreeSet<u16> {
 mod tests {
     use super::*;
 
-    const fn probe(at_s: u64, origin: u32, who: u16, status: u16) -> Probe {
-        Probe {
+    const fn probe(at_s: u64, origin: u32, who: u16, status: u16) -> LoggedProbe {
+        LoggedProbe {
             changed: false,
             at: at_s * SECOND,
             origin,
@@ -220,15 +220,15 @@ mod tests {
         }
     }
 
-    const fn span(from_s: u64, to_s: u64) -> Span {
-        Span {
+    const fn span(from_s: u64, to_s: u64) -> Stretch {
+        Stretch {
             from: from_s * SECOND,
             to: to_s * SECOND,
         }
     }
 
-    fn log() -> Log {
-        Log::new(
+    fn log() -> AccessLog {
+        AccessLog::new(
             3,
             &[
                 probe(1, 0, 7, 200),
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn one_agents_run_of_failures_decides() {
-        let log = Log::new(
+        let log = AccessLog::new(
             1,
             &[
                 probe(1, 0, 1, 503),
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(log.deciding(0, 0, 3, true), Some(4 * SECOND));
         assert_eq!(log.deciding(0, 0, 4, true), None);
         assert_eq!(log.deciding(0, 0, 1, false), None);
-        let mended = Log::new(
+        let mended = AccessLog::new(
             1,
             &[
                 probe(1, 0, 1, 503),

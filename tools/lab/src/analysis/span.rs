@@ -4,14 +4,14 @@ use crate::clock::Us;
 
 /// From here to there, the end excluded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Span {
+pub(crate) struct Stretch {
     /// Its beginning.
     pub(crate) from: Us,
     /// Its end.
     pub(crate) to: Us,
 }
 
-impl Span {
+impl Stretch {
     /// Whether a moment lies in it.
     pub(crate) const fn holds(self, at: Us) -> bool {
         self.from <= at && at < self.to
@@ -73,13 +73,13 @@ impl Span {
 mod tests {
     use super::*;
 
-    const fn span(from: Us, to: Us) -> Span {
-        Span { from, to }
+    const fn span(from: Us, to: Us) -> Stretch {
+        Stretch { from, to }
     }
 
     #[test]
     fn spans_that_touch_become_one() {
-        let merged = Span::merged(&[span(5, 7), span(1, 3), span(3, 4), span(6, 9)]);
+        let merged = Stretch::merged(&[span(5, 7), span(1, 3), span(3, 4), span(6, 9)]);
         assert_eq!(merged, [span(1, 4), span(5, 9)]);
     }
 

@@ -1,4 +1,4 @@
-//! Datagrams that agents must not heed: random bytes, frames of a key that the
+//! Datagrams that agents must not act on: random bytes, frames of a key that the
 //! POP does not have, and replays.
 
 use core::mem;
@@ -26,7 +26,7 @@ use crate::net::{self, GOSSIP_PORT};
 use crate::packets::Count;
 
 /// Different datagrams that are sent in turn.
-const KINDS: usize = 500;
+const MESSAGES_MAX: usize = 500;
 
 /// Longest datagram of a flood, bytes.
 const LONGEST: usize = 1_400;
@@ -68,7 +68,7 @@ pub(crate) fn datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Vec<Vec<u8>
         bytes
     };
     match kind {
-        Flood::Junk => (0..KINDS).map(|_| random(0)).collect(),
+        Flood::Junk => (0..MESSAGES_MAX).map(|_| random(0)).collect(),
         Flood::Key => {
             let key = Key::from_bytes(&[0x5a; 32]);
             let id = KeyId::new(1).expect("1 is a key's id");
@@ -80,7 +80,7 @@ pub(crate) fn datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Vec<Vec<u8>
                 let body = Unsealed::new(&body, &mut buffer);
                 body.seal(PROTOCOL, Seal::Keyed(id, &key), &nonce).to_vec()
             };
-            (0..KINDS).map(sealed).collect()
+            (0..MESSAGES_MAX).map(sealed).collect()
         }
         Flood::Replay | Flood::Each => seen
             .iter()

@@ -22,7 +22,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::canary;
 use crate::clock::{self, SECOND, Us};
-use crate::net::{self, GOSSIP_PORT, Net};
+use crate::net::{self, GOSSIP_PORT, Namespaces};
 use crate::packets::RELAY;
 use crate::shell;
 
@@ -44,7 +44,7 @@ const IDLE: Duration = Duration::from_millis(50);
 
 /// What the relay does to a datagram.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manner {
+pub(crate) struct RelayMode {
     /// Added to every datagram's way.
     pub(crate) delay: Duration,
     /// Up to so much more, at random: it reorders.
@@ -55,7 +55,7 @@ pub(crate) struct Manner {
 
 /// A relay that runs, until dropped.
 pub(crate) struct Relay {
-    manner: Arc<Mutex<Manner>>,
+    manner: Arc<Mutex<RelayMode>>,
     shared: Arc<Shared>,
     socat: Child,
     thread: Option<JoinHandle<()>>,
@@ -72,7 +72,12 @@ struct Shared {
 
 impl Relay {
     /// Puts the relay on all wires of layout "apart".
-    pub(crate) fn start(net: &Net, dir: &Path, manner: Manner, seed: u64) -> Result<Self> {
+    pub(crate) fn start(
+        net: &Namespaces,
+        dir: &Path,
+        manner: RelayMode,
+        seed: u64,
+    ) -> Result<Self> {
         let (own, other) = (dir.join("relay.sock"), dir.join("tun.sock"));
         let socket = UnixDatagram::bind(&own).context("cannot bind the relay's socket")?;
         let mut command = net::inside(&net.hub());
@@ -111,7 +116,7 @@ impl Relay {
     }
 
     /// Changes what it does.
-    pub(crate) fn set(&self, manner: Manner) {
+    pub(crate) fn set(&self, manner: RelayMode) {
         *self.manner.lock().expect("the relay does not panic") = manner;
     }
 
@@ -143,7 +148,7 @@ impl Drop for Relay {
 
 /// Sends gossip datagrams that come from an agent into the TUN device; what
 /// comes out of it takes the ordinary way.
-fn route(net: &Net) -> Result<()> {
+fn route(net: &Namespaces) -> Result<()> {
     let hub = net.hub();
     let namespace = format!("--net=/run/netns/{hub}");
     let rules = format!(
@@ -160,7 +165,13 @@ fn route(net: &Net) -> Result<()> {
 /// A packet that waits: when it is due, its number (for order), its bytes.
 type Held = Reverse<(Us, u64, Vec<u8>)>;
 
-fn carry(socket: &UnixDatagram, other: &Path, manner: &Mutex<Manner>, shared: &Shared, seed: u64) {
+fn carry(
+    socket: &UnixDatagram,
+    other: &Path,
+    manner: &Mutex<RelayMode>,
+    shared: &Shared,
+    seed: u64,
+) {
     canary::hurry(PRIORITY);
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut held: BinaryHeap<Held> = BinaryHeap::new();

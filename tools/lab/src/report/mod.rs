@@ -17,7 +17,7 @@ use crate::scenario::{Layout, Scenario};
 
 /// A scenario and its runs.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct LabReport {
     /// Its name.
     pub(crate) scenario: String,
     /// What it shows.
@@ -65,7 +65,7 @@ impl Machine {
     }
 }
 
-impl Report {
+impl LabReport {
     /// Of a scenario that was played.
     pub(crate) fn of(scenario: &Scenario, machine: &Machine, runs: Vec<Run>) -> Self {
         Self {

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
 
-use super::series::{Points, Series};
+use super::series::{Points, Timelines};
 
 /// Size of a plot, pixels.
 const SIZE: (u32, u32) = (760, 260);
@@ -15,7 +15,7 @@ type Plot<'a> = (&'a str, &'static str, Vec<(&'a str, &'a Points)>);
 
 /// Draws the plots of a run into a folder. Returns their files and captions.
 pub(super) fn draw(
-    series: &Series,
+    series: &Timelines,
     dir: &Path,
     prefix: &str,
 ) -> Result<Vec<(String, &'static str)>> {

@@ -1,7 +1,7 @@
 //! What is plotted of a run: one figure per second.
 
-use crate::analysis::lines::Word;
-use crate::analysis::span::Span;
+use crate::analysis::lines::MemberEvent;
+use crate::analysis::span::Stretch;
 use crate::analysis::stats::percentile;
 use crate::clock::{self, SECOND};
 use crate::lab::Lab;
@@ -12,7 +12,7 @@ pub(crate) type Points = Vec<(f64, f64)>;
 
 /// Everything that is plotted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Series {
+pub(crate) struct Timelines {
     /// Probes a second in the POP, and what is expected.
     pub(crate) probes: Points,
     /// Expected of one prober per check.
@@ -25,11 +25,11 @@ pub(crate) struct Series {
     pub(crate) told: [Points; 2],
 }
 
-impl Series {
+impl Timelines {
     /// Of a run that ends.
     pub(crate) fn of(lab: &Lab) -> Self {
         let begun = lab.begun;
-        let span = Span {
+        let span = Stretch {
             from: begun,
             to: clock::now(),
         };
@@ -47,7 +47,7 @@ impl Series {
                 .filter_map(|second| Some((since(second.at), percentile(of(second), share)?)));
             points.collect()
         };
-        let told = |word: Word| {
+        let told = |word: MemberEvent| {
             let mut seconds = vec![0; (span.length() / SECOND) as usize + 1];
             for told in lab
                 .journal
@@ -69,11 +69,11 @@ impl Series {
             .configured
             .unwrap_or(lab.scenario.pop.checks);
         Self {
-            probes: per_second(lab.log().per_second(span)),
+            probes: per_second(lab.access_log().per_second(span)),
             expected: checks as f64 / clock::seconds(lab.interval()),
             packets: [line(|s| &s.packets, 0.5), line(|s| &s.packets, 1.0)],
             cpu: [line(|s| &s.cpu, 0.5), line(|s| &s.cpu, 1.0)],
-            told: [told(Word::Suspected), told(Word::Died)],
+            told: [told(MemberEvent::Suspected), told(MemberEvent::Died)],
         }
     }
 }

@@ -3,12 +3,12 @@
 use anyhow::Result;
 use watchfire_table::TableVerdict;
 
-use crate::act::{Failure, Flip};
-use crate::analysis::span::Span as Stretch;
+use crate::act::{Flip, OriginFailure};
+use crate::analysis::span::Stretch;
 use crate::clock::{self, Us};
 use crate::lab::{Lab, Wait};
 use crate::observe::Truth;
-use crate::words::Span;
+use crate::words::Length;
 
 /// Times of one or more changes, milliseconds.
 #[derive(Default)]
@@ -48,7 +48,7 @@ pub(super) fn flip(lab: &mut Lab, name: &str, flip: &Flip) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn heal(lab: &mut Lab, name: &str, within: Span) -> Result<()> {
+pub(super) fn heal(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
     let failing = lab.origins.failing();
     let mut up = Spread::default();
     change(lab, &failing, None, within, &mut up)?;
@@ -61,8 +61,8 @@ pub(super) fn heal(lab: &mut Lab, name: &str, within: Span) -> Result<()> {
 fn change(
     lab: &mut Lab,
     origins: &[usize],
-    how: Option<Failure>,
-    within: Span,
+    how: Option<OriginFailure>,
+    within: Length,
     spread: &mut Spread,
 ) -> Result<bool> {
     let to = if how.is_some() {
@@ -98,14 +98,14 @@ fn change(
     match shown {
         Some(()) => {
             let took = clock::seconds(clock::now() - at);
-            lab.say(format!(
+            lab.log(format!(
                 "{} origins turned {word}: in all tables within {took:.2} s",
                 origins.len()
             ));
         }
         None => {
             let state = lab.state();
-            lab.say(format!(
+            lab.log(format!(
                 "{} origins turned {word}: some table misses it. {state}",
                 origins.len()
             ));
@@ -119,7 +119,7 @@ fn change(
     }
     let void = lab.voids(span);
     if void {
-        lab.say("the machine stood still meanwhile: this one does not count");
+        lab.log("the machine stood still meanwhile: this one does not count");
     } else {
         take_down(lab, at, how.is_some(), spread);
     }
@@ -130,7 +130,7 @@ fn change(
 }
 
 fn take_down(lab: &Lab, at: Us, bad: bool, spread: &mut Spread) {
-    let log = lab.log();
+    let log = lab.access_log();
     let pop = &lab.scenario.pop;
     let count = if bad { pop.fall } else { pop.rise };
     let ms = |from: Us, to: Us| to.saturating_sub(from) as f64 / 1_000.0;

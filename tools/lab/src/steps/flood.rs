@@ -1,25 +1,25 @@
-//! Floods: agents are sent what they must not heed, and what it costs them is
+//! Floods: agents are sent what they must not act on, and what it costs them is
 //! measured.
 
 use anyhow::{Result, bail};
 
-use super::measure::{self, Look};
+use super::measure::{self, Snapshot};
 use crate::act::{Flood, Whence};
 use crate::clock;
 use crate::faults::flood;
 use crate::faults::relay::Relay;
 use crate::lab::Lab;
 use crate::net;
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
-/// Sends agents what they must not heed, from the spare address or from where it came.
+/// Sends agents what they must not act on, from the spare address or from where it came.
 pub(super) fn flood(
     lab: &mut Lab,
     name: &str,
     (kind, from): (Flood, Whence),
     per_s: u64,
     pick: &Pick,
-    length: Span,
+    length: Length,
 ) -> Result<()> {
     let spare = lab.scenario.pop.agents;
     let seen = lab.faults.relay.as_ref().map(Relay::remembered);
@@ -37,12 +37,12 @@ pub(super) fn flood(
         Whence::Elsewhere => flood::datagrams(kind, &packets, seed),
     };
     let agents = lab.pick_agents(pick);
-    lab.say(format!(
+    lab.log(format!(
         "{per_s} datagrams/s ({kind:?}, {from:?}) to {} agents for {length}",
         agents.len()
     ));
     let late = lab.agents.late_probes();
-    let before = Look::at_all(lab)?;
+    let before = Snapshot::at_all(lab)?;
     let plan = flood::Plan {
         namespace: &lab.net.agent(spare),
         from: (from == Whence::Elsewhere).then(|| net::agent_address(spare)),
@@ -55,7 +55,7 @@ pub(super) fn flood(
     lab.pass(length.0)?;
     let sent = flood.join().unwrap_or_default();
     lab.let_the_log_catch_up()?;
-    let after = Look::at_all(lab)?;
+    let after = Snapshot::at_all(lab)?;
     measure::costs(lab, name, &before, &after);
     if let (Some(before), Some(after)) = (late, lab.agents.late_probes()) {
         lab.metric(name, "late_probes", (after - before) as f64);
@@ -75,7 +75,7 @@ pub(super) fn flood(
     );
     lab.metric(name, "members_changed", told as f64);
     lab.acted = clock::now();
-    lab.say(format!(
+    lab.log(format!(
         "{name}: {} sent, {} answered, {told} changes of members told",
         sent.packets, answers.packets
     ));

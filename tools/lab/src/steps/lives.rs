@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
 
 use super::wait;
-use crate::analysis::lines::Word;
+use crate::analysis::lines::MemberEvent;
 use crate::analysis::probes::Gap;
-use crate::analysis::span::Span as Stretch;
+use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND, Us};
 use crate::lab::{Lab, Wait};
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
 /// How long a takeover is waited for beyond the interval.
 const TAKEOVER: Us = 8 * SECOND;
@@ -36,7 +36,7 @@ struct Death {
     end: Us,
 }
 
-pub(super) fn start(lab: &mut Lab, pick: &Pick, apart: Option<Span>) -> Result<()> {
+pub(super) fn start(lab: &mut Lab, pick: &Pick, apart: Option<Length>) -> Result<()> {
     let running = lab.agents.running();
     let agents: Vec<usize> = lab
         .pick_agents(pick)
@@ -51,7 +51,7 @@ pub(super) fn start(lab: &mut Lab, pick: &Pick, apart: Option<Span>) -> Result<(
         }
     }
     lab.agents_changed();
-    lab.say(format!("started {} agents", agents.len()));
+    lab.log(format!("started {} agents", agents.len()));
     Ok(())
 }
 
@@ -61,7 +61,7 @@ pub(super) fn fell(lab: &mut Lab, pick: &Pick) -> Result<()> {
         lab.agents.kill(agent)?;
     }
     lab.agents_changed();
-    lab.say(format!("killed {} agents", agents.len()));
+    lab.log(format!("killed {} agents", agents.len()));
     Ok(())
 }
 
@@ -69,7 +69,7 @@ pub(super) fn leave(lab: &mut Lab, pick: &Pick) -> Result<()> {
     for agent in running_of(lab, pick) {
         lab.agents.leave(agent, LEAVING)?;
         lab.agents_changed();
-        lab.say(format!("n{agent} left"));
+        lab.log(format!("n{agent} left"));
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ pub(super) fn kill(
     lab: &mut Lab,
     name: &str,
     pick: &Pick,
-    within: Span,
+    within: Length,
     silent: bool,
 ) -> Result<()> {
     let victims = running_of(lab, pick);
@@ -97,14 +97,14 @@ pub(super) fn kill(
     };
     if lab.voids(event) {
         lab.void = true;
-        lab.say(format!("{name}: the machine stood still meanwhile"));
+        lab.log(format!("{name}: the machine stood still meanwhile"));
     }
     tell(lab, name, &[death]);
     Ok(())
 }
 
 /// Kills one agent after the other, each of which comes back.
-pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Span) -> Result<()> {
+pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Length) -> Result<()> {
     let mut deaths = Vec::new();
     for _ in 0..times {
         let running = lab.agents.running();
@@ -116,7 +116,7 @@ pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Span) -> 
             to: death.end,
         };
         if lab.voids(event) {
-            lab.say("the machine stood still meanwhile: this one does not count");
+            lab.log("the machine stood still meanwhile: this one does not count");
         } else {
             deaths.push(death);
         }
@@ -130,7 +130,7 @@ pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Span) -> 
 
 /// Kills at once, waits until all living have said so and an interval and the
 /// takeover bound have passed.
-fn strike(lab: &mut Lab, victims: Vec<usize>, within: Span, silent: bool) -> Result<Death> {
+fn strike(lab: &mut Lab, victims: Vec<usize>, within: Length, silent: bool) -> Result<Death> {
     if silent {
         for &victim in &victims {
             lab.packets.silence(victim)?;
@@ -162,11 +162,13 @@ fn strike(lab: &mut Lab, victims: Vec<usize>, within: Span, silent: bool) -> Res
         .record()
         .told
         .iter()
-        .filter(|told| told.at >= at && told.what == Word::Died && victims.contains(&told.of))
+        .filter(|told| {
+            told.at >= at && told.what == MemberEvent::Died && victims.contains(&told.of)
+        })
         .map(|told| clock::seconds(told.at - at))
         .collect();
     let known_to_all = last.and_then(|()| told.iter().copied().reduce(f64::max));
-    lab.say(format!(
+    lab.log(format!(
         "killed {}: {}",
         names(&victims),
         known_to_all.map_or("not known to all".to_owned(), |s| format!(
@@ -192,7 +194,7 @@ fn names(agents: &[usize]) -> String {
 /// The metrics of kills.
 fn tell(lab: &mut Lab, name: &str, deaths: &[Death]) {
     let interval = lab.interval();
-    let log = lab.log();
+    let log = lab.access_log();
     let mut beyond = Vec::new();
     for death in deaths {
         let gaps = log.takeovers(&death.victims, death.at, death.end);
@@ -231,7 +233,7 @@ fn false_deaths(lab: &Lab, death: &Death) -> usize {
     let mut of: Vec<usize> = record
         .told
         .iter()
-        .filter(|told| told.what == Word::Died && span.holds(told.at))
+        .filter(|told| told.what == MemberEvent::Died && span.holds(told.at))
         .map(|told| told.of)
         .filter(|of| !death.victims.contains(of))
         .collect();
@@ -247,14 +249,14 @@ pub(super) fn program(lab: &mut Lab, pick: &Pick, other: bool) -> Result<()> {
         lab.agents.start_by(agent, other)?;
     }
     let which = if other { "other" } else { "judged" };
-    lab.say(format!("{} start by the {which} build", names(&agents)));
+    lab.log(format!("{} start by the {which} build", names(&agents)));
     Ok(())
 }
 
 /// Restarts all, one after the other, gracefully.
-pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Span) -> Result<()> {
+pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Length) -> Result<()> {
     let agents = lab.agents.running();
-    lab.say(format!(
+    lab.log(format!(
         "{name}: restarting {} agents in turn",
         agents.len()
     ));
@@ -283,7 +285,7 @@ pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Span) -> Result<()> {
     };
     let voids = lab.canary.voids();
     let (mut gaps, mut voided) = (Vec::new(), 0_u64);
-    for gap in lab.log().longest_gaps(span) {
+    for gap in lab.access_log().longest_gaps(span) {
         if voids.iter().any(|void| void.meets(gap.span)) {
             voided += 1;
         } else {
@@ -299,7 +301,7 @@ pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Span) -> Result<()> {
         .record()
         .told
         .iter()
-        .filter(|told| told.what == Word::Died && span.holds(told.at))
+        .filter(|told| told.what == MemberEvent::Died && span.holds(told.at))
         .filter(|told| {
             !voids
                 .iter()
@@ -318,17 +320,17 @@ pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Span) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn freeze(lab: &mut Lab, pick: &Pick, length: Span) -> Result<()> {
+pub(super) fn freeze(lab: &mut Lab, pick: &Pick, length: Length) -> Result<()> {
     let agents = running_of(lab, pick);
     for &agent in &agents {
         lab.agents.signal(agent, Signal::SIGSTOP)?;
     }
-    lab.say(format!("stopped {} for {length}", names(&agents)));
+    lab.log(format!("stopped {} for {length}", names(&agents)));
     lab.pass(length.0)?;
     for &agent in &agents {
         lab.agents.signal(agent, Signal::SIGCONT)?;
     }
-    lab.say(format!("{} go on", names(&agents)));
+    lab.log(format!("{} go on", names(&agents)));
     lab.acted = clock::now();
     Ok(())
 }
@@ -338,7 +340,7 @@ pub(super) fn twin(lab: &mut Lab, name: &str, of: usize) -> Result<()> {
     let twin = lab.scenario.pop.agents;
     lab.agents.homes.rename(twin, &format!("n{of}"))?;
     lab.start_agent(twin)?;
-    lab.say(format!("started a second n{of} at an address of its own"));
+    lab.log(format!("started a second n{of} at an address of its own"));
     let ended = lab.wait(Duration::from_secs(15), |lab| {
         let first = lab.agents.exits();
         let both = [of, twin];
@@ -364,12 +366,12 @@ pub(super) fn twin(lab: &mut Lab, name: &str, of: usize) -> Result<()> {
         )),
     );
     match ended {
-        Some(exit) => lab.say(format!(
+        Some(exit) => lab.log(format!(
             "slot {} ended ({}): {}",
             exit.agent, exit.how, exit.said
         )),
         None => {
-            lab.say("both of the name go on");
+            lab.log("both of the name go on");
             lab.agents.kill(twin)?;
         }
     }
@@ -385,7 +387,7 @@ fn bring_back(lab: &mut Lab, agent: usize) -> Result<()> {
         Ok(wait::joined(lab).map_or(Wait::On, Wait::Done))
     })?;
     if back.is_none() {
-        lab.say(format!("n{agent} was not known to all again within 30 s"));
+        lab.log(format!("n{agent} was not known to all again within 30 s"));
     }
     Ok(())
 }

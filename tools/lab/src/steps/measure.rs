@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use crate::analysis::span::Span as Stretch;
+use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND, Us};
 use crate::faults::relay::Relay;
 use crate::lab::Lab;
 use crate::packets::Traffic;
-use crate::procs::{self, Usage};
-use crate::words::Span;
+use crate::procs::{self, ProcessUsage};
+use crate::words::Length;
 
 /// After the machine stood still, so much more is left out: until then a
 /// takeover that was due to it is over.
@@ -21,20 +21,20 @@ const AFTERMATH: Us = 3 * SECOND;
 const VOID_SHARE: f64 = 0.3;
 
 /// What is read at both ends.
-pub(super) struct Look {
+pub(super) struct Snapshot {
     pub(super) at: Us,
     pub(super) traffic: Vec<Traffic>,
-    usage: BTreeMap<usize, (u32, Usage)>,
+    usage: BTreeMap<usize, (u32, ProcessUsage)>,
     observer_ns: u64,
     own_ns: u64,
     nginx_ns: u64,
 }
 
-impl Look {
+impl Snapshot {
     pub(super) fn at_all(lab: &Lab) -> Result<Self> {
         let usage = lab.agents.running().into_iter().filter_map(|agent| {
             let pid = lab.agents.pid(agent)?;
-            Some((agent, (pid, Usage::of(pid)?)))
+            Some((agent, (pid, ProcessUsage::of(pid)?)))
         });
         Ok(Self {
             usage: usage.collect(),
@@ -47,11 +47,11 @@ impl Look {
     }
 }
 
-pub(super) fn measure(lab: &mut Lab, name: &str, length: Span) -> Result<()> {
-    lab.say(format!("{name}: measuring for {length}"));
-    let from = Look::at_all(lab)?;
+pub(super) fn measure(lab: &mut Lab, name: &str, length: Length) -> Result<()> {
+    lab.log(format!("{name}: measuring for {length}"));
+    let from = Snapshot::at_all(lab)?;
     lab.pass(length.0)?;
-    let to = Look::at_all(lab)?;
+    let to = Snapshot::at_all(lab)?;
     lab.let_the_log_catch_up()?;
     let span = Stretch {
         from: from.at,
@@ -76,7 +76,7 @@ pub(super) fn measure(lab: &mut Lab, name: &str, length: Span) -> Result<()> {
         told(lab, "packets_per_s.p50"),
         told(lab, "bytes_per_s.p50"),
     );
-    lab.say(line);
+    lab.log(line);
     Ok(())
 }
 
@@ -86,7 +86,7 @@ pub(super) fn coverage(
     name: &str,
     first: usize,
     checks: usize,
-    length: Span,
+    length: Length,
 ) -> Result<()> {
     let from = clock::now();
     lab.pass(length.0)?;
@@ -96,11 +96,11 @@ pub(super) fn coverage(
     };
     lab.let_the_log_catch_up()?;
     lab.void |= lab.voids(span);
-    let log = lab.log().only(first..first + checks);
+    let log = lab.access_log().only(first..first + checks);
     lab.metric(name, "unprobed", log.unprobed(span) as f64);
     lab.metric(name, "most_probers", log.most_probers(span) as f64);
     lab.metric(name, "by_two", log.by_two(span) as f64);
-    lab.say(format!(
+    lab.log(format!(
         "{name}: {} of {checks} checks unprobed",
         log.unprobed(span)
     ));
@@ -128,7 +128,7 @@ fn probes(lab: &mut Lab, name: &str, span: Stretch) {
         lab.void = true;
         return;
     }
-    let log = lab.log();
+    let log = lab.access_log();
     let configured = {
         let board = lab.observer.board();
         board.truth.iter().filter(|truth| truth.configured).count() as f64
@@ -163,12 +163,12 @@ fn probes(lab: &mut Lab, name: &str, span: Stretch) {
         lab.metric(name, "worst_ten_seconds", worst as f64 / per_second / 10.0);
     }
     for line in named {
-        lab.say(format!("{name}: {line}"));
+        lab.log(format!("{name}: {line}"));
     }
 }
 
 /// What it cost.
-pub(super) fn costs(lab: &mut Lab, name: &str, from: &Look, to: &Look) {
+pub(super) fn costs(lab: &mut Lab, name: &str, from: &Snapshot, to: &Snapshot) {
     let length = clock::seconds(to.at - from.at);
     let mut by_thread: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     let mut total = Vec::new();

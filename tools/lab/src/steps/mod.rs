@@ -12,14 +12,14 @@ use anyhow::Result;
 
 use crate::act::Act;
 use crate::lab::Lab;
-use crate::scenario::Step;
+use crate::scenario::ScenarioStep;
 use crate::serf;
 
 /// Plays one step.
 ///
 /// # Errors
 /// The lab cannot do it. That agents fail is no error but a metric.
-pub(crate) fn play(lab: &mut Lab, step: &Step) -> Result<()> {
+pub(crate) fn play(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
     let name = step
         .name
         .clone()

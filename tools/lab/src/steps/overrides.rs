@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::Result;
 use watchfire_table::TableVerdict;
 
-use crate::analysis::span::Span as Stretch;
+use crate::analysis::span::Stretch;
 use crate::clock::{self, Us};
 use crate::lab::{Lab, Wait};
 use crate::observe::Truth;
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
 /// Takes origins out, one after the other, each on an agent that is drawn; with a
 /// `length`, waits until that ends them.
@@ -18,8 +18,8 @@ pub(super) fn give(
     lab: &mut Lab,
     name: &str,
     pick: &Pick,
-    within: Span,
-    length: Option<Span>,
+    within: Length,
+    length: Option<Length>,
 ) -> Result<()> {
     let origins = lab.pick_origins(pick);
     let (mut answered, mut whole, mut between) = (Vec::new(), Vec::new(), Vec::new());
@@ -46,7 +46,7 @@ pub(super) fn give(
         }
     }
     lab.void |= whole.is_empty() && missed == 0;
-    lab.say(format!(
+    lab.log(format!(
         "{} origins taken out, {missed} missed by some table",
         origins.len()
     ));
@@ -68,12 +68,12 @@ fn end(
     name: &str,
     origins: &[usize],
     given: &[(Us, Us)],
-    length: Span,
-    within: Span,
+    length: Length,
+    within: Length,
 ) -> Result<()> {
     expect(lab, origins, true);
     let begun = clock::now();
-    let shown = all_show(lab, Span(length.0 + within.0))?;
+    let shown = all_show(lab, Length(length.0 + within.0))?;
     let (mut between, mut off) = (Vec::new(), Vec::new());
     if lab.voids(span(begun)) {
         lab.void = true;
@@ -93,12 +93,12 @@ fn end(
     } else {
         "not everywhere"
     };
-    lab.say(format!("ended {word}"));
+    lab.log(format!("ended {word}"));
     Ok(())
 }
 
 /// Waits until every table shows what was taken out without an end.
-pub(super) fn kept(lab: &mut Lab, name: &str, within: Span) -> Result<()> {
+pub(super) fn kept(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
     let origins = lab.taken_out.clone();
     let acted = lab.acted;
     lab.observer
@@ -113,9 +113,9 @@ pub(super) fn kept(lab: &mut Lab, name: &str, within: Span) -> Result<()> {
     if shown {
         let took = clock::seconds(clock::now().saturating_sub(acted));
         lab.metric(name, "s", took);
-        lab.say(format!("{} are still taken out everywhere", origins.len()));
+        lab.log(format!("{} are still taken out everywhere", origins.len()));
     } else {
-        lab.say(format!("{missing} are no longer taken out in some table"));
+        lab.log(format!("{missing} are no longer taken out in some table"));
     }
     Ok(())
 }
@@ -137,7 +137,7 @@ fn expect(lab: &Lab, origins: &[usize], good: bool) {
     board.await_change(origins, to);
 }
 
-fn all_show(lab: &mut Lab, within: Span) -> Result<bool> {
+fn all_show(lab: &mut Lab, within: Length) -> Result<bool> {
     let shown = lab.wait(within.0, |lab| {
         let shown = lab.observer.board().all_shown();
         Ok(if shown { Wait::Done(()) } else { Wait::On })

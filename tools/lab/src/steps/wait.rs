@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 
 use crate::act::Until;
-use crate::analysis::span::Span as Stretch;
+use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND, Us};
-use crate::journal::Record;
+use crate::journal::Logged;
 use crate::lab::{LAG, Lab, Wait};
-use crate::words::Span;
+use crate::words::Length;
 
 /// The time that a POP is given to begin.
 const FIRST: Us = 10 * SECOND;
 
-pub(super) fn wait(lab: &mut Lab, name: &str, until: Until, within: Span) -> Result<()> {
+pub(super) fn wait(lab: &mut Lab, name: &str, until: Until, within: Length) -> Result<()> {
     let acted = lab.acted;
     let since = lab.wait(within.0, |lab| {
         let since = match until {
@@ -31,17 +31,17 @@ pub(super) fn wait(lab: &mut Lab, name: &str, until: Until, within: Span) -> Res
             let later = clock::seconds(since.saturating_sub(lab.reached.max(acted)));
             lab.metric(name, "later_s", later);
             lab.reached = since;
-            lab.say(format!("{name}: after {took:.2} s"));
+            lab.log(format!("{name}: after {took:.2} s"));
             if until == Until::Calm {
                 ask_all(lab, name);
             }
         }
         None => {
             let state = lab.state();
-            lab.say(format!("{name}: not within {within}: {state}"));
+            lab.log(format!("{name}: not within {within}: {state}"));
             if until == Until::Calm {
                 let unrest = unrest(lab);
-                lab.say(format!("{name}: of the checks {unrest}"));
+                lab.log(format!("{name}: of the checks {unrest}"));
             }
             lab.missed = Some(format!("{name} was not reached within {within}"));
         }
@@ -81,7 +81,7 @@ fn herd(lab: &mut Lab, name: &str, acted: Us) -> Result<()> {
         to: clock::now() - LAG,
     };
     let seconds = if span.to > span.from {
-        lab.log().per_second(span)
+        lab.access_log().per_second(span)
     } else {
         Vec::new()
     };
@@ -140,7 +140,7 @@ fn configured(lab: &Lab) -> Vec<usize> {
 /// Since when a check has had the prober that it has, or why it has none.
 fn prober_since(
     lab: &Lab,
-    record: &Record,
+    record: &Logged,
     running: &[usize],
     origin: usize,
 ) -> Result<Us, &'static str> {

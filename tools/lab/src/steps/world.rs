@@ -7,32 +7,32 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use crate::act::{Uplink, Way};
-use crate::analysis::span::Span as Stretch;
+use crate::act::{UplinkState, Way};
+use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND};
 use crate::faults::Busy;
-use crate::faults::relay::{Manner, Relay};
+use crate::faults::relay::{Relay, RelayMode};
 use crate::lab::Lab;
 use crate::observe::Truth;
 use crate::sampler;
-use crate::words::{Pick, Span};
+use crate::words::{Length, Pick};
 
 pub(super) fn loss(lab: &mut Lab, percent: f64) -> Result<()> {
     lab.packets.lose(percent)?;
-    lab.say(format!(
+    lab.log(format!(
         "{percent} % of gossip packets are lost from now on"
     ));
     lab.acted = clock::now();
     Ok(())
 }
 
-pub(super) fn uplink(lab: &mut Lab, how: Uplink) -> Result<()> {
+pub(super) fn uplink(lab: &mut Lab, how: UplinkState) -> Result<()> {
     lab.net.uplink(how)?;
-    lab.say(match how {
-        Uplink::Alive => "the way to the origins is as it was",
-        Uplink::Dead => "nothing reaches the origins from now on",
-        Uplink::Unreachable => "a router says from now on that the origins are unreachable",
-        Uplink::Lossy => "three packets of ten to and from the origins are lost from now on",
+    lab.log(match how {
+        UplinkState::Alive => "the way to the origins is as it was",
+        UplinkState::Dead => "nothing reaches the origins from now on",
+        UplinkState::Unreachable => "a router says from now on that the origins are unreachable",
+        UplinkState::Lossy => "three packets of ten to and from the origins are lost from now on",
     });
     lab.acted = clock::now();
     Ok(())
@@ -41,25 +41,25 @@ pub(super) fn uplink(lab: &mut Lab, how: Uplink) -> Result<()> {
 pub(super) fn cut(lab: &mut Lab, pick: &Pick, way: Way) -> Result<()> {
     let agents = lab.pick_agents(pick);
     lab.packets.cut(&agents, way)?;
-    lab.say(format!("{} agents are cut off ({way:?})", agents.len()));
+    lab.log(format!("{} agents are cut off ({way:?})", agents.len()));
     lab.acted = clock::now();
     Ok(())
 }
 
 pub(super) fn mend(lab: &mut Lab) -> Result<()> {
     lab.packets.cut(&[], Way::Both)?;
-    lab.say("nobody is cut off");
+    lab.log("nobody is cut off");
     lab.acted = clock::now();
     Ok(())
 }
 
 /// A machine that is busy with something else. The bounds on packets and probes
 /// must hold meanwhile.
-pub(super) fn busy(lab: &mut Lab, name: &str, loops: usize, length: Span) -> Result<()> {
+pub(super) fn busy(lab: &mut Lab, name: &str, loops: usize, length: Length) -> Result<()> {
     let from = clock::now();
     let false_downs = lab.observer.board().false_downs.len();
     let busy = Busy::start(loops)?;
-    lab.say(format!("{loops} busy loops for {length}"));
+    lab.log(format!("{loops} busy loops for {length}"));
     lab.pass(length.0)?;
     drop(busy);
     lab.acted = clock::now();
@@ -68,9 +68,9 @@ pub(super) fn busy(lab: &mut Lab, name: &str, loops: usize, length: Span) -> Res
         to: lab.acted,
     };
     let state = lab.state();
-    lab.say(format!("busy loops ended: {state}"));
+    lab.log(format!("busy loops ended: {state}"));
     lab.let_the_log_catch_up()?;
-    let log = lab.log();
+    let log = lab.access_log();
     let configured = lab.scenario.pop.checks as f64;
     let per_second = configured * SECOND as f64 / lab.interval() as f64;
     let seconds = log.per_second(span);
@@ -105,7 +105,7 @@ pub(super) fn throttle(lab: &mut Lab, pick: &Pick, percent: f64) -> Result<()> {
             lab.faults.throttles.set(agent, pid, percent)?;
         }
     }
-    lab.say(format!(
+    lab.log(format!(
         "{} agents have {percent} % of a core each",
         agents.len()
     ));
@@ -143,7 +143,7 @@ pub(super) fn configure(
         board.set_truth((0..first).chain(to..all), truth(false));
         board.set_truth(first..to, truth(true));
     }
-    lab.say(format!(
+    lab.log(format!(
         "{} agents are given checks {first} to {}",
         agents.len(),
         first + checks
@@ -159,7 +159,7 @@ pub(super) fn reload(lab: &mut Lab, pick: &Pick) -> Result<()> {
         lab.agents.signal(agent, Signal::SIGHUP)?;
     }
     lab.acted = clock::now();
-    lab.say(format!(
+    lab.log(format!(
         "{} agents read their configuration again",
         agents.len()
     ));
@@ -171,7 +171,7 @@ pub(super) fn keys(lab: &mut Lab, pick: &Pick, ids: &[u8]) -> Result<()> {
     for &agent in &agents {
         lab.agents.homes.give_key(agent, ids)?;
     }
-    lab.say(format!(
+    lab.log(format!(
         "{} agents are given the keys {ids:?}",
         agents.len()
     ));
@@ -187,18 +187,18 @@ pub(super) fn fill(lab: &mut Lab, pick: &Pick) -> Result<()> {
         let block = [1_u8; 4_096];
         while file.write_all(&block).is_ok() {}
     }
-    lab.say(format!("the tmpfs of {} agents are full", agents.len()));
+    lab.log(format!("the tmpfs of {} agents are full", agents.len()));
     Ok(())
 }
 
 /// Puts a relay on the agents' wires, or changes what it does.
 pub(super) fn relay(
     lab: &mut Lab,
-    delay: Span,
-    jitter: Option<Span>,
+    delay: Length,
+    jitter: Option<Length>,
     repeat_percent: f64,
 ) -> Result<()> {
-    let manner = Manner {
+    let manner = RelayMode {
         delay: delay.0,
         jitter: jitter.map_or(Duration::ZERO, |jitter| jitter.0),
         repeat_percent,
@@ -211,7 +211,7 @@ pub(super) fn relay(
             lab.faults.relay = Some(relay);
         }
     }
-    lab.say(format!("every datagram: {manner:?}"));
+    lab.log(format!("every datagram: {manner:?}"));
     lab.acted = clock::now();
     Ok(())
 }

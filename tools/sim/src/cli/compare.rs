@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use watchfire_sim::compare::Contestant;
-use watchfire_sim::compare::net::Weather;
+use watchfire_sim::compare::net::LinkQuality;
 use watchfire_sim::compare::scenario::Slowness;
 
 use super::progress;
@@ -53,7 +53,7 @@ impl Compare {
         for contestant in Contestant::ALL {
             let who = contestant.as_str();
             for &n in &self.nodes {
-                let found = contestant.detection(n, Weather::default(), 0..self.seeds);
+                let found = contestant.detection(n, LinkQuality::default(), 0..self.seeds);
                 let ms = |sample: &watchfire_sim::stats::Sample, share| {
                     sample.percentile(share).map(f64::round)
                 };
@@ -69,7 +69,7 @@ impl Compare {
                     ),
                     row,
                 );
-                let idle = contestant.idle(n, Weather::default(), 0);
+                let idle = contestant.idle(n, LinkQuality::default(), 0);
                 add(
                     format!(
                         "{who:<20} {n:>5} members, idle: {:.1} packets/s, {:.0} bytes/s",
@@ -89,11 +89,11 @@ impl Compare {
                     blocked_us: self.blocked_ms * 1_000,
                     running_us: self.running_ms * 1_000,
                 };
-                let weather = Weather {
+                let impairment = LinkQuality {
                     loss,
-                    ..Weather::default()
+                    ..LinkQuality::default()
                 };
-                let mistakes = contestant.mistakes(n, weather, slowness, self.mistakes_s, 0);
+                let mistakes = contestant.mistakes(n, impairment, slowness, self.mistakes_s, 0);
                 add(
                     format!(
                         "{who:<20} {n:>5} members, {members} slow, {:.0} % loss, {} s: {} suspicions, {} deaths of healthy members ({} at healthy ones)",

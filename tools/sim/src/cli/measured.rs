@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use watchfire_core::gate::{Gate, Keys};
+use watchfire_core::gate::{Gate, Sealing};
 use watchfire_core::mutations::Mutations;
 use watchfire_core::ownership::ranks::Ranks;
 use watchfire_core::replica::Store;
@@ -36,7 +36,7 @@ pub(super) fn costs(mut costs: Costs) -> Costs {
 fn gate_us() -> (f64, f64) {
     let id = KeyId::new(1).expect("1 is a key's id");
     let ring = KeyRing::of(id, Key::from_bytes(&[7; 32]));
-    let mut gate = Gate::new(Keys::Sealed(ring), Rng::from_seed([1; 32]));
+    let mut gate = Gate::new(Sealing::Sealed(ring), Rng::from_seed([1; 32]));
     let packet = Packet {
         from: actor(1),
         body: Body::Swim(Swim::News),

@@ -44,11 +44,11 @@ Examples:
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run seeds of the standard workload, with faults if asked for.
-    Run(run::Run),
+    Run(run::RunVerb),
     /// Plant bugs in the core and see whether they are found.
-    Mutations(mutations::Mutations),
+    Mutations(mutations::MutationsVerb),
     /// Try a POP on processors that cost time.
-    Storm(storm::Storm),
+    Storm(storm::StormVerb),
     /// Measure what work costs, for `storm`.
     Costs(costs::CostsOf),
     /// Walk every schedule of a small world.
@@ -58,7 +58,7 @@ enum Command {
     /// Compare membership with memberlist's and foca's.
     Compare(compare::Compare),
     /// Measure everything and write tables and charts into docs/.
-    Report(report::Report),
+    Report(report::ReportVerb),
 }
 
 impl Cli {

@@ -14,7 +14,7 @@ use super::progress;
 /// Plants bugs in the core, one at a time, and looks for each one until it is
 /// found or its seeds run out. One that survives is a failure.
 #[derive(Debug, Args)]
-pub(crate) struct Mutations {
+pub(crate) struct MutationsVerb {
     /// Only these bugs.
     #[arg(long, value_delimiter = ',', value_parser = super::run::mutation)]
     only: Vec<Mutation>,
@@ -26,7 +26,7 @@ pub(crate) struct Mutations {
     json: bool,
 }
 
-impl Mutations {
+impl MutationsVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         can_plant().map_err(anyhow::Error::msg)?;
         let wanted: Vec<Mutation> = Mutation::ALL

@@ -9,7 +9,7 @@ use watchfire_sim::run;
 
 /// Measures everything and writes `simulation.md` with its charts.
 #[derive(Debug, Args)]
-pub(crate) struct Report {
+pub(crate) struct ReportVerb {
     /// Where to.
     #[arg(long, default_value = "docs")]
     into: PathBuf,
@@ -21,7 +21,7 @@ pub(crate) struct Report {
     quick: bool,
 }
 
-impl Report {
+impl ReportVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         std::fs::create_dir_all(&self.into)
             .with_context(|| format!("cannot make the folder {}", self.into.display()))?;

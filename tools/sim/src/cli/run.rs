@@ -11,9 +11,9 @@ use watchfire_sim::agent::{Mutation, can_plant};
 use watchfire_sim::cpu::Cores;
 use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::options::{CpuOptions, Options};
-use watchfire_sim::run::{self, Summary, Verdict};
+use watchfire_sim::run::{self, SeedResult, Summary};
 use watchfire_sim::stats::Sample;
-use watchfire_sim::trace::Trace;
+use watchfire_sim::trace::History;
 use watchfire_sim::uplink::Uplink;
 
 use super::progress;
@@ -24,7 +24,7 @@ use super::progress;
 /// lossy network), some happen in a stretch of turmoil before the workload.
 #[derive(Debug, Args)]
 #[command(after_long_help = faults_help())]
-pub(crate) struct Run {
+pub(crate) struct RunVerb {
     /// Nodes of the POP.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(2..=1_024))]
     nodes: u16,
@@ -87,7 +87,7 @@ pub(crate) struct Run {
     json: bool,
 }
 
-impl Run {
+impl RunVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let options = Options {
             nodes: self.nodes.into(),
@@ -118,11 +118,11 @@ impl Run {
         Ok(summary.violations == 0)
     }
 
-    fn all(&self, options: Options) -> Vec<Verdict> {
+    fn all(&self, options: Options) -> Vec<SeedResult> {
         let seeds = self.first_seed..self.first_seed.saturating_add(self.seeds);
         let bar = progress::bar(self.seeds, "seeds");
         let failed = AtomicUsize::new(0);
-        let done = |verdict: &Verdict| {
+        let done = |verdict: &SeedResult| {
             bar.inc(1);
             for violation in verdict.violations.iter().take(1) {
                 let failed = failed.fetch_add(1, Ordering::Relaxed) + 1;
@@ -138,10 +138,10 @@ impl Run {
     }
 }
 
-fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<Verdict> {
+fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedResult> {
     let file = File::create(path)
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
-    let (verdict, trace) = run::one(options, seed, Trace::to(Box::new(BufWriter::new(file))));
+    let (verdict, trace) = run::one(options, seed, History::to(Box::new(BufWriter::new(file))));
     trace
         .finish()
         .with_context(|| format!("cannot write the history to {}", path.display()))?;

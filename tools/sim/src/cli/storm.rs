@@ -9,12 +9,12 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use watchfire_sim::agent::Mutation;
-use watchfire_sim::cpu::turn::Order;
+use watchfire_sim::cpu::turn::TurnOrder;
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::load::Row;
 use watchfire_sim::options::{CpuOptions, Options};
-use watchfire_sim::storm::{self, Scenario, Weathered};
-use watchfire_sim::trace::Trace;
+use watchfire_sim::storm::{self, StormResult, Trial};
+use watchfire_sim::trace::History;
 
 /// Runs a POP on processors on which everything costs what was measured, tries
 /// it in one way, and shows in windows of ten seconds what its agents send,
@@ -23,11 +23,11 @@ use watchfire_sim::trace::Trace;
 /// Ends well if every bound holds and all is calm in the end: nobody is
 /// suspected, and each check has one prober.
 #[derive(Debug, Args)]
-pub(crate) struct Storm {
+pub(crate) struct StormVerb {
     /// How the POP is tried: start, cold-start, slow-all, slow-half, slow-one,
     /// hogs, restart-all, reload, kill-third or half-down.
     #[arg(long, default_value = "start")]
-    scenario: Scenario,
+    scenario: Trial,
     /// Nodes of the POP.
     #[arg(long, default_value_t = 96, value_parser = clap::value_parser!(u16).range(2..=1_024))]
     nodes: u16,
@@ -77,7 +77,7 @@ pub(crate) struct Storm {
     json: bool,
 }
 
-impl Storm {
+impl StormVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let costs = match &self.costs {
             Some(path) => super::costs::read(path)?,
@@ -98,9 +98,9 @@ impl Storm {
                 cores: self.cores,
                 costs,
                 order: if self.sockets_first {
-                    Order::SocketsFirst
+                    TurnOrder::SocketsFirst
                 } else {
-                    Order::default()
+                    TurnOrder::default()
                 },
             },
             start_within_us: self.start_within_ms.unwrap_or(50 * u64::from(self.nodes)) * 1_000,
@@ -112,9 +112,9 @@ impl Storm {
             Some(path) => {
                 let file = File::create(path)
                     .with_context(|| format!("cannot write the history to {}", path.display()))?;
-                Trace::to(Box::new(BufWriter::new(file)))
+                History::to(Box::new(BufWriter::new(file)))
             }
-            None => Trace::default(),
+            None => History::default(),
         };
         let (weathered, trace) = storm::run(&storm, self.seed, trace);
         trace.finish().context("cannot write the history")?;
@@ -147,7 +147,7 @@ impl Storm {
     }
 }
 
-fn show(weathered: &Weathered) {
+fn show(weathered: &StormResult) {
     println!(
         "{:>5} {:>6} {:>6} {:>7} {:>6} {:>6} {:>6} {:>5} {:>12} {:>6} {:>6} {:>5} {:>5} {:>6} {:>5} {:>6} {:>10} {:>6} {:>12}",
         "until",

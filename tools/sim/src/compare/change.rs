@@ -20,13 +20,13 @@ use crate::clock::SECOND_US;
 use crate::course;
 use crate::options::Options;
 use crate::stats::Sample;
-use crate::trace::Trace;
+use crate::trace::History;
 use crate::world::World;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 
 /// What changes cost.
 #[derive(Clone, Debug, Default)]
-pub struct Changes {
+pub struct ChangeCosts {
     /// From a change to the last replica that has it, milliseconds.
     pub spread_ms: Sample,
     /// What a node sends while nothing changes, bytes per second, headers
@@ -49,7 +49,7 @@ const UDP_HEADER_BYTES: u64 = 28;
 /// `changes` origins turn bad, one after the other, among `nodes` nodes with
 /// `values` checks.
 #[must_use]
-pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> Changes {
+pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> ChangeCosts {
     let options = Options {
         nodes,
         checks: values,
@@ -57,7 +57,7 @@ pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> Chan
     };
     let run = |turned: usize| {
         let plan = turning(nodes, turned, changes);
-        let mut world = World::new(options, seed, Trace::default());
+        let mut world = World::new(options, seed, History::default());
         course::run(&mut world, plan);
         world
     };
@@ -65,7 +65,7 @@ pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> Chan
     let sent = |world: &World| world.hosts.iter().map(|host| host.bytes_sent).sum::<u64>();
     let seconds = PACE_S * changes as u64 + LAST_S;
     let replicas = (nodes * changes) as f64;
-    Changes {
+    ChangeCosts {
         spread_ms: changed.measures.spread_ms.clone(),
         idle_bytes_per_s: sent(&idle) as f64 / (nodes as u64 * seconds) as f64,
         bytes_per_change: sent(&changed).saturating_sub(sent(&idle)) as f64 / replicas,
@@ -85,7 +85,7 @@ fn turning(nodes: usize, turned: usize, changes: usize) -> Plan {
         if check < turned {
             let origins = Action::Origins {
                 checks: vec![check as u32],
-                health: Health::Refusing,
+                health: OriginHealth::Refusing,
                 why: None,
             };
             plan.push((at_us, origins));
@@ -107,7 +107,7 @@ pub fn chitchat(
     values: usize,
     changes: usize,
     period: Duration,
-) -> anyhow::Result<Changes> {
+) -> anyhow::Result<ChangeCosts> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -129,7 +129,7 @@ pub fn chitchat(
         let before = sent();
         sleep(stretch).await;
         let idle = sent() - before;
-        let mut found = Changes::default();
+        let mut found = ChangeCosts::default();
         let (began, before) = (Instant::now(), sent());
         for change in 0..changes {
             let author = &peers[change % nodes];

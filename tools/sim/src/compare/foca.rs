@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use watchfire_testkit::SeededRng;
 
-use super::net::{Effect, Member};
+use super::net::{ContestMember, PeerEffect};
 
 /// A member of foca's cluster: its number, and how often it was renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Name {
+pub struct FocaId {
     at: [u8; 6],
     renewed: u16,
 }
 
-impl Name {
+impl FocaId {
     fn of(member: usize) -> Self {
         let [a, b, ..] = (member as u32).to_le_bytes();
         Self {
@@ -31,7 +31,7 @@ impl Name {
     }
 }
 
-impl Identity for Name {
+impl Identity for FocaId {
     type Addr = [u8; 6];
 
     fn renew(&self) -> Option<Self> {
@@ -52,9 +52,9 @@ impl Identity for Name {
 
 /// One member.
 pub struct FocaPeer {
-    foca: Foca<Name, PostcardCodec, SeededRng, NoCustomBroadcast>,
-    runtime: AccumulatingRuntime<Name>,
-    timers: BTreeMap<(u64, u64), Timer<Name>>,
+    foca: Foca<FocaId, PostcardCodec, SeededRng, NoCustomBroadcast>,
+    runtime: AccumulatingRuntime<FocaId>,
+    timers: BTreeMap<(u64, u64), Timer<FocaId>>,
     armed: u64,
 }
 
@@ -63,7 +63,7 @@ impl FocaPeer {
     #[must_use]
     pub fn new(me: usize, n: usize, config: Config, mut rng: SeededRng) -> Self {
         let stagger_us = rng.below(1_000_000);
-        let foca = Foca::new(Name::of(me), config, rng, PostcardCodec);
+        let foca = Foca::new(FocaId::of(me), config, rng, PostcardCodec);
         let runtime = AccumulatingRuntime::default();
         let mut peer = Self {
             foca,
@@ -73,7 +73,7 @@ impl FocaPeer {
         };
         let others = (0..n)
             .filter(|&i| i != me)
-            .map(|i| FocaMember::alive(Name::of(i)));
+            .map(|i| FocaMember::alive(FocaId::of(i)));
         peer.foca
             .apply_many(others, false, &mut peer.runtime)
             .expect("fresh members can be applied");
@@ -81,10 +81,10 @@ impl FocaPeer {
         peer
     }
 
-    fn drain(&mut self, now_us: u64, out: &mut Vec<Effect<Vec<u8>>>) {
+    fn drain(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         while let Some((to, bytes)) = self.runtime.to_send() {
             let message = bytes.to_vec();
-            out.push(Effect::Send {
+            out.push(PeerEffect::Send {
                 to: to.member(),
                 bytes: message.len(),
                 message,
@@ -97,24 +97,30 @@ impl FocaPeer {
         }
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(who) => out.push(Effect::Alive(who.member())),
-                OwnedNotification::MemberDown(who) => out.push(Effect::Died(who.member())),
+                OwnedNotification::MemberUp(who) => out.push(PeerEffect::Alive(who.member())),
+                OwnedNotification::MemberDown(who) => out.push(PeerEffect::Died(who.member())),
                 _ => {}
             }
         }
     }
 }
 
-impl Member for FocaPeer {
+impl ContestMember for FocaPeer {
     type Message = Vec<u8>;
 
-    fn receive(&mut self, now_us: u64, _: usize, bytes: Vec<u8>, out: &mut Vec<Effect<Vec<u8>>>) {
+    fn receive(
+        &mut self,
+        now_us: u64,
+        _: usize,
+        bytes: Vec<u8>,
+        out: &mut Vec<PeerEffect<Vec<u8>>>,
+    ) {
         // Its errors speak of stale or foreign data, which it has dropped.
         drop(self.foca.handle_data(&bytes, &mut self.runtime));
         self.drain(now_us, out);
     }
 
-    fn wake(&mut self, now_us: u64, out: &mut Vec<Effect<Vec<u8>>>) {
+    fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now_us {
                 break;

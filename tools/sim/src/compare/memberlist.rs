@@ -9,8 +9,12 @@
 
 use watchfire_testkit::SeededRng;
 
-use super::memberlist_queue::{Broadcasts, News, Word};
-use super::net::{Effect, Member};
+use super::memberlist_packet::{
+    ACK_BYTES, INDIRECT_BYTES, MemberlistPacket, NACK_BYTES, PACKET_BYTES, PING_BYTES, PacketBody,
+    STATE_BYTES,
+};
+use super::memberlist_queue::{Broadcast, BroadcastKind, Broadcasts};
+use super::net::{ContestMember, PeerEffect};
 
 const PROBE_INTERVAL_US: u64 = 1_000_000;
 const PROBE_TIMEOUT_US: u64 = 500_000;
@@ -23,35 +27,6 @@ const GOSSIP_TO_THE_DEAD_US: u64 = 30_000_000;
 const PUSH_PULL_INTERVAL_US: u64 = 30_000_000;
 const PUSH_PULL_SCALE_FROM: f64 = 32.0;
 const AWARENESS_MAX: i32 = 8;
-
-/// Sizes of memberlist's encoded messages with ten-letter names, bytes.
-const PING_BYTES: usize = 33;
-const ACK_BYTES: usize = 25;
-const INDIRECT_BYTES: usize = 60;
-const NACK_BYTES: usize = 17;
-/// One member's entry in a push/pull.
-const STATE_BYTES: usize = 95;
-/// What is left for gossip in a packet that carries something already.
-const PACKET_BYTES: usize = 1_400;
-
-/// What members say to each other.
-#[derive(Clone, Debug)]
-pub struct Packet {
-    body: Body,
-    gossip: Vec<News>,
-}
-
-#[derive(Clone, Debug)]
-enum Body {
-    Ping { seq: u32 },
-    TcpPing { seq: u32 },
-    Ack { seq: u32 },
-    TcpAck { seq: u32 },
-    Indirect { seq: u32, target: usize },
-    Nack { seq: u32 },
-    Gossip,
-    PushPull { states: Vec<News>, answer: bool },
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -118,7 +93,7 @@ pub struct Memberlist {
     rng: SeededRng,
 }
 
-type Out = Vec<Effect<Packet>>;
+type Out = Vec<PeerEffect<MemberlistPacket>>;
 
 impl Memberlist {
     /// Member `me` of `n` that know each other.
@@ -159,12 +134,12 @@ impl Memberlist {
             .count()
     }
 
-    fn send(&mut self, to: usize, body: Body, bytes: usize, out: &mut Out) {
+    fn send(&mut self, to: usize, body: PacketBody, bytes: usize, out: &mut Out) {
         let room = PACKET_BYTES.saturating_sub(bytes);
         let (gossip, gossip_bytes) = self.broadcasts.take(room, self.members());
-        out.push(Effect::Send {
+        out.push(PeerEffect::Send {
             to,
-            message: Packet { body, gossip },
+            message: MemberlistPacket { body, gossip },
             bytes: bytes + gossip_bytes,
         });
     }
@@ -210,24 +185,24 @@ impl Memberlist {
         });
         if self.peers[target].state == State::Suspect {
             // The buddy system: the suspect hears of it with the ping itself.
-            let word = Word::Suspect { by: self.me };
-            let news = News {
+            let word = BroadcastKind::Suspect { by: self.me };
+            let news = Broadcast {
                 about: target,
                 incarnation: self.peers[target].incarnation,
                 word,
             };
             let bytes = PING_BYTES + news.bytes();
-            let message = Packet {
-                body: Body::Ping { seq },
+            let message = MemberlistPacket {
+                body: PacketBody::Ping { seq },
                 gossip: vec![news],
             };
-            out.push(Effect::Send {
+            out.push(PeerEffect::Send {
                 to: target,
                 message,
                 bytes,
             });
         } else {
-            self.send(target, Body::Ping { seq }, PING_BYTES, out);
+            self.send(target, PacketBody::Ping { seq }, PING_BYTES, out);
         }
     }
 
@@ -239,17 +214,17 @@ impl Memberlist {
             .collect();
         for i in self.rng.sample(able.len(), INDIRECT_CHECKS) {
             probe.expected_nacks += 1;
-            let body = Body::Indirect {
+            let body = PacketBody::Indirect {
                 seq: probe.seq,
                 target: probe.target,
             };
             self.send(able[i], body, INDIRECT_BYTES, out);
         }
-        let message = Packet {
-            body: Body::TcpPing { seq: probe.seq },
+        let message = MemberlistPacket {
+            body: PacketBody::TcpPing { seq: probe.seq },
             gossip: Vec::new(),
         };
-        out.push(Effect::Stream {
+        out.push(PeerEffect::Stream {
             to: probe.target,
             message,
             bytes: PING_BYTES,
@@ -278,11 +253,13 @@ impl Memberlist {
         self.awareness = (self.awareness + delta).clamp(0, AWARENESS_MAX - 1);
     }
 
-    fn hear(&mut self, now_us: u64, news: News, out: &mut Out) {
+    fn hear(&mut self, now_us: u64, news: Broadcast, out: &mut Out) {
         match news.word {
-            Word::Alive => self.alive(now_us, news.about, news.incarnation, out),
-            Word::Suspect { by } => self.suspect(now_us, news.about, news.incarnation, by, out),
-            Word::Dead { by } => self.dead(now_us, news.about, news.incarnation, by, out),
+            BroadcastKind::Alive => self.alive(now_us, news.about, news.incarnation, out),
+            BroadcastKind::Suspect { by } => {
+                self.suspect(now_us, news.about, news.incarnation, by, out)
+            }
+            BroadcastKind::Dead { by } => self.dead(now_us, news.about, news.incarnation, by, out),
         }
     }
 
@@ -296,12 +273,12 @@ impl Memberlist {
         if peer.state != State::Alive {
             peer.state = State::Alive;
             peer.changed_us = now_us;
-            out.push(Effect::Alive(about));
+            out.push(PeerEffect::Alive(about));
         }
-        self.broadcasts.queue(News {
+        self.broadcasts.queue(Broadcast {
             about,
             incarnation,
-            word: Word::Alive,
+            word: BroadcastKind::Alive,
         });
     }
 
@@ -311,10 +288,10 @@ impl Memberlist {
         if incarnation < peer.incarnation {
             return;
         }
-        let news = News {
+        let news = Broadcast {
             about,
             incarnation,
-            word: Word::Suspect { by },
+            word: BroadcastKind::Suspect { by },
         };
         if let Some(suspicion) = &mut peer.suspicion {
             if suspicion.confirm(now_us, by) {
@@ -334,7 +311,7 @@ impl Memberlist {
         peer.incarnation = incarnation;
         peer.changed_us = now_us;
         peer.suspicion = Some(Suspicion::new(now_us, by, n));
-        out.push(Effect::Suspected(about));
+        out.push(PeerEffect::Suspected(about));
     }
 
     fn dead(&mut self, now_us: u64, about: usize, incarnation: u32, by: usize, out: &mut Out) {
@@ -353,22 +330,22 @@ impl Memberlist {
         peer.state = State::Dead;
         peer.incarnation = incarnation;
         peer.changed_us = now_us;
-        self.broadcasts.queue(News {
+        self.broadcasts.queue(Broadcast {
             about,
             incarnation,
-            word: Word::Dead { by },
+            word: BroadcastKind::Dead { by },
         });
-        out.push(Effect::Died(about));
+        out.push(PeerEffect::Died(about));
     }
 
     fn refute(&mut self, accused: u32) {
         self.incarnation = self.incarnation.max(accused) + 1;
         self.peers[self.me].incarnation = self.incarnation;
         self.adjust(1);
-        let news = News {
+        let news = Broadcast {
             about: self.me,
             incarnation: self.incarnation,
-            word: Word::Alive,
+            word: BroadcastKind::Alive,
         };
         self.broadcasts.queue(news);
     }
@@ -386,11 +363,11 @@ impl Memberlist {
             if gossip.is_empty() {
                 return;
             }
-            let message = Packet {
-                body: Body::Gossip,
+            let message = MemberlistPacket {
+                body: PacketBody::Gossip,
                 gossip,
             };
-            out.push(Effect::Send {
+            out.push(PeerEffect::Send {
                 to: able[i],
                 message,
                 bytes,
@@ -401,23 +378,23 @@ impl Memberlist {
     fn push_pull(&mut self, to: usize, answer: bool, out: &mut Out) {
         let states = self.peers.iter().enumerate().map(|(about, peer)| {
             let word = match peer.state {
-                State::Alive => Word::Alive,
+                State::Alive => BroadcastKind::Alive,
                 // A dead member of another's is only suspected here.
-                State::Suspect | State::Dead => Word::Suspect { by: self.me },
+                State::Suspect | State::Dead => BroadcastKind::Suspect { by: self.me },
             };
-            News {
+            Broadcast {
                 about,
                 incarnation: peer.incarnation,
                 word,
             }
         });
-        let states: Vec<News> = states.collect();
+        let states: Vec<Broadcast> = states.collect();
         let bytes = states.len() * STATE_BYTES;
-        let message = Packet {
-            body: Body::PushPull { states, answer },
+        let message = MemberlistPacket {
+            body: PacketBody::PushPull { states, answer },
             gossip: Vec::new(),
         };
-        out.push(Effect::Stream { to, message, bytes });
+        out.push(PeerEffect::Stream { to, message, bytes });
     }
 
     fn expire(&mut self, now_us: u64, out: &mut Out) {
@@ -433,47 +410,57 @@ impl Memberlist {
             .extract_if(.., |relay| relay.due_us <= now_us)
             .collect();
         for relay in due {
-            self.send(relay.asker, Body::Nack { seq: relay.seq }, NACK_BYTES, out);
+            self.send(
+                relay.asker,
+                PacketBody::Nack { seq: relay.seq },
+                NACK_BYTES,
+                out,
+            );
         }
     }
 }
 
-impl Member for Memberlist {
-    type Message = Packet;
+impl ContestMember for Memberlist {
+    type Message = MemberlistPacket;
 
-    fn receive(&mut self, now_us: u64, from: usize, packet: Packet, out: &mut Out) {
+    fn receive(&mut self, now_us: u64, from: usize, packet: MemberlistPacket, out: &mut Out) {
         for news in packet.gossip {
             self.hear(now_us, news, out);
         }
         match packet.body {
-            Body::Ping { seq } => self.send(from, Body::Ack { seq }, ACK_BYTES, out),
-            Body::TcpPing { seq } => {
-                let message = Packet {
-                    body: Body::TcpAck { seq },
+            PacketBody::Ping { seq } => self.send(from, PacketBody::Ack { seq }, ACK_BYTES, out),
+            PacketBody::TcpPing { seq } => {
+                let message = MemberlistPacket {
+                    body: PacketBody::TcpAck { seq },
                     gossip: Vec::new(),
                 };
-                out.push(Effect::Stream {
+                out.push(PeerEffect::Stream {
                     to: from,
                     message,
                     bytes: ACK_BYTES,
                 });
             }
-            Body::Ack { seq } => {
+            PacketBody::Ack { seq } => {
                 if self.probe.is_some_and(|probe| probe.seq == seq) {
                     self.probe = None;
                     self.adjust(-1);
                 }
                 if let Some(at) = self.relays.iter().position(|relay| relay.local_seq == seq) {
                     let relay = self.relays.swap_remove(at);
-                    self.send(relay.asker, Body::Ack { seq: relay.seq }, ACK_BYTES, out);
+                    self.send(
+                        relay.asker,
+                        PacketBody::Ack { seq: relay.seq },
+                        ACK_BYTES,
+                        out,
+                    );
                 }
             }
-            Body::TcpAck { seq } => {
+            PacketBody::TcpAck { seq } => {
                 if let Some(probe) = self.probe.as_mut().filter(|probe| probe.seq == seq) {
                     probe.tcp_answered = true;
                 }
             }
-            Body::Indirect { seq, target } => {
+            PacketBody::Indirect { seq, target } => {
                 self.seq += 1;
                 let local_seq = self.seq;
                 let due_us = now_us + PROBE_TIMEOUT_US;
@@ -483,15 +470,15 @@ impl Member for Memberlist {
                     asker: from,
                     due_us,
                 });
-                self.send(target, Body::Ping { seq: local_seq }, PING_BYTES, out);
+                self.send(target, PacketBody::Ping { seq: local_seq }, PING_BYTES, out);
             }
-            Body::Nack { seq } => {
+            PacketBody::Nack { seq } => {
                 if let Some(probe) = self.probe.as_mut().filter(|probe| probe.seq == seq) {
                     probe.nacks += 1;
                 }
             }
-            Body::Gossip => {}
-            Body::PushPull { states, answer } => {
+            PacketBody::Gossip => {}
+            PacketBody::PushPull { states, answer } => {
                 if !answer {
                     self.push_pull(from, true, out);
                 }

@@ -7,26 +7,26 @@ const COMPOUND_BYTES: usize = 2;
 
 /// News of one member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct News {
+pub(super) struct Broadcast {
     pub(super) about: usize,
     pub(super) incarnation: u32,
-    pub(super) word: Word,
+    pub(super) word: BroadcastKind,
 }
 
 /// What is said of it.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Word {
+pub(super) enum BroadcastKind {
     Alive,
     Suspect { by: usize },
     Dead { by: usize },
 }
 
-impl News {
+impl Broadcast {
     /// Encoded with ten-letter names, bytes.
     pub(super) fn bytes(&self) -> usize {
         let body = match self.word {
-            Word::Alive => 88,
-            Word::Suspect { .. } | Word::Dead { .. } => 52,
+            BroadcastKind::Alive => 88,
+            BroadcastKind::Suspect { .. } | BroadcastKind::Dead { .. } => 52,
         };
         body + COMPOUND_BYTES
     }
@@ -41,14 +41,14 @@ pub(super) struct Broadcasts {
 
 #[derive(Debug)]
 struct Item {
-    news: News,
+    news: Broadcast,
     sent: u32,
     order: u64,
 }
 
 impl Broadcasts {
     /// Adds news and drops what it makes obsolete.
-    pub(super) fn queue(&mut self, news: News) {
+    pub(super) fn queue(&mut self, news: Broadcast) {
         self.items.retain(|item| item.news.about != news.about);
         self.items.push(Item {
             news,
@@ -59,7 +59,7 @@ impl Broadcasts {
     }
 
     /// What fits into `room` bytes, and how many bytes it takes.
-    pub(super) fn take(&mut self, room: usize, members: usize) -> (Vec<News>, usize) {
+    pub(super) fn take(&mut self, room: usize, members: usize) -> (Vec<Broadcast>, usize) {
         if self.items.is_empty() {
             return (Vec::new(), 0);
         }
@@ -94,10 +94,10 @@ mod tests {
     #[test]
     fn news_is_sent_as_often_as_the_logarithm_asks_and_then_forgotten() {
         let mut broadcasts = Broadcasts::default();
-        broadcasts.queue(News {
+        broadcasts.queue(Broadcast {
             about: 1,
             incarnation: 1,
-            word: Word::Alive,
+            word: BroadcastKind::Alive,
         });
         let rounds = (0..20)
             .filter(|_| !broadcasts.take(1_400, 64).0.is_empty())
@@ -108,15 +108,15 @@ mod tests {
     #[test]
     fn newer_news_of_a_member_replaces_older() {
         let mut broadcasts = Broadcasts::default();
-        broadcasts.queue(News {
+        broadcasts.queue(Broadcast {
             about: 1,
             incarnation: 1,
-            word: Word::Suspect { by: 2 },
+            word: BroadcastKind::Suspect { by: 2 },
         });
-        broadcasts.queue(News {
+        broadcasts.queue(Broadcast {
             about: 1,
             incarnation: 2,
-            word: Word::Alive,
+            word: BroadcastKind::Alive,
         });
         let (taken, _) = broadcasts.take(1_400, 10);
         assert_eq!(taken.len(), 1);

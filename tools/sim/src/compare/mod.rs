@@ -4,6 +4,7 @@
 pub mod change;
 pub mod foca;
 pub mod memberlist;
+pub mod memberlist_packet;
 mod memberlist_queue;
 pub mod net;
 pub mod scenario;
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use self::foca::FocaPeer;
 use self::memberlist::Memberlist;
-use self::net::Weather;
+use self::net::LinkQuality;
 use self::scenario::{Detection, Idle, Mistakes, Slowness};
 
 use watchfire_testkit::SeededRng;
@@ -48,11 +49,16 @@ impl Contestant {
 
     /// Crashes, one per seed.
     #[must_use]
-    pub fn detection(self, n: usize, weather: Weather, seeds: std::ops::Range<u64>) -> Detection {
+    pub fn detection(
+        self,
+        n: usize,
+        impairment: LinkQuality,
+        seeds: std::ops::Range<u64>,
+    ) -> Detection {
         match self {
-            Self::Watchfire => scenario::detection(&watchfire::maker(n), n, weather, seeds),
-            Self::Memberlist => scenario::detection(&Memberlist::new, n, weather, seeds),
-            Self::Foca => scenario::detection(&foca_maker(n), n, weather, seeds),
+            Self::Watchfire => scenario::detection(&watchfire::maker(n), n, impairment, seeds),
+            Self::Memberlist => scenario::detection(&Memberlist::new, n, impairment, seeds),
+            Self::Foca => scenario::detection(&foca_maker(n), n, impairment, seeds),
         }
     }
 
@@ -61,29 +67,31 @@ impl Contestant {
     pub fn mistakes(
         self,
         n: usize,
-        weather: Weather,
+        impairment: LinkQuality,
         slowness: Slowness,
         seconds: u64,
         seed: u64,
     ) -> Mistakes {
         match self {
             Self::Watchfire => {
-                scenario::mistakes(&watchfire::maker(n), n, weather, slowness, seconds, seed)
+                scenario::mistakes(&watchfire::maker(n), n, impairment, slowness, seconds, seed)
             }
             Self::Memberlist => {
-                scenario::mistakes(&Memberlist::new, n, weather, slowness, seconds, seed)
+                scenario::mistakes(&Memberlist::new, n, impairment, slowness, seconds, seed)
             }
-            Self::Foca => scenario::mistakes(&foca_maker(n), n, weather, slowness, seconds, seed),
+            Self::Foca => {
+                scenario::mistakes(&foca_maker(n), n, impairment, slowness, seconds, seed)
+            }
         }
     }
 
     /// Idleness.
     #[must_use]
-    pub fn idle(self, n: usize, weather: Weather, seed: u64) -> Idle {
+    pub fn idle(self, n: usize, impairment: LinkQuality, seed: u64) -> Idle {
         match self {
-            Self::Watchfire => scenario::idle(&watchfire::maker(n), n, weather, seed),
-            Self::Memberlist => scenario::idle(&Memberlist::new, n, weather, seed),
-            Self::Foca => scenario::idle(&foca_maker(n), n, weather, seed),
+            Self::Watchfire => scenario::idle(&watchfire::maker(n), n, impairment, seed),
+            Self::Memberlist => scenario::idle(&Memberlist::new, n, impairment, seed),
+            Self::Foca => scenario::idle(&foca_maker(n), n, impairment, seed),
         }
     }
 }

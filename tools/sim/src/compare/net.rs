@@ -15,7 +15,7 @@ const TCP_RETRIES: u32 = 6;
 
 /// What a member wants done.
 #[derive(Debug)]
-pub enum Effect<M> {
+pub enum PeerEffect<M> {
     /// Send a datagram.
     Send {
         /// To which member.
@@ -43,7 +43,7 @@ pub enum Effect<M> {
 }
 
 /// A contestant's member, driven in virtual time.
-pub trait Member {
+pub trait ContestMember {
     /// What goes over the network.
     type Message;
 
@@ -53,11 +53,11 @@ pub trait Member {
         now_us: u64,
         from: usize,
         message: Self::Message,
-        out: &mut Vec<Effect<Self::Message>>,
+        out: &mut Vec<PeerEffect<Self::Message>>,
     );
 
-    /// The time that [`Member::next_us`] named has come.
-    fn wake(&mut self, now_us: u64, out: &mut Vec<Effect<Self::Message>>);
+    /// The time that [`ContestMember::next_us`] named has come.
+    fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Self::Message>>);
 
     /// When to wake the member next.
     fn next_us(&self) -> u64;
@@ -65,7 +65,7 @@ pub trait Member {
 
 /// The weather.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct LinkQuality {
     /// Least one-way delay, microseconds.
     pub delay_us: u64,
     /// Mean of what is added to it, exponentially distributed, microseconds.
@@ -74,7 +74,7 @@ pub struct Weather {
     pub loss: f64,
 }
 
-impl Default for Weather {
+impl Default for LinkQuality {
     /// 0.2 ms round trip, no loss.
     fn default() -> Self {
         Self {
@@ -87,7 +87,7 @@ impl Default for Weather {
 
 /// What the network counted for one member.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub struct MemberTraffic {
     /// Packets sent.
     pub packets: u64,
     /// Bytes sent, headers counted.
@@ -96,7 +96,7 @@ pub struct Traffic {
 
 /// Something that a member came to believe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Belief {
+pub struct Observation {
     /// When, microseconds.
     pub at_us: u64,
     /// Who believes it.
@@ -119,17 +119,17 @@ pub enum What {
 }
 
 /// Members in one network.
-pub struct Arena<T: Member> {
+pub struct Cluster<T: ContestMember> {
     members: Vec<Option<T>>,
     blocked_until_us: Vec<u64>,
     woken_for_us: Vec<u64>,
     queue: EventQueue<Happening<T::Message>>,
-    weather: Weather,
+    impairment: LinkQuality,
     rng: SeededRng,
     now_us: u64,
-    traffic: Vec<Traffic>,
-    beliefs: Vec<Belief>,
-    out: Vec<Effect<T::Message>>,
+    traffic: Vec<MemberTraffic>,
+    beliefs: Vec<Observation>,
+    out: Vec<PeerEffect<T::Message>>,
 }
 
 enum Happening<M> {
@@ -137,20 +137,20 @@ enum Happening<M> {
     Arrive { to: usize, from: usize, message: M },
 }
 
-impl<T: Member> Arena<T> {
+impl<T: ContestMember> Cluster<T> {
     /// Members that exist from the start.
     #[must_use]
-    pub fn new(members: Vec<T>, weather: Weather, rng: SeededRng) -> Self {
+    pub fn new(members: Vec<T>, impairment: LinkQuality, rng: SeededRng) -> Self {
         let n = members.len();
         let mut arena = Self {
             members: members.into_iter().map(Some).collect(),
             blocked_until_us: vec![0; n],
             woken_for_us: vec![u64::MAX; n],
             queue: EventQueue::default(),
-            weather,
+            impairment,
             rng,
             now_us: 0,
-            traffic: vec![Traffic::default(); n],
+            traffic: vec![MemberTraffic::default(); n],
             beliefs: Vec::new(),
             out: Vec::new(),
         };
@@ -189,18 +189,18 @@ impl<T: Member> Arena<T> {
     }
 
     /// Changes the weather from now on.
-    pub fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
+    pub fn set_impairment(&mut self, impairment: LinkQuality) {
+        self.impairment = impairment;
     }
 
     /// What was believed since the last call.
-    pub fn take_beliefs(&mut self) -> Vec<Belief> {
+    pub fn take_beliefs(&mut self) -> Vec<Observation> {
         std::mem::take(&mut self.beliefs)
     }
 
     /// What was sent since the last call, by member.
-    pub fn take_traffic(&mut self) -> Vec<Traffic> {
-        let fresh = vec![Traffic::default(); self.traffic.len()];
+    pub fn take_traffic(&mut self) -> Vec<MemberTraffic> {
+        let fresh = vec![MemberTraffic::default(); self.traffic.len()];
         std::mem::replace(&mut self.traffic, fresh)
     }
 
@@ -208,7 +208,7 @@ impl<T: Member> Arena<T> {
     pub fn with(
         &mut self,
         member: usize,
-        act: impl FnOnce(&mut T, u64, &mut Vec<Effect<T::Message>>),
+        act: impl FnOnce(&mut T, u64, &mut Vec<PeerEffect<T::Message>>),
     ) {
         let Some(it) = &mut self.members[member] else {
             return;
@@ -260,18 +260,18 @@ impl<T: Member> Arena<T> {
         let mut out = std::mem::take(&mut self.out);
         for effect in out.drain(..) {
             match effect {
-                Effect::Send { to, message, bytes } => {
+                PeerEffect::Send { to, message, bytes } => {
                     self.count(from, 1, bytes as u64 + UDP_HEADER_BYTES);
-                    if !self.rng.chance(self.weather.loss) {
+                    if !self.rng.chance(self.impairment.loss) {
                         let at_us = self.sent_us(from) + self.delay_us();
                         self.queue
                             .push(at_us, Happening::Arrive { to, from, message });
                     }
                 }
-                Effect::Stream { to, message, bytes } => self.stream(from, to, message, bytes),
-                Effect::Died(subject) => self.believe(from, subject, What::Dead),
-                Effect::Suspected(subject) => self.believe(from, subject, What::Suspect),
-                Effect::Alive(subject) => self.believe(from, subject, What::Alive),
+                PeerEffect::Stream { to, message, bytes } => self.stream(from, to, message, bytes),
+                PeerEffect::Died(subject) => self.believe(from, subject, What::Dead),
+                PeerEffect::Suspected(subject) => self.believe(from, subject, What::Suspect),
+                PeerEffect::Alive(subject) => self.believe(from, subject, What::Alive),
             }
         }
         self.out = out;
@@ -289,7 +289,7 @@ impl<T: Member> Arena<T> {
         let mut at_us = self.sent_us(from) + 3 * self.delay_us();
         for _ in 0..segments {
             let mut tries = 0;
-            while self.rng.chance(self.weather.loss) {
+            while self.rng.chance(self.impairment.loss) {
                 at_us += TCP_RETRY_US << tries;
                 tries += 1;
                 if tries > TCP_RETRIES {
@@ -307,7 +307,7 @@ impl<T: Member> Arena<T> {
     }
 
     fn delay_us(&mut self) -> u64 {
-        self.weather.delay_us + self.rng.exponential(self.weather.jitter_us as f64) as u64
+        self.impairment.delay_us + self.rng.exponential(self.impairment.jitter_us as f64) as u64
     }
 
     fn count(&mut self, member: usize, packets: u64, bytes: u64) {
@@ -316,7 +316,7 @@ impl<T: Member> Arena<T> {
     }
 
     fn believe(&mut self, observer: usize, subject: usize, what: What) {
-        self.beliefs.push(Belief {
+        self.beliefs.push(Observation {
             at_us: self.now_us,
             observer,
             subject,

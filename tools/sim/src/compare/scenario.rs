@@ -3,7 +3,7 @@
 
 use watchfire_testkit::SeededRng;
 
-use super::net::{Arena, Belief, Member, Weather, What};
+use super::net::{Cluster, ContestMember, LinkQuality, Observation, What};
 use crate::stats::Sample;
 
 /// Time for a contestant to form and to calm down, microseconds.
@@ -59,15 +59,15 @@ pub struct Idle {
 }
 
 /// One crash per seed.
-pub fn detection<T: Member>(
+pub fn detection<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
-    weather: Weather,
+    impairment: LinkQuality,
     seeds: std::ops::Range<u64>,
 ) -> Detection {
     let mut found = Detection::default();
     for seed in seeds {
-        let (mut arena, mut rng) = settled(make, n, weather, seed);
+        let (mut arena, mut rng) = settled(make, n, impairment, seed);
         let victim = rng.index(n);
         arena.run_until(SETTLE_US + rng.below(1_000_000));
         let crashed_us = arena.now_us();
@@ -100,15 +100,15 @@ pub fn detection<T: Member>(
 }
 
 /// Slow members among healthy ones, and losses, for a while.
-pub fn mistakes<T: Member>(
+pub fn mistakes<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
-    weather: Weather,
+    impairment: LinkQuality,
     slowness: Slowness,
     seconds: u64,
     seed: u64,
 ) -> Mistakes {
-    let (mut arena, mut rng) = settled(make, n, weather, seed);
+    let (mut arena, mut rng) = settled(make, n, impairment, seed);
     arena.take_beliefs();
     let mut slow = vec![false; n];
     for i in rng.sample(n, slowness.members) {
@@ -129,9 +129,14 @@ pub fn mistakes<T: Member>(
 }
 
 /// Nothing happens; what does it cost?
-pub fn idle<T: Member>(make: &impl Maker<T>, n: usize, weather: Weather, seed: u64) -> Idle {
+pub fn idle<T: ContestMember>(
+    make: &impl Maker<T>,
+    n: usize,
+    impairment: LinkQuality,
+    seed: u64,
+) -> Idle {
     const WINDOW_S: u64 = 60;
-    let (mut arena, _) = settled(make, n, weather, seed);
+    let (mut arena, _) = settled(make, n, impairment, seed);
     arena.take_traffic();
     arena.run_until(SETTLE_US + WINDOW_S * 1_000_000);
     let traffic = arena.take_traffic();
@@ -142,27 +147,27 @@ pub fn idle<T: Member>(make: &impl Maker<T>, n: usize, weather: Weather, seed: u
     }
 }
 
-fn settled<T: Member>(
+fn settled<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
-    weather: Weather,
+    impairment: LinkQuality,
     seed: u64,
-) -> (Arena<T>, SeededRng) {
+) -> (Cluster<T>, SeededRng) {
     let rng = SeededRng::new(seed);
     let members = (0..n).map(|i| make(i, n, rng.fork(i as u64))).collect();
     // Everybody forms in fair weather, so that all start from the same place.
-    let fair = Weather {
+    let fair = LinkQuality {
         loss: 0.0,
-        ..weather
+        ..impairment
     };
-    let mut arena = Arena::new(members, fair, rng.fork(u64::MAX));
+    let mut arena = Cluster::new(members, fair, rng.fork(u64::MAX));
     arena.run_until(SETTLE_US);
-    arena.set_weather(weather);
+    arena.set_impairment(impairment);
     (arena, rng.fork(u64::MAX - 1))
 }
 
 impl Mistakes {
-    fn count(&mut self, beliefs: &[Belief], slow: &[bool]) {
+    fn count(&mut self, beliefs: &[Observation], slow: &[bool]) {
         for belief in beliefs.iter().filter(|belief| !slow[belief.subject]) {
             match belief.what {
                 What::Dead => {
@@ -185,7 +190,7 @@ mod tests {
     fn the_memberlist_model_detects_a_crash_when_memberlist_does() {
         // The real one, 64 members: last to know after 10.2 s in the median,
         // 13.5 s at worst.
-        let found = detection(&Memberlist::new, 64, Weather::default(), 0..5);
+        let found = detection(&Memberlist::new, 64, LinkQuality::default(), 0..5);
         assert_eq!(found.missed, 0);
         let median = found.all_ms.median().unwrap();
         assert!((8_000.0..13_500.0).contains(&median), "{median} ms");
@@ -198,7 +203,7 @@ mod tests {
             blocked_us: 0,
             running_us: 0,
         };
-        let mistakes = mistakes(&Memberlist::new, 32, Weather::default(), none, 60, 1);
+        let mistakes = mistakes(&Memberlist::new, 32, LinkQuality::default(), none, 60, 1);
         assert_eq!(mistakes, Mistakes::default());
     }
 }

@@ -6,9 +6,9 @@ use watchfire_host::Effect as Wanted;
 use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::net::{Effect, Member};
+use super::net::{ContestMember, PeerEffect};
 use crate::agent::{Agent, Boot};
-use crate::world::places::{Peer, host_addr};
+use crate::world::places::{Party, host_addr};
 
 /// Seeds that every member joins through.
 const JOIN_SEEDS: usize = 3;
@@ -36,7 +36,7 @@ pub fn maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
             addr: host_addr(me),
             boot: rng.bits(),
             persisted_epoch: 0,
-            overrides: watchfire_core::overrides::Kept::default(),
+            overrides: watchfire_core::overrides::KeptOverrides::default(),
             wall_at_zero_ms: WALL_AT_ZERO_MS,
             seeds: (0..n.min(JOIN_SEEDS))
                 .filter(|&i| i != me)
@@ -65,22 +65,22 @@ fn name(i: usize) -> String {
 }
 
 impl WatchfirePeer {
-    fn drain(&mut self, out: &mut Vec<Effect<Vec<u8>>>) {
+    fn drain(&mut self, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         while let Some(output) = self.agent.poll_effect() {
             match output {
                 Wanted::Datagram { to, bytes } => {
-                    if let Some(Peer::Host(to)) = Peer::of(to, self.members) {
-                        out.push(Effect::Send {
+                    if let Some(Party::Host(to)) = Party::of(to, self.members) {
+                        out.push(PeerEffect::Send {
                             to,
                             bytes: bytes.len(),
                             message: bytes,
                         });
                     }
                 }
-                Wanted::Event(Event::Died(who)) => self.tell(who, Effect::Died, out),
-                Wanted::Event(Event::Suspected(who)) => self.tell(who, Effect::Suspected, out),
+                Wanted::Event(Event::Died(who)) => self.tell(who, PeerEffect::Died, out),
+                Wanted::Event(Event::Suspected(who)) => self.tell(who, PeerEffect::Suspected, out),
                 Wanted::Event(Event::Joined(who, _) | Event::Refuted(who)) => {
-                    self.tell(who, Effect::Alive, out);
+                    self.tell(who, PeerEffect::Alive, out);
                 }
                 // Without checks nothing is replicated, probed or published.
                 _ => {}
@@ -91,8 +91,8 @@ impl WatchfirePeer {
     fn tell(
         &self,
         who: Actor,
-        effect: fn(usize) -> Effect<Vec<u8>>,
-        out: &mut Vec<Effect<Vec<u8>>>,
+        effect: fn(usize) -> PeerEffect<Vec<u8>>,
+        out: &mut Vec<PeerEffect<Vec<u8>>>,
     ) {
         if let Some(&number) = self.numbers.get(&who.node) {
             out.push(effect(number));
@@ -100,7 +100,7 @@ impl WatchfirePeer {
     }
 }
 
-impl Member for WatchfirePeer {
+impl ContestMember for WatchfirePeer {
     type Message = Vec<u8>;
 
     fn receive(
@@ -108,7 +108,7 @@ impl Member for WatchfirePeer {
         now_us: u64,
         from: usize,
         bytes: Vec<u8>,
-        out: &mut Vec<Effect<Vec<u8>>>,
+        out: &mut Vec<PeerEffect<Vec<u8>>>,
     ) {
         self.buffer.clear();
         self.buffer.extend_from_slice(&bytes);
@@ -124,7 +124,7 @@ impl Member for WatchfirePeer {
         self.drain(out);
     }
 
-    fn wake(&mut self, now_us: u64, out: &mut Vec<Effect<Vec<u8>>>) {
+    fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         self.agent.handle(Time(now_us), Input::Tick);
         self.drain(out);
     }

@@ -5,15 +5,15 @@ use watchfire_core::io::Input;
 use crate::action::Action;
 use crate::agent::keys;
 use crate::course::probing::is_unmeasurable;
-use crate::course::{command, feed, life, lying, operators, phases, probing};
-use crate::cpu::{Command, gossip_of, probes_of};
+use crate::course::{command, feed, lying, operators, phases, probing, process};
+use crate::cpu::{ProcessCommand, gossip_of, probes_of};
 use crate::faults::Fault;
 use crate::oracle::{lies, uplink};
 use crate::world::World;
-use crate::world::event::{Due, Event};
+use crate::world::event::{DueProbe, WorldEvent};
 use crate::world::liar::Liar;
-use crate::world::origin::Health;
-use crate::world::places::Peer;
+use crate::world::origin::OriginHealth;
+use crate::world::places::Party;
 
 /// A wall clock that is set back: an hour, a multiple of any usual interval.
 const AMNESIA_MS: i64 = -3_600_000;
@@ -29,7 +29,9 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::Boot { host } => command::boot(world, host),
         Action::BootAmnesic { host } => boot_amnesic(world, host),
         Action::Kill { host, why } => kill(world, host, why),
-        Action::Leave { host } => command::give(world, world.living_from(host), Command::Leave),
+        Action::Leave { host } => {
+            command::give(world, world.living_from(host), ProcessCommand::Leave)
+        }
         Action::Weigh { host, capacity } => weigh(world, host, capacity),
         Action::Drain { host, on } => drain(world, host, on),
         Action::Stall { host, for_us, why } => stall(world, host, for_us, why),
@@ -68,7 +70,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::Unmeasurable { host, on } => run_out_of_ports(world, host, on),
         Action::NobodyMeasures(on) => let_nobody_measure(world, on),
         Action::LosePulls(on) => lose_pulls(world, on),
-        Action::Delay { us } => world.net.weather.delay_us = us,
+        Action::Delay { us } => world.net.impairment.delay_us = us,
         Action::Sick { host, on: true } => fall_ill(world, host),
         Action::Sick { on: false, .. } => recover(world),
         Action::Slow { hosts, times } => {
@@ -98,7 +100,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
 }
 
 fn boot_amnesic(world: &mut World, host: usize) {
-    life::kill(world, host);
+    process::kill(world, host);
     world.fired.count(Fault::EpochReuse);
     world.hosts[host].disk_epoch = 0;
     world.hosts[host].clock.set_wall_offset_ms(AMNESIA_MS);
@@ -109,13 +111,13 @@ fn kill(world: &mut World, host: usize, why: Fault) {
     if world.hosts[host].agent.is_some() {
         world.fired.count(why);
         phases::watch_crash(world, host);
-        life::kill(world, host);
+        process::kill(world, host);
     }
 }
 
 fn restart_all(world: &mut World) {
     for host in world.living().collect::<Vec<_>>() {
-        life::kill(world, host);
+        process::kill(world, host);
         command::boot(world, host);
     }
     world.oracles.calm_since_us = world.now_us;
@@ -127,7 +129,7 @@ fn weigh(world: &mut World, host: usize, capacity: u16) {
     world.hosts[host].capacity = capacity;
     if world.hosts[host].agent.is_some() {
         world.fired.count(Fault::Capacity);
-        command::give(world, host, Command::Capacity(capacity));
+        command::give(world, host, ProcessCommand::Capacity(capacity));
     }
 }
 
@@ -135,7 +137,7 @@ fn drain(world: &mut World, host: usize, on: bool) {
     let host = world.living_from(host);
     world.fired.count(Fault::Drain);
     world.excuse_host(host);
-    command::give(world, host, Command::Drain(on));
+    command::give(world, host, ProcessCommand::Drain(on));
 }
 
 fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
@@ -145,7 +147,7 @@ fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
         world.excuse_host(host);
         let until_us = (world.now_us + for_us).max(world.hosts[host].stalled_until_us);
         world.hosts[host].stalled_until_us = until_us;
-        world.queue.push(until_us, Event::Resume { host });
+        world.queue.push(until_us, WorldEvent::Resume { host });
     }
 }
 
@@ -171,7 +173,7 @@ fn heal(world: &mut World) {
     world.healed_us = world.now_us;
 }
 
-fn turn_origins(world: &mut World, checks: &[u32], health: Health, why: Option<Fault>) {
+fn turn_origins(world: &mut World, checks: &[u32], health: OriginHealth, why: Option<Fault>) {
     if let Some(why) = why {
         world.fired.count(why);
     }
@@ -207,7 +209,7 @@ fn let_nobody_measure(world: &mut World, on: bool) {
 
 const fn lose_pulls(world: &mut World, on: bool) {
     world.oracles.contested = true;
-    world.net.weather.loses_pulls = on;
+    world.net.impairment.loses_pulls = on;
 }
 
 fn fall_ill(world: &mut World, host: usize) {
@@ -215,13 +217,13 @@ fn fall_ill(world: &mut World, host: usize) {
     world.fired.count(Fault::ProberSick);
     world.excuse_host(host);
     world.hosts[host].sick = true;
-    command::give(world, host, Command::Healthy(false));
+    command::give(world, host, ProcessCommand::Healthy(false));
 }
 
 fn recover(world: &mut World) {
     for host in 0..world.hosts.len() {
         if std::mem::take(&mut world.hosts[host].sick) {
-            command::give(world, host, Command::Healthy(true));
+            command::give(world, host, ProcessCommand::Healthy(true));
         }
     }
 }
@@ -321,7 +323,7 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
             .prober
             .target(check)
             .expect("it is probed");
-        let due = Due {
+        let due = DueProbe {
             check,
             generation: target.generation,
             at: target.due,
@@ -331,13 +333,13 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     feed::arm(world, host);
 }
 
-/// Strangers send junk, and recorded datagrams come again.
+/// Outsiders send junk, and recorded datagrams come again.
 fn mischief(world: &mut World) {
     let living: Vec<usize> = world.living().collect();
     if living.is_empty() {
         return;
     }
-    let stranger = Peer::Stranger(world.rng.below(8) as u16);
+    let outsider = Party::Outsider(world.rng.below(8) as u16);
     if world.options.faults.has(Fault::Junk) {
         let host = living[world.rng.index(living.len())];
         let mut junk: Vec<u8> = (0..world.rng.index(600))
@@ -355,7 +357,7 @@ fn mischief(world: &mut World) {
         feed::input(world, host, Input::Tick);
         let before = digest(world, host);
         let drawn = world.oracles.gate.drawn();
-        feed::receive(world, host, stranger, &junk, std::time::Duration::ZERO);
+        feed::receive(world, host, outsider, &junk, std::time::Duration::ZERO);
         if digest(world, host) != before || world.oracles.gate.drawn() != drawn {
             world.violate(Some(host), "gate", || {
                 format!("{} bytes of junk were not ignored", junk.len())
@@ -368,14 +370,14 @@ fn mischief(world: &mut World) {
         world.fired.count(Fault::Replay);
         let honest = world.rng.chance(0.5);
         let from = if honest {
-            Peer::Host(recorded.from)
+            Party::Host(recorded.from)
         } else {
-            stranger
+            outsider
         };
         let (host, bytes) = (recorded.to, recorded.bytes);
         world
             .queue
-            .push(world.now_us, Event::Datagram { host, from, bytes });
+            .push(world.now_us, WorldEvent::Datagram { host, from, bytes });
     }
 }
 
@@ -412,7 +414,7 @@ fn end_lies(world: &mut World, evict: bool) {
     if evict {
         operators::evict(world, host);
     } else {
-        life::kill(world, host);
+        process::kill(world, host);
     }
 }
 
@@ -422,7 +424,7 @@ fn bury_liar(world: &mut World) {
         return;
     };
     if world.is_current(liar.host, liar.actor) {
-        life::kill(world, liar.host);
+        process::kill(world, liar.host);
     }
     lies::judge_lies(world, &liar);
     operators::forget(world, liar.host);

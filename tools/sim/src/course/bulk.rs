@@ -5,7 +5,7 @@ use watchfire_core::io::ConnId;
 
 use crate::world::World;
 use crate::world::net::STREAM_TIMEOUT_US;
-use crate::world::places::Peer;
+use crate::world::places::Party;
 use crate::world::streams::End;
 
 /// Bytes of IP and TCP headers (with timestamps) per segment.
@@ -18,17 +18,17 @@ const SEGMENT_BYTES: u64 = 1_448;
 const REFUSED_US: u64 = 200;
 
 /// Opens a stream to another host; its first frame goes with it.
-pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Peer, hello: Vec<u8>) {
+pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Party, hello: Vec<u8>) {
     let end = |host: usize, conn| End {
         host,
-        life: world.hosts[host].life,
+        boots: world.hosts[host].boots,
         conn,
         ready_us: world.now_us,
     };
     let near = end(host, conn);
-    let opens = !world.net.weather.loses_pulls;
+    let opens = !world.net.impairment.loses_pulls;
     let target = match to {
-        Peer::Host(target) if opens && world.hosts[target].agent.is_some() => target,
+        Party::Host(target) if opens && world.hosts[target].agent.is_some() => target,
         _ => {
             let refused_us = world.now_us + REFUSED_US;
             return world.queue.push(refused_us, near.hears(None));
@@ -57,7 +57,7 @@ pub(crate) fn close(world: &mut World, host: usize, conn: ConnId) {
     let delay_us = if cut {
         STREAM_TIMEOUT_US
     } else {
-        world.net.weather.delay_us
+        world.net.impairment.delay_us
     };
     let at_us = far.ready_us.max(world.now_us + delay_us);
     world.queue.push(at_us, far.hears(None));

@@ -1,18 +1,18 @@
 //! Carrying out what nodes want: datagrams, streams, probes, tables, disks.
 
 use watchfire_core::io::Published;
-use watchfire_host::{Effect, Probing};
+use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::{CheckId, First};
 
-use crate::course::{bulk, life, lying, probing};
+use crate::course::{bulk, lying, probing, process};
 use crate::cpu::ProbeCommand;
 use crate::faults::Fault;
-use crate::oracle::{truth, words, writes};
+use crate::oracle::{events, truth, writes};
 use crate::world::World;
-use crate::world::event::{Due, Event};
-use crate::world::places::Peer;
+use crate::world::event::{DueProbe, WorldEvent};
+use crate::world::places::Party;
 
 /// Bytes of IP and UDP headers per datagram.
 const UDP_HEADER_BYTES: u64 = 28;
@@ -22,7 +22,7 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
     match effect {
         Effect::Datagram { to, bytes } => send(world, host, to, bytes),
         Effect::BulkConnect { conn, to, hello } => {
-            if let Some(peer) = Peer::of(to, world.hosts.len()) {
+            if let Some(peer) = Party::of(to, world.hosts.len()) {
                 bulk::connect(world, host, conn, peer, hello);
             }
         }
@@ -31,20 +31,20 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
         Effect::Probe(what) => probing(world, host, what),
         Effect::Published { check, what } => publish(world, host, check, what),
         // Nobody asks there, and its origins have one check each.
-        Effect::Looked { .. } | Effect::Turned(_) => {}
+        Effect::Queried { .. } | Effect::Turned(_) => {}
         Effect::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
         Effect::KeepOverrides(kept) => world.hosts[host].disk_overrides = kept,
         Effect::Left => {
             world.fired.count(Fault::Leave);
-            life::kill(world, host);
+            process::kill(world, host);
         }
         Effect::Conflict { addr, actor } => {
             world.violate(Some(host), "names", || {
                 format!("gave up its name to {actor:?} at {addr}, and nobody else bears it")
             });
-            life::kill(world, host);
+            process::kill(world, host);
         }
-        Effect::Event(word) => words::heard(world, host, &word),
+        Effect::Event(event) => events::heard(world, host, &event),
         Effect::Trouble(trouble) => {
             world.violate(Some(host), "tables", || {
                 format!("a table on the heap is in trouble: {trouble:?}")
@@ -53,9 +53,9 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
     }
 }
 
-fn probing(world: &mut World, host: usize, what: Probing) {
+fn probing(world: &mut World, host: usize, what: ProbeEffect) {
     match what {
-        Probing::Start {
+        ProbeEffect::Start {
             check,
             spec,
             generation,
@@ -66,28 +66,28 @@ fn probing(world: &mut World, host: usize, what: Probing) {
             probing::note_address(world, host, world.catalog.number(check), &spec);
             start_probing(world, host, check, generation, inherited, first);
         }
-        Probing::Retarget { check, spec, .. } => {
+        ProbeEffect::Retarget { check, spec, .. } => {
             probing::note_address(world, host, world.catalog.number(check), &spec);
         }
-        Probing::Stop(check) => {
+        ProbeEffect::Stop(check) => {
             let check = world.catalog.number(check);
-            world.say(host, || format!("stops probing check {check}"));
+            world.log(host, || format!("stops probing check {check}"));
             world.oracles.reasons_to_write += 1;
             world.hosts[host].prober.stop(check);
             probing::command(world, host, ProbeCommand::Stop(check));
         }
-        Probing::Attend(check) => {
+        ProbeEffect::Attend(check) => {
             let check = world.catalog.number(check);
             world.hosts[host].prober.attend(check);
             probing::command(world, host, ProbeCommand::Attend(check));
         }
-        Probing::Hurry(hurry) => {
+        ProbeEffect::Hurry(hurry) => {
             world.hosts[host].prober.hurry = hurry;
             if let Some(threads) = &mut world.hosts[host].threads {
                 threads.probes.set_hurry(hurry);
             }
         }
-        Probing::Ask {
+        ProbeEffect::Ask {
             check, spec, ask, ..
         } => {
             probing::note_address(world, host, world.catalog.number(check), &spec);
@@ -109,7 +109,7 @@ fn start_probing(
     let now = world.local(host);
     let interval = std::time::Duration::from_micros(world.options.interval_us);
     let due = world.hosts[host].schedule.begin(id, interval, first, now);
-    world.say(host, || {
+    world.log(host, || {
         format!("starts probing check {check}, inherits {inherit:?}")
     });
     if world.hosts[host].prober.target(check).is_some() {
@@ -128,7 +128,7 @@ fn start_probing(
         };
         probing::command(world, host, command);
     } else {
-        let due = Due {
+        let due = DueProbe {
             check,
             generation,
             at: due,
@@ -154,16 +154,16 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
             .load
             .sent(world.now_us, host, &bytes, UDP_HEADER_BYTES);
     }
-    if world.net.weather.loses_pulls && world.load.kind_of(&bytes) == "pull" {
+    if world.net.impairment.loses_pulls && world.load.kind_of(&bytes) == "pull" {
         return;
     }
-    match Peer::of(to, world.hosts.len()) {
-        Some(Peer::Host(target)) => {
+    match Party::of(to, world.hosts.len()) {
+        Some(Party::Host(target)) => {
             let sent_us = world.sent_us(host);
             let arrivals = world.net.carry(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
-                let from = Peer::Host(host);
-                let event = Event::Datagram {
+                let from = Party::Host(host);
+                let event = WorldEvent::Datagram {
                     host: target,
                     from,
                     bytes: arrival.bytes,
@@ -171,8 +171,8 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
                 world.queue.push(sent_us + arrival.after_us, event);
             }
         }
-        Some(Peer::Stranger(stranger)) => {
-            if let Some(words) = world.oracles.gate.answered(stranger, bytes.len()) {
+        Some(Party::Outsider(outsider)) => {
+            if let Some(words) = world.oracles.gate.answered(outsider, bytes.len()) {
                 world.violate(Some(host), "gate", || words);
             }
         }
@@ -184,7 +184,7 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
 
 fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>) {
     let check = world.catalog.number(id);
-    world.say(host, || format!("publishes check {check}: {what:?}"));
+    world.log(host, || format!("publishes check {check}: {what:?}"));
     let now_us = world.now_us;
     let old = std::mem::replace(&mut world.hosts[host].table.verdicts[check as usize], what);
     truth::judge_kept(world, host, check, old, what);

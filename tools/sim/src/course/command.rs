@@ -11,7 +11,7 @@ use watchfire_wire::Time;
 
 use crate::agent::{Agent, Boot};
 use crate::course::{feed, names};
-use crate::cpu::{Command, Probes, Threads, gossip_of, probes_of};
+use crate::cpu::{ProbeThread, ProcessCommand, Threads, gossip_of, probes_of};
 use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
@@ -41,7 +41,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     let boot_id = world.rng.bits();
     let rng_seed = world.rng.seed_bytes();
     let it = &mut world.hosts[host];
-    it.life += 1;
+    it.boots += 1;
     it.started_us = world.now_us;
     let wall_at_zero_ms = it.clock.wall_at_zero_ms(world.now_us);
     it.schedule = Schedule::new(Time::ZERO, wall_at_zero_ms * 1_000);
@@ -69,7 +69,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     it.agent = Some(Agent::start(&boot, now));
     world.load.booted(host);
     if let Some(cpu) = &world.options.cpu {
-        let probes = Probes::new(it.schedule, now);
+        let probes = ProbeThread::new(it.schedule, now);
         it.threads = Some(Box::new(Threads::new(cpu, probes, world.now_us)));
         world.wake(gossip_of(host));
         world.wake(probes_of(host));
@@ -80,26 +80,26 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     if mixed && host.is_multiple_of(2) {
         world.fired.count(Fault::MixedVersions);
     }
-    world.say(host, || "starts".to_owned());
+    world.log(host, || "starts".to_owned());
     let checks = (0..world.options.checks as u32)
         .filter(|&check| world.hosts[host].config[check as usize])
         .collect::<Vec<_>>();
     configure(world, host, &checks, &[]);
     if world.hosts[host].sick {
-        give(world, host, Command::Healthy(false));
+        give(world, host, ProcessCommand::Healthy(false));
     }
     if world.hosts[host].capacity != CAPACITY {
         let capacity = world.hosts[host].capacity;
-        give(world, host, Command::Capacity(capacity));
+        give(world, host, ProcessCommand::Capacity(capacity));
     }
-    give(world, host, Command::Tick);
+    give(world, host, ProcessCommand::Tick);
 }
 
 /// Tells a node of a change of its configuration, step by step as an agent does, so
 /// that it answers members meanwhile; the first one at once.
 pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u32]) {
     let it = &world.hosts[host];
-    let is_first = it.configured_life != it.life || !world.has_cpu();
+    let is_first = it.configured_boot != it.boots || !world.has_cpu();
     let most = if is_first {
         usize::MAX
     } else {
@@ -108,7 +108,7 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
     let steps = add.len().max(remove.len()).div_ceil(most).max(1);
     for step in 1..=steps {
         let part = |all: &[u32]| all.chunks(most).nth(step - 1).unwrap_or_default().to_vec();
-        let checks = Command::Checks {
+        let checks = ProcessCommand::Checks {
             add: part(add),
             remove: part(remove),
             more: step < steps,
@@ -119,7 +119,7 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
 
 /// Asks something of a process: at once where processors are free,
 /// otherwise when its gossip thread comes to it.
-pub(crate) fn give(world: &mut World, host: usize, command: Command) {
+pub(crate) fn give(world: &mut World, host: usize, command: ProcessCommand) {
     match &mut world.hosts[host].threads {
         Some(threads) => {
             threads.commands.push_back(command);
@@ -130,20 +130,20 @@ pub(crate) fn give(world: &mut World, host: usize, command: Command) {
 }
 
 /// A process does what it was asked.
-pub(crate) fn obey(world: &mut World, host: usize, command: Command) {
+pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
     match command {
-        Command::Checks { add, remove, more } => {
+        ProcessCommand::Checks { add, remove, more } => {
             let each_us = world.cpu.gossip_costs().configure_us;
             world.cpu.spend((add.len() + remove.len()) as f64 * each_us);
             feed_checks(world, host, &add, &remove, more);
         }
-        Command::Capacity(capacity) => feed::input(world, host, Input::Capacity(capacity)),
-        Command::Drain(on) => feed::input(world, host, Input::Drain(on)),
-        Command::Leave => feed::input(world, host, Input::Leave),
+        ProcessCommand::Capacity(capacity) => feed::input(world, host, Input::Capacity(capacity)),
+        ProcessCommand::Drain(on) => feed::input(world, host, Input::Drain(on)),
+        ProcessCommand::Leave => feed::input(world, host, Input::Leave),
         // Where there is a probe thread, it is looked at.
-        Command::Healthy(_) if world.has_cpu() => {}
-        Command::Healthy(healthy) => feed::input(world, host, Input::ProberHealthy(healthy)),
-        Command::Tick => feed::input(world, host, Input::Tick),
+        ProcessCommand::Healthy(_) if world.has_cpu() => {}
+        ProcessCommand::Healthy(healthy) => feed::input(world, host, Input::ProberHealthy(healthy)),
+        ProcessCommand::Tick => feed::input(world, host, Input::Tick),
     }
 }
 
@@ -153,7 +153,7 @@ fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more
     let name = |check: u32| Arc::clone(world.catalog.name(check));
     let id = |check: u32| world.catalog.id(check);
     let it = &mut world.hosts[host];
-    let first = std::mem::replace(&mut it.configured_life, it.life) != it.life;
+    let first = std::mem::replace(&mut it.configured_boot, it.boots) != it.boots;
     if it.resolving.is_some() {
         return names::configure(world, host, add, remove, first);
     }

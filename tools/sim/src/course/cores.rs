@@ -1,12 +1,12 @@
 //! Cores let threads work, one piece after another.
 
-use crate::cpu::machine::Next;
+use crate::cpu::machine::CoreAction;
 
 use crate::course::{gossip, worker};
 use crate::cpu::costs::Nanos;
 use crate::cpu::{Task, gossip_of};
 use crate::world::World;
-use crate::world::event::Event;
+use crate::world::event::WorldEvent;
 
 /// A core's thread has come to the end of a piece of work, or of a slice.
 pub(crate) fn go_on(world: &mut World, core: usize) {
@@ -17,12 +17,14 @@ pub(crate) fn go_on(world: &mut World, core: usize) {
             .as_mut()
             .expect("cores belong to machines");
         match machines.next(core) {
-            Next::Idle => return,
-            Next::Busy(us) => {
-                world.queue.push(world.now_us + us, Event::Core { core });
+            CoreAction::Idle => return,
+            CoreAction::Busy(us) => {
+                world
+                    .queue
+                    .push(world.now_us + us, WorldEvent::Core { core });
                 return;
             }
-            Next::Free(task) => {
+            CoreAction::Free(task) => {
                 let cost = perform(world, task);
                 let machines = world.cpu.machines.as_mut().expect("they are still there");
                 match cost {

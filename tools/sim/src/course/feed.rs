@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use rkyv::util::AlignedVec;
-use watchfire_core::io::{BulkEvent, ConnId, Event as Word, Input, Report, ReportKind};
+use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input, Report, ReportKind};
 use watchfire_core::prefetch::prefetch;
 use watchfire_host::Effect;
 use watchfire_probe_core::engine;
@@ -16,8 +16,8 @@ use crate::cpu::threads::Charged;
 use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
-use crate::world::event::Event;
-use crate::world::places::Peer;
+use crate::world::event::WorldEvent;
+use crate::world::places::Party;
 
 /// Gives an input to a node and carries out all that it wants.
 pub(crate) fn input(world: &mut World, host: usize, input: Input<'_>) {
@@ -73,12 +73,12 @@ pub(crate) fn arm(world: &mut World, host: usize) {
     let due_us = it.clock.when_us(agent.next_timeout()).max(world.now_us);
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
-        world.queue.push(due_us, Event::Tick { host });
+        world.queue.push(due_us, WorldEvent::Tick { host });
     }
 }
 
 /// Gives a datagram to a process, if there is one.
-pub(crate) fn receive(world: &mut World, host: usize, from: Peer, bytes: &[u8], age: Duration) {
+pub(crate) fn receive(world: &mut World, host: usize, from: Party, bytes: &[u8], age: Duration) {
     if world.hosts[host].agent.is_none() || lying::answer(world, host, from, bytes) {
         return;
     }
@@ -86,8 +86,8 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Peer, bytes: &[u8], 
         2,
         world.now_us ^ (host as u64) << 48 ^ (bytes.len() as u64) << 32,
     );
-    if let Peer::Stranger(stranger) = from {
-        world.oracles.gate.heard(stranger, bytes.len());
+    if let Party::Outsider(outsider) = from {
+        world.oracles.gate.heard(outsider, bytes.len());
     }
     let mut buffer = aligned(world, bytes);
     input(
@@ -166,7 +166,7 @@ fn note_report(world: &mut World, host: usize, check: u32, is_opinion: bool, kin
     world
         .trace
         .mix(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
-    world.say(host, || format!("reports of check {check}: {kind:?}"));
+    world.log(host, || format!("reports of check {check}: {kind:?}"));
 }
 
 /// Charges the input itself, and what shows in the node's counters only.
@@ -198,12 +198,12 @@ fn charge(world: &mut World, effect: &Effect) {
         Effect::BulkSend { bytes, .. } => costs.stream_frame_us + crypt(bytes),
         Effect::BulkClose { .. } => costs.stream_frame_us / 2.0,
         Effect::Published { .. } => costs.table_write_us,
-        Effect::Event(word) => match word {
-            Word::Joined(..)
-            | Word::Suspected(_)
-            | Word::Refuted(_)
-            | Word::Died(_)
-            | Word::Left(_) => {
+        Effect::Event(event) => match event {
+            NodeEvent::Joined(..)
+            | NodeEvent::Suspected(_)
+            | NodeEvent::Refuted(_)
+            | NodeEvent::Died(_)
+            | NodeEvent::Left(_) => {
                 let checks = world.options.checks as f64;
                 costs.member_us + checks * costs.rank_ns_per_check / 1e3 + costs.log_us
             }

@@ -10,7 +10,7 @@ use watchfire_core::limits::LATE;
 use crate::course::{command, feed};
 use crate::cpu::gossip_of;
 use crate::world::World;
-use crate::world::event::Event;
+use crate::world::event::WorldEvent;
 
 /// From one heartbeat of the table to the next in turns that come anyway, and when
 /// one comes for it alone, microseconds: the agent's.
@@ -146,7 +146,7 @@ fn sleep(world: &mut World, host: usize) {
     threads.wanted_us = due_us;
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
-        world.queue.push(due_us, Event::Tick { host });
+        world.queue.push(due_us, WorldEvent::Tick { host });
     }
 }
 
@@ -165,7 +165,7 @@ fn watch_prober(world: &mut World, host: usize) {
     });
     if is_news {
         world.cpu.spend(world.cpu.gossip_costs().log_us);
-        world.say(host, || format!("its probe thread is well: {healthy}"));
+        world.log(host, || format!("its probe thread is well: {healthy}"));
     }
     if late >= LATE {
         feed::input(world, host, Input::Late(late));

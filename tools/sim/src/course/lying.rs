@@ -4,10 +4,10 @@ use watchfire_wire::message::Body;
 
 use crate::faults::Fault;
 use crate::world::World;
-use crate::world::event::Event;
-use crate::world::host::Host;
+use crate::world::event::WorldEvent;
+use crate::world::host::SimHost;
 use crate::world::liar::Liar;
-use crate::world::places::Peer;
+use crate::world::places::Party;
 
 /// It says something new to everybody.
 pub(crate) fn go_on(world: &mut World) {
@@ -33,8 +33,8 @@ pub(crate) fn go_on(world: &mut World) {
 
 /// Answers in the place of the process that was asked; false if this is
 /// nothing that the liar answers.
-pub(crate) fn answer(world: &mut World, host: usize, from: Peer, bytes: &[u8]) -> bool {
-    let Peer::Host(asker) = from else {
+pub(crate) fn answer(world: &mut World, host: usize, from: Party, bytes: &[u8]) -> bool {
+    let Party::Host(asker) = from else {
         return false;
     };
     let is_current = |liar: &Liar| liar.host == host && world.is_current(host, liar.actor);
@@ -64,7 +64,7 @@ fn send(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
         return;
     }
     let others = world.living().filter(|&it| it != liar.host);
-    let others: Vec<&Host> = others.map(|it| &world.hosts[it]).collect();
+    let others: Vec<&SimHost> = others.map(|it| &world.hosts[it]).collect();
     let rumors = liar.rumors(&others);
     if let Some(bytes) = liar.seal(body.clone(), rumors) {
         carry(world, liar.host, to, bytes);
@@ -74,9 +74,9 @@ fn send(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
 fn carry(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
     let arrivals = world.net.carry(host, to, bytes, &mut world.fired);
     for arrival in arrivals.into_iter().flatten() {
-        let event = Event::Datagram {
+        let event = WorldEvent::Datagram {
             host: to,
-            from: Peer::Host(host),
+            from: Party::Host(host),
             bytes: arrival.bytes,
         };
         world.queue.push(world.now_us + arrival.after_us, event);

@@ -10,12 +10,12 @@ mod command;
 mod cores;
 mod feed;
 mod gossip;
-mod life;
 mod lying;
 mod names;
 mod operators;
 mod phases;
 pub(crate) mod probing;
+mod process;
 mod step;
 mod worker;
 

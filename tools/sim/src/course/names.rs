@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use watchfire_host::OriginChange;
-use watchfire_host::resolve::Family;
+use watchfire_host::resolve::FamilyAnswer;
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
@@ -16,7 +16,7 @@ use crate::agent::Mutation;
 use crate::course::feed;
 use crate::world::World;
 use crate::world::dns::Resolving;
-use crate::world::event::{Event, Happening};
+use crate::world::event::{ProcessEvent, WorldEvent};
 
 /// For how long answers count, seconds.
 const TTL_S: u64 = 1;
@@ -59,14 +59,14 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
 /// Asks what is due, and comes back when more may be.
 pub(crate) fn ask(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
-    let (now, life) = (it.clock.local(world.now_us), it.life);
+    let (now, boots) = (it.clock.local(world.now_us), it.boots);
     let Some(resolving) = it.resolving.as_mut().filter(|_| it.agent.is_some()) else {
         return;
     };
     while let Some(name) = resolving.names.poll_query(now) {
         let took_us = world.rng.range(1_000, 30_000);
-        let what = Happening::Resolved(name);
-        let event = Event::Process { host, life, what };
+        let what = ProcessEvent::Resolved(name);
+        let event = WorldEvent::Process { host, boots, what };
         world.queue.push(world.now_us + took_us, event);
     }
     let due = resolving.names.next_timeout();
@@ -74,7 +74,7 @@ pub(crate) fn ask(world: &mut World, host: usize) {
     let is_awaited = it.names_due_us > world.now_us && it.names_due_us <= due_us;
     if due != Time::NEVER && !is_awaited {
         it.names_due_us = due_us;
-        world.later(host, due_us, Happening::Names);
+        world.later(host, due_us, ProcessEvent::Names);
     }
 }
 
@@ -91,14 +91,14 @@ pub(crate) fn resolved(world: &mut World, host: usize, name: &HostName) {
     let seen_us = world.now_us.saturating_sub(resolving.behind_us);
     let lasts = Duration::from_secs(TTL_S);
     let v4 = if !dns.is_dead {
-        Family::Answered(vec![(dns.address(check, seen_us), 0).into()], lasts)
+        FamilyAnswer::Answered(vec![(dns.address(check, seen_us), 0).into()], lasts)
     } else if world.options.mutation == Some(Mutation::DeadResolverIsNoAddress) {
-        Family::Answered(Vec::new(), lasts)
+        FamilyAnswer::Answered(Vec::new(), lasts)
     } else {
-        Family::Failed("no answer".into())
+        FamilyAnswer::Failed("no answer".into())
     };
     let v6 = match &v4 {
-        Family::Answered(..) => Family::Answered(Vec::new(), lasts),
+        FamilyAnswer::Answered(..) => FamilyAnswer::Answered(Vec::new(), lasts),
         failed => failed.clone(),
     };
     if let Some(news) = resolving.names.answered(now, name, v4, v6) {

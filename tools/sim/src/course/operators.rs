@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use watchfire_core::overrides::{Op, Request, member_key};
+use watchfire_core::overrides::{DecisionRequest, Op, member_key};
 
 use crate::course::feed;
 use crate::workload::overrides::NAMES;
@@ -16,7 +16,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
         return;
     }
     let name = NAMES[name];
-    let request = Request {
+    let request = DecisionRequest {
         op,
         names: vec![name.into()],
         for_ms,
@@ -34,7 +34,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
         return;
     };
     let decision = decided.decision;
-    world.say(host, || format!("{name}: {decision:?}"));
+    world.log(host, || format!("{name}: {decision:?}"));
     let made = &mut world.oracles.overrides;
     let before = made.by_host.insert(host, decision.id);
     let last = made.last.get(name);
@@ -63,7 +63,7 @@ pub(crate) fn forget(world: &mut World, member: usize) {
 /// Asks the next host that lives for a decision about this one.
 fn ask_about(world: &mut World, op: Op, member: usize, why: &str) {
     let at = world.living_from((member + 1) % world.hosts.len());
-    let request = Request {
+    let request = DecisionRequest {
         op,
         names: vec![member_key(&world.hosts[member].name)],
         for_ms: None,

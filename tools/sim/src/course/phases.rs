@@ -7,14 +7,14 @@ use crate::measure::CrashWatch;
 use crate::oracle;
 use crate::oracle::writes;
 use crate::world::World;
-use crate::world::net::Weather;
+use crate::world::net::Impairment;
 
 /// The phase before it ends, and this one begins.
 pub(crate) fn enter(world: &mut World, phase: Phase) {
     leave_phase(world);
     world.phase = phase;
     match phase {
-        Phase::Settle => world.net.weather = bad_weather(world),
+        Phase::Settle => world.net.impairment = impairment_of(world),
         Phase::Calm => {
             world.net.heal();
             world.healed_us = world.now_us;
@@ -34,7 +34,7 @@ pub(crate) fn enter(world: &mut World, phase: Phase) {
         }
         Phase::Mass => reset_traffic(world),
         Phase::Rest => {
-            world.net.weather = Weather::default();
+            world.net.impairment = Impairment::default();
             world.oracles.calm_since_us = world.now_us;
         }
         Phase::End => oracle::final_judgement(world),
@@ -84,7 +84,7 @@ fn reset_traffic(world: &mut World) {
     }
 }
 
-fn bad_weather(world: &World) -> Weather {
+fn impairment_of(world: &World) -> Impairment {
     let share = |fault, share| {
         if world.options.faults.has(fault) {
             share
@@ -92,14 +92,14 @@ fn bad_weather(world: &World) -> Weather {
             0.0
         }
     };
-    Weather {
+    Impairment {
         loss: share(Fault::Loss, world.options.loss),
         duplication: share(Fault::Duplication, 0.02),
         reordering: share(Fault::Reordering, 0.05),
         late: share(Fault::Delay, 0.02),
         truncation: share(Fault::Truncation, 0.005),
         bit_flips: share(Fault::BitFlips, 0.005),
-        ..Weather::default()
+        ..Impairment::default()
     }
 }
 

@@ -10,10 +10,10 @@ use crate::cpu::{ProbeCommand, probes_of};
 use crate::faults::Fault;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::event::{Due, Happening, Probed};
-use crate::world::origin::Health;
+use crate::world::event::{DueProbe, Probed, ProcessEvent};
+use crate::world::origin::OriginHealth;
 use crate::world::places::has_ipv6;
-use crate::world::prober::Outcome;
+use crate::world::prober::SimOutcome;
 
 /// What a probe of a good origin takes at least and at most, microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
@@ -31,13 +31,13 @@ pub(crate) fn is_unmeasurable(check: u32) -> bool {
 }
 
 /// Has a probe begin when it is due.
-pub(crate) fn schedule(world: &mut World, host: usize, due: Due) {
+pub(crate) fn schedule(world: &mut World, host: usize, due: DueProbe) {
     let at_us = world.hosts[host].clock.when_us(due.at).max(world.now_us);
-    world.later(host, at_us, Happening::Probe(due));
+    world.later(host, at_us, ProcessEvent::Probe(due));
 }
 
 /// A probe is due, if its check is still probed as it was then.
-pub(crate) fn fall_due(world: &mut World, host: usize, due: Due) {
+pub(crate) fn fall_due(world: &mut World, host: usize, due: DueProbe) {
     let check = due.check;
     let now = world.local(host);
     let interval = std::time::Duration::from_micros(world.options.interval_us);
@@ -55,7 +55,7 @@ pub(crate) fn fall_due(world: &mut World, host: usize, due: Due) {
     schedule(
         world,
         host,
-        Due {
+        DueProbe {
             at: next.due,
             ..due
         },
@@ -65,7 +65,7 @@ pub(crate) fn fall_due(world: &mut World, host: usize, due: Due) {
         return;
     }
     let (outcome, took_us) = probe(world, host, check);
-    if !matches!(outcome, Outcome::NotMeasured(_)) {
+    if !matches!(outcome, SimOutcome::NotMeasured(_)) {
         note(world, host, check);
     }
     if world.hosts[host].prober.matters(check, outcome) {
@@ -75,7 +75,7 @@ pub(crate) fn fall_due(world: &mut World, host: usize, due: Due) {
             outcome,
             took_us: took_us as u32,
         };
-        world.later(host, world.now_us + took_us, Happening::Probed(probed));
+        world.later(host, world.now_us + took_us, ProcessEvent::Probed(probed));
     }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn ask(world: &mut World, host: usize, id: CheckId, ask: u64) {
         return command(world, host, ProbeCommand::Ask { check, ask });
     }
     let (outcome, took_us) = probe(world, host, check);
-    let asked = Happening::Asked {
+    let asked = ProcessEvent::Asked {
         check,
         ask,
         outcome,
@@ -110,19 +110,19 @@ pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &Ch
 }
 
 /// What a probe that starts now finds, and how long that takes.
-pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (Outcome, u64) {
+pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
     let it = &world.hosts[host];
     let timeout_us = world.options.timeout_us();
     if it.sick {
-        return (Outcome::NotMeasured(Unmeasured::OutOfFiles), 10);
+        return (SimOutcome::NotMeasured(Unmeasured::OutOfFiles), 10);
     }
     if it.unmeasurable && is_unmeasurable(check) {
         world.fired.count(Fault::Unmeasurable);
-        return (Outcome::NotMeasured(Unmeasured::OutOfPorts), 10);
+        return (SimOutcome::NotMeasured(Unmeasured::OutOfPorts), 10);
     }
     if it.blind {
         world.fired.count(Fault::Blind);
-        return (Outcome::Fail(Reason::ConnectTimeout), timeout_us);
+        return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
     }
     if let Some(outcome) = through_uplink(world, host, check) {
         return (outcome, timeout_us);
@@ -132,29 +132,29 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (Outcome, u64
         return (outcome, took_us);
     }
     match world.origins.health(check) {
-        Health::Good => {
-            // Not while a node is blind: a jury that is asked then must be
-            // able to tell, and it has three voices only.
+        OriginHealth::Good => {
+            // Not while a node is blind: peers that are asked then must be
+            // able to tell, and they have three voices only.
             let asked = world.options.faults.has(Fault::LostProbe)
                 && !world.hosts.iter().any(|host| host.blind);
             if asked && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {
                 world.fired.count(Fault::LostProbe);
-                return (Outcome::Fail(Reason::ConnectTimeout), timeout_us);
+                return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
             }
-            (Outcome::Pass, took_us)
+            (SimOutcome::Pass, took_us)
         }
-        Health::Refusing => (Outcome::Fail(Reason::ConnectRefused), took_us),
-        Health::Hanging => (Outcome::Fail(Reason::FirstByteTimeout), timeout_us),
+        OriginHealth::Refusing => (SimOutcome::Fail(Reason::ConnectRefused), took_us),
+        OriginHealth::Hanging => (SimOutcome::Fail(Reason::FirstByteTimeout), timeout_us),
     }
 }
 
 /// What the way to the origins makes of a probe; nothing if it lives.
-fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<Outcome> {
-    let timeout = Outcome::Fail(Reason::ConnectTimeout);
+fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<SimOutcome> {
+    let timeout = SimOutcome::Fail(Reason::ConnectTimeout);
     match world.uplink? {
         Uplink::Dead | Uplink::Restart => Some(timeout),
         Uplink::Ipv6 => has_ipv6(check, &world.options).then_some(timeout),
-        Uplink::Slow => Some(Outcome::Fail(Reason::FirstByteTimeout)),
+        Uplink::Slow => Some(SimOutcome::Fail(Reason::FirstByteTimeout)),
         Uplink::Lossy => world.rng.chance(LOST).then_some(timeout),
         Uplink::HalfOfPop => world.without_uplink[host].then_some(timeout),
         Uplink::Calm
@@ -169,11 +169,11 @@ fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<Outcome>
 
 /// What a probe finds at an address that its origin has left; nothing where it still
 /// is.
-fn at_left_address(world: &World, host: usize, check: u32) -> Option<Outcome> {
+fn at_left_address(world: &World, host: usize, check: u32) -> Option<SimOutcome> {
     let dns = world.dns.as_ref()?;
     let at = world.hosts[host].resolving.as_ref()?.at[check as usize];
     let answers = at.is_some_and(|at| dns.answers(check, at, world.now_us));
-    (!answers).then_some(Outcome::Fail(Reason::ConnectRefused))
+    (!answers).then_some(SimOutcome::Fail(Reason::ConnectRefused))
 }
 
 /// The origin's log: who probed, and when.
@@ -184,14 +184,14 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
         .trace
         .mix(5, now_us ^ (host as u64) << 48 ^ u64::from(check));
     if world.trace.is_on() {
-        world.say(host, || format!("probes check {check}"));
+        world.log(host, || format!("probes check {check}"));
     }
     let is_second = world.oracles.coverage.probed(check, component, now_us);
     if world.phase == Phase::Quiet {
         world.measures.quiet_probes += 1;
         world.measures.quiet_duplicates += u64::from(is_second);
         if is_second {
-            world.say(host, || "that was a second one".to_owned());
+            world.log(host, || "that was a second one".to_owned());
         }
     }
     world.load.probed(host, check);

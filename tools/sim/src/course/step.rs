@@ -9,15 +9,15 @@ use crate::course::{feed, names, probing};
 use crate::cpu::{gossip_of, probes_of};
 use crate::limits;
 use crate::world::World;
-use crate::world::event::{Event, Happening, Probed};
+use crate::world::event::{Probed, ProcessEvent, WorldEvent};
 
-/// Lets the next event happen, now or when its host can heed it.
-pub(crate) fn step(world: &mut World, event: Event) {
+/// Lets the next event happen, now or when its host can act on it.
+pub(crate) fn step(world: &mut World, event: WorldEvent) {
     if let Some(host) = event.host() {
         let it = &world.hosts[host];
         // Where there are threads, the threads stop and their events wait.
         let is_stalled = it.stalled_until_us > world.now_us && !world.has_cpu();
-        if is_stalled && !matches!(event, Event::Resume { .. }) {
+        if is_stalled && !matches!(event, WorldEvent::Resume { .. }) {
             return wait_for_resume(world, host, event);
         }
         if it.held_until_us > world.now_us && comes_by_network(&event) {
@@ -25,49 +25,49 @@ pub(crate) fn step(world: &mut World, event: Event) {
         }
     }
     match event {
-        Event::Tick { host } => tick(world, host),
-        Event::Datagram { host, from, bytes } => match &mut world.hosts[host].threads {
+        WorldEvent::Tick { host } => tick(world, host),
+        WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].threads {
             Some(threads) => {
                 threads.socket.push(world.now_us, from, bytes);
                 world.wake(gossip_of(host));
             }
             None => feed::receive(world, host, from, &bytes, Duration::ZERO),
         },
-        Event::Resume { host } => resume(world, host),
-        Event::Process { host, life, what } => {
-            if world.hosts[host].life == life {
+        WorldEvent::Resume { host } => resume(world, host),
+        WorldEvent::Process { host, boots, what } => {
+            if world.hosts[host].boots == boots {
                 happen(world, host, what);
             }
         }
-        Event::Core { core } => cores::go_on(world, core),
-        Event::Wake { task, life } => {
-            if world.hosts.get(task / 2).is_none_or(|it| it.life == life) {
+        WorldEvent::Core { core } => cores::go_on(world, core),
+        WorldEvent::Wake { task, boots } => {
+            if world.hosts.get(task / 2).is_none_or(|it| it.boots == boots) {
                 world.wake(task);
             }
         }
     }
 }
 
-const fn comes_by_network(event: &Event) -> bool {
+const fn comes_by_network(event: &WorldEvent) -> bool {
     match event {
-        Event::Datagram { .. } => true,
-        Event::Process { what, .. } => matches!(what, Happening::Stream { .. }),
+        WorldEvent::Datagram { .. } => true,
+        WorldEvent::Process { what, .. } => matches!(what, ProcessEvent::Stream { .. }),
         _ => false,
     }
 }
 
 /// The kernel holds for a stopped process what it can.
-fn wait_for_resume(world: &mut World, host: usize, mut event: Event) {
+fn wait_for_resume(world: &mut World, host: usize, mut event: WorldEvent) {
     let it = &mut world.hosts[host];
     let resume_us = it.stalled_until_us;
     match &mut event {
-        Event::Datagram { .. } => {
+        WorldEvent::Datagram { .. } => {
             it.waiting_datagrams += 1;
             if it.waiting_datagrams > limits::SOCKET_DATAGRAMS {
                 return;
             }
         }
-        Event::Tick { .. } => {
+        WorldEvent::Tick { .. } => {
             if it.tick_due_us != world.now_us {
                 return;
             }
@@ -75,8 +75,8 @@ fn wait_for_resume(world: &mut World, host: usize, mut event: Event) {
         }
         // A completion waits in the ring; that nothing came in time is
         // seen late, and proves nothing.
-        Event::Process {
-            what: Happening::Probed(Probed { outcome, .. }) | Happening::Asked { outcome, .. },
+        WorldEvent::Process {
+            what: ProcessEvent::Probed(Probed { outcome, .. }) | ProcessEvent::Asked { outcome, .. },
             ..
         } => *outcome = outcome.seen_late(),
         _ => {}
@@ -103,16 +103,16 @@ fn resume(world: &mut World, host: usize) {
         return;
     }
     world.hosts[host].waiting_datagrams = 0;
-    world.say(host, || "goes on".to_owned());
+    world.log(host, || "goes on".to_owned());
     world.wake(gossip_of(host));
     world.wake(probes_of(host));
 }
 
-fn happen(world: &mut World, host: usize, what: Happening) {
+fn happen(world: &mut World, host: usize, what: ProcessEvent) {
     match what {
-        Happening::Stream { conn, frame } => hear_stream(world, host, conn, frame),
-        Happening::Probe(due) => probing::fall_due(world, host, due),
-        Happening::Probed(it) => {
+        ProcessEvent::Stream { conn, frame } => hear_stream(world, host, conn, frame),
+        ProcessEvent::Probe(due) => probing::fall_due(world, host, due),
+        ProcessEvent::Probed(it) => {
             if let Some(kind) =
                 world.hosts[host]
                     .prober
@@ -121,7 +121,7 @@ fn happen(world: &mut World, host: usize, what: Happening) {
                 feed::report(world, host, it.check, it.generation, kind);
             }
         }
-        Happening::Asked {
+        ProcessEvent::Asked {
             check,
             ask,
             outcome,
@@ -129,9 +129,9 @@ fn happen(world: &mut World, host: usize, what: Happening) {
             let answer = outcome.answer();
             feed::report(world, host, check, 0, ReportKind::Opinion { ask, answer });
         }
-        Happening::Names => names::ask(world, host),
-        Happening::Resolved(name) => names::resolved(world, host, &name),
-        Happening::Socket {
+        ProcessEvent::Names => names::ask(world, host),
+        ProcessEvent::Resolved(name) => names::resolved(world, host, &name),
+        ProcessEvent::Socket {
             slot,
             operation,
             how,

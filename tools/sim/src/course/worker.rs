@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use crate::cpu::probes::Phase;
-use watchfire_probe_core::engine::{Action, During, Event as Happened, Slot};
+use crate::cpu::probes::ProbeStage;
+use watchfire_probe_core::engine::{Completion, During, Slot, SocketAction};
 use watchfire_wire::{Reason, Time, Unmeasured};
 
 use crate::course::probing;
 use crate::cpu::{SocketEvent, gossip_of, probes_of};
 use crate::world::World;
-use crate::world::event::{Event, Happening};
+use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::places::check_at;
-use crate::world::prober::Outcome;
+use crate::world::prober::SimOutcome;
 
 const EMFILE: i32 = 24;
 
@@ -31,16 +31,16 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
         return false;
     };
     let probes = &mut threads.probes;
-    if let Phase::Busy { looked } = probes.phase {
+    if let ProbeStage::Busy { looked } = probes.phase {
         let timeout = probes.timeout(now);
         let ready = now;
-        probes.phase = Phase::Waiting {
+        probes.phase = ProbeStage::Waiting {
             looked,
             ready,
             timeout,
         };
     }
-    let Phase::Waiting {
+    let ProbeStage::Waiting {
         looked,
         ready,
         timeout,
@@ -56,8 +56,8 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
         if until < probes.armed || probes.armed <= now {
             probes.armed = until;
             let at_us = it.clock.when_us(until);
-            let (task, life) = (probes_of(host), it.life);
-            world.queue.push(at_us, Event::Wake { task, life });
+            let (task, boots) = (probes_of(host), it.boots);
+            world.queue.push(at_us, WorldEvent::Wake { task, boots });
         }
         return false;
     }
@@ -88,13 +88,13 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
             events += 1;
             let engine = &mut probes.engine;
             match how {
-                SocketEvent::Connected => engine.on_event(now, slot, Happened::Connected),
+                SocketEvent::Connected => engine.on_event(now, slot, Completion::Connected),
                 SocketEvent::Failed(during, errno) => {
-                    engine.on_event(now, slot, Happened::Failed { during, errno });
+                    engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
                 SocketEvent::Closed => {}
             }
-            engine.on_event(now, slot, Happened::Closed);
+            engine.on_event(now, slot, Completion::Closed);
         }
         probes.beat = now;
         while let Some(command) = probes.commands.pop_front() {
@@ -113,21 +113,21 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
     let probes = &mut threads.expect("nothing ended it").probes;
     probes.actions = actions;
     probes.publish(now);
-    probes.phase = Phase::Busy { looked: now };
+    probes.phase = ProbeStage::Busy { looked: now };
 }
 
-fn carry_out(world: &mut World, host: usize, action: Action, start_us: f64) {
+fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64) {
     let (slot, outcome) = match action {
-        Action::Open(slot) => (slot, None),
-        Action::Cancel(slot) => {
+        SocketAction::Open(slot) => (slot, None),
+        SocketAction::Cancel(slot) => {
             let how = SocketEvent::Failed(During::Connect, ECANCELED);
             (slot, Some((1, how)))
         }
         // A half-open probe closes by itself and exchanges nothing.
-        Action::Close { slot, .. }
-        | Action::Exchange(slot)
-        | Action::Receive(slot)
-        | Action::Watch(slot) => (slot, Some((1, SocketEvent::Closed))),
+        SocketAction::Close { slot, .. }
+        | SocketAction::Exchange(slot)
+        | SocketAction::Receive(slot)
+        | SocketAction::Watch(slot) => (slot, Some((1, SocketEvent::Closed))),
     };
     let ends = outcome.or_else(|| {
         world.cpu.spend(start_us);
@@ -137,7 +137,7 @@ fn carry_out(world: &mut World, host: usize, action: Action, start_us: f64) {
     let operation = threads.expect("it asked for this").probes.begin(slot);
     if let Some((after_us, how)) = ends {
         let at_us = world.sent_us(host) + after_us;
-        let what = Happening::Socket {
+        let what = ProcessEvent::Socket {
             slot,
             operation,
             how,
@@ -164,15 +164,15 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
     let (outcome, took_us) = probing::probe(world, host, check);
     let during = During::Connect;
     let how = match outcome {
-        Outcome::NotMeasured(Unmeasured::OutOfFiles) => {
+        SimOutcome::NotMeasured(Unmeasured::OutOfFiles) => {
             return Some((took_us, SocketEvent::Failed(During::Open, EMFILE)));
         }
-        Outcome::NotMeasured(_) => {
+        SimOutcome::NotMeasured(_) => {
             return Some((took_us, SocketEvent::Failed(during, EADDRNOTAVAIL)));
         }
-        Outcome::Pass => Some(SocketEvent::Connected),
-        Outcome::Fail(Reason::ConnectRefused) => Some(SocketEvent::Failed(during, ECONNREFUSED)),
-        Outcome::Fail(_) => None,
+        SimOutcome::Pass => Some(SocketEvent::Connected),
+        SimOutcome::Fail(Reason::ConnectRefused) => Some(SocketEvent::Failed(during, ECONNREFUSED)),
+        SimOutcome::Fail(_) => None,
     };
     if asked {
         world.load.asked += 1;

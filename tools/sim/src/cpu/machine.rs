@@ -80,7 +80,7 @@ struct Thread {
 
 /// What a core does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum CoreAction {
     /// Its thread is at work; come back so many microseconds later.
     Busy(u64),
     /// This thread has nothing left of its work: it takes up more
@@ -164,7 +164,7 @@ impl Machines {
     }
 
     /// What a core does from now on.
-    pub(crate) fn next(&mut self, core: usize) -> Next {
+    pub(crate) fn next(&mut self, core: usize) -> CoreAction {
         loop {
             let it = &mut self.cores[core];
             let ready = &mut self.ready[it.machine];
@@ -172,7 +172,7 @@ impl Machines {
                 it.slice_left_us = self.slice_us;
                 ready.pop_front()
             }) else {
-                return Next::Idle;
+                return CoreAction::Idle;
             };
             it.running = Some(task);
             if it.slice_left_us == 0 {
@@ -187,11 +187,11 @@ impl Machines {
             // Less than a microsecond is carried into the next piece of work.
             let run_us = (thread.left / 1_000).min(it.slice_left_us);
             if run_us == 0 {
-                return Next::Free(task);
+                return CoreAction::Free(task);
             }
             thread.left -= run_us * 1_000;
             it.slice_left_us -= run_us;
-            return Next::Busy(run_us);
+            return CoreAction::Busy(run_us);
         }
     }
 
@@ -217,13 +217,13 @@ mod tests {
         loop {
             let running = machines.cores[core].running;
             match machines.next(core) {
-                Next::Busy(us) => {
+                CoreAction::Busy(us) => {
                     let task = machines.cores[core].running.or(running).unwrap();
                     ran.push((now_us, task));
                     now_us += us;
                 }
-                Next::Free(task) => machines.sleep(core, task),
-                Next::Idle => return ran,
+                CoreAction::Free(task) => machines.sleep(core, task),
+                CoreAction::Idle => return ran,
             }
         }
     }
@@ -255,8 +255,8 @@ mod tests {
         let mut machines = Machines::new(Cores::Own, 1, 0, 3_000);
         let core = machines.wake(0).unwrap();
         machines.work(0, 600);
-        assert_eq!(machines.next(core), Next::Free(0));
+        assert_eq!(machines.next(core), CoreAction::Free(0));
         machines.work(0, 600);
-        assert_eq!(machines.next(core), Next::Busy(1));
+        assert_eq!(machines.next(core), CoreAction::Busy(1));
     }
 }

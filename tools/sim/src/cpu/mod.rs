@@ -18,6 +18,6 @@ pub mod turn;
 pub use costs::{BadCosts, Costs};
 pub use machine::Cores;
 pub(crate) use machine::{Task, gossip_of, probes_of};
-pub(crate) use probes::{Command as ProbeCommand, Probes, SocketEvent};
+pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};
 pub(crate) use processors::Processors;
-pub(crate) use threads::{Command, Threads};
+pub(crate) use threads::{ProcessCommand, Threads};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::engine::{
-    Action, Config, During, Engine, Inherited, Pacing, Slot, Start,
+    During, Engine, EngineConfig, Inherited, Pacing, Slot, SocketAction, Start,
 };
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
@@ -27,17 +27,17 @@ const SLOTS: u32 = 4_096;
 
 /// One probe thread.
 #[derive(Debug)]
-pub(crate) struct Probes {
+pub(crate) struct ProbeThread {
     pub(crate) engine: Engine,
-    pub(crate) commands: VecDeque<Command>,
+    pub(crate) commands: VecDeque<ProbeCommand>,
     pub(crate) happened: VecDeque<(Slot, SocketEvent)>,
     /// The operation in progress of each slot, 0 for none.
     pub(crate) operations: Vec<u32>,
     pub(crate) operation: u32,
     /// Questions that were taken and whose probe has not begun.
     pub(crate) asking: HashMap<u32, u32>,
-    pub(crate) actions: Vec<Action>,
-    pub(crate) phase: Phase,
+    pub(crate) actions: Vec<SocketAction>,
+    pub(crate) phase: ProbeStage,
     pub(crate) armed: Time,
     pub(crate) slept: bool,
     publish_at: Time,
@@ -50,7 +50,7 @@ pub(crate) struct Probes {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Phase {
+pub(crate) enum ProbeStage {
     /// At work since it looked at the clock.
     Busy { looked: Time },
     /// Waiting since it was ready, for so long at most.
@@ -63,7 +63,7 @@ pub(crate) enum Phase {
 
 /// What a node wants of its probe thread.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Command {
+pub(crate) enum ProbeCommand {
     Start {
         check: u32,
         generation: u32,
@@ -89,9 +89,9 @@ pub(crate) enum SocketEvent {
     Closed,
 }
 
-impl Probes {
+impl ProbeThread {
     pub(crate) fn new(schedule: Schedule, now: Time) -> Self {
-        let config = Config {
+        let config = EngineConfig {
             slots: SLOTS,
             pacing: Pacing::Scheduled,
             user_agent: String::new(),
@@ -107,7 +107,7 @@ impl Probes {
             operation: 0,
             asking: HashMap::new(),
             actions: Vec::new(),
-            phase: Phase::Busy { looked: now },
+            phase: ProbeStage::Busy { looked: now },
             armed: Time::NEVER,
             slept: true,
             publish_at: now + PUBLISH_EVERY,
@@ -121,7 +121,7 @@ impl Probes {
     }
 
     /// Something is wanted of it at its next turn.
-    pub(crate) fn tell(&mut self, command: Command) {
+    pub(crate) fn tell(&mut self, command: ProbeCommand) {
         self.commands.push_back(command);
     }
 
@@ -157,11 +157,11 @@ impl Probes {
         &mut self,
         specs: &[Arc<CheckSpec>],
         id: CheckId,
-        it: Command,
+        it: ProbeCommand,
         now: Time,
     ) {
         match it {
-            Command::Start {
+            ProbeCommand::Start {
                 check,
                 generation,
                 inherit,
@@ -178,9 +178,9 @@ impl Probes {
                 let taken = engine.start(id, spec, start, caps, now);
                 taken.expect("a simulated node has no more checks than an engine holds");
             }
-            Command::Stop(_) => self.engine.stop(id),
-            Command::Attend(_) => self.engine.attend(id),
-            Command::Ask { check, ask } => {
+            ProbeCommand::Stop(_) => self.engine.stop(id),
+            ProbeCommand::Attend(_) => self.engine.attend(id),
+            ProbeCommand::Ask { check, ask } => {
                 *self.asking.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
                 self.engine.ask(id, spec, ask, Caps::default(), now);
@@ -223,7 +223,7 @@ impl Probes {
     }
 }
 
-impl Command {
+impl ProbeCommand {
     pub(crate) const fn check(self) -> u32 {
         match self {
             Self::Start { check, .. }

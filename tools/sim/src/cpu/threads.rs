@@ -3,26 +3,26 @@
 use std::collections::VecDeque;
 
 use super::costs::Nanos;
-use super::probes::Probes;
+use super::probes::ProbeThread;
 use super::socket::Socket;
-use super::turn::Turn;
+use super::turn::GossipTurn;
 use watchfire_core::io::ConnId;
 use watchfire_probe_core::engine::Report;
 
 use crate::options::CpuOptions;
-use crate::world::places::Peer;
+use crate::world::places::Party;
 
 /// The threads of one process, and what waits for them.
 #[derive(Debug)]
 pub(crate) struct Threads {
-    pub(crate) socket: Socket<Peer>,
+    pub(crate) socket: Socket<Party>,
     pub(crate) streams: VecDeque<(ConnId, Option<Vec<u8>>)>,
     pub(crate) reports: VecDeque<Report>,
-    pub(crate) commands: VecDeque<Command>,
-    pub(crate) turn: Turn,
+    pub(crate) commands: VecDeque<ProcessCommand>,
+    pub(crate) turn: GossipTurn,
     /// The table's last heartbeat.
     pub(crate) last_heartbeat_us: u64,
-    pub(crate) probes: Probes,
+    pub(crate) probes: ProbeThread,
     /// The oldest datagram that was read, microseconds.
     pub(crate) oldest_us: u64,
     pub(crate) slept: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Threads {
 
 /// What is asked of a process from outside.
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum ProcessCommand {
     /// The definitions changed.
     Checks {
         /// New ones.
@@ -70,14 +70,14 @@ pub(crate) struct Charged {
 }
 
 impl Threads {
-    pub(crate) fn new(options: &CpuOptions, probes: Probes, now_us: u64) -> Self {
+    pub(crate) fn new(options: &CpuOptions, probes: ProbeThread, now_us: u64) -> Self {
         let machine = options.costs.machine;
         Self {
             socket: Socket::new(machine.socket_bytes, machine.datagram_overhead_bytes),
             streams: VecDeque::new(),
             reports: VecDeque::new(),
             commands: VecDeque::new(),
-            turn: Turn::new(options.order),
+            turn: GossipTurn::new(options.order),
             last_heartbeat_us: now_us,
             probes,
             oldest_us: 0,

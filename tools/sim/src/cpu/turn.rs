@@ -17,7 +17,7 @@ pub const TICK_WHILE_UNREAD_US: u64 = 10_000;
 
 /// What comes first in a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Order {
+pub enum TurnOrder {
     /// What keeps members alive, within bounds: datagrams and timers.
     #[default]
     LivenessFirst,
@@ -74,8 +74,8 @@ pub enum Work {
 
 /// Where a turn is.
 #[derive(Clone, Copy, Debug)]
-pub struct Turn {
-    order: Order,
+pub struct GossipTurn {
+    order: TurnOrder,
     /// Index into the order's stages; beyond them the turn is over.
     at: usize,
     done: usize,
@@ -101,10 +101,10 @@ const SOCKETS_FIRST: [Work; 6] = [
     Work::Heartbeat,
 ];
 
-impl Turn {
+impl GossipTurn {
     /// Before the first turn.
     #[must_use]
-    pub fn new(order: Order) -> Self {
+    pub fn new(order: TurnOrder) -> Self {
         Self {
             order,
             at: LIVENESS_FIRST.len(),
@@ -118,8 +118,8 @@ impl Turn {
     /// What to do next, given what lies ready; nothing if the thread sleeps.
     pub fn next(&mut self, ready: Ready) -> Option<Work> {
         let stages = match self.order {
-            Order::LivenessFirst => LIVENESS_FIRST,
-            Order::SocketsFirst => SOCKETS_FIRST,
+            TurnOrder::LivenessFirst => LIVENESS_FIRST,
+            TurnOrder::SocketsFirst => SOCKETS_FIRST,
         };
         loop {
             let Some(&work) = stages.get(self.at) else {
@@ -151,7 +151,7 @@ impl Turn {
             Work::Heartbeat => ready.heartbeat,
             Work::Tick => {
                 let often = self.ticked_us + TICK_WHILE_UNREAD_US > ready.now_us;
-                let unread = ready.datagrams > 0 && self.order == Order::LivenessFirst;
+                let unread = ready.datagrams > 0 && self.order == TurnOrder::LivenessFirst;
                 ready.tick && !(unread && often)
             }
             Work::Look => false,
@@ -164,7 +164,7 @@ impl Turn {
             Work::Command => 1,
             _ => return false,
         };
-        self.order == Order::LivenessFirst
+        self.order == TurnOrder::LivenessFirst
             && self.done > 0
             && self.done.is_multiple_of(looks_every)
             && ready.now_us - self.entered_us >= TIME_PER_TURN_US
@@ -190,8 +190,8 @@ mod tests {
     use super::*;
 
     /// Works off what lies ready, each piece for `cost_us`.
-    fn history(order: Order, mut ready: Ready, cost_us: u64) -> Vec<Work> {
-        let mut turn = Turn::new(order);
+    fn history(order: TurnOrder, mut ready: Ready, cost_us: u64) -> Vec<Work> {
+        let mut turn = GossipTurn::new(order);
         let mut done = Vec::new();
         while let Some(work) = turn.next(ready) {
             match work {
@@ -220,12 +220,12 @@ mod tests {
 
     #[test]
     fn nothing_ready_is_sleep() {
-        assert!(history(Order::LivenessFirst, Ready::default(), 1).is_empty());
+        assert!(history(TurnOrder::LivenessFirst, Ready::default(), 1).is_empty());
     }
 
     #[test]
     fn a_turn_is_bounded_and_bulk_comes_after_timers() {
-        let done = history(Order::LivenessFirst, full(), 100);
+        let done = history(TurnOrder::LivenessFirst, full(), 100);
         let first_tick = done.iter().position(|work| *work == Work::Tick).unwrap();
         // Two milliseconds of datagrams, looked at every eighth.
         assert_eq!(first_tick, 1 + 24);
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn sockets_first_reads_all_that_it_may_before_it_looks_elsewhere() {
-        let done = history(Order::SocketsFirst, full(), 100);
+        let done = history(TurnOrder::SocketsFirst, full(), 100);
         let first = &done[1..=DATAGRAMS];
         assert!(first.iter().all(|work| *work == Work::Datagram));
         let rest = [Work::Stream, Work::Report, Work::Report, Work::Tick];
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn while_datagrams_are_unread_timers_are_looked_at_less_often() {
-        let mut turn = Turn::new(Order::LivenessFirst);
+        let mut turn = GossipTurn::new(TurnOrder::LivenessFirst);
         let mut ready = Ready {
             datagrams: 10_000,
             tick: true,

@@ -6,11 +6,11 @@ use watchfire_wire::message::swim::ArchivedSwim;
 use watchfire_wire::message::{self, ArchivedBody};
 
 /// The kinds, by name.
-pub const KINDS: [&str; 17] = [
+pub const MESSAGE_KINDS: [&str; 17] = [
     "ping", "ack", "ping-req", "relayed", "nack", "join", "push", "view", "roster", "pull", "part",
     "offer", "notify", "opinion", "set", "override", "other",
 ];
-const OTHER: usize = KINDS.len() - 1;
+const OTHER: usize = MESSAGE_KINDS.len() - 1;
 
 /// Tells kinds apart.
 #[derive(Debug, Default)]
@@ -52,9 +52,9 @@ impl Kinds {
                 ArchivedReplica::Notify { .. } => 12,
                 ArchivedReplica::Ask { .. }
                 | ArchivedReplica::Opinion { .. }
-                | ArchivedReplica::Look { .. }
-                | ArchivedReplica::Seen { .. }
-                | ArchivedReplica::Weather { .. } => 13,
+                | ArchivedReplica::Query { .. }
+                | ArchivedReplica::QueryResponse { .. }
+                | ArchivedReplica::Failures { .. } => 13,
                 ArchivedReplica::SetAsk { .. } | ArchivedReplica::SetPart { .. } => 14,
             },
         }

@@ -4,8 +4,8 @@
 mod kinds;
 mod meter;
 
-pub use kinds::KINDS;
 pub(crate) use kinds::Kinds;
+pub use kinds::MESSAGE_KINDS;
 pub(crate) use meter::{Bucket, Peak};
 
 use std::collections::VecDeque;
@@ -21,11 +21,11 @@ pub const WINDOW_S: u64 = 10;
 
 /// All that is watched of one run's load.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct LoadWatch {
     hosts: Vec<Sender>,
     kinds: Kinds,
     /// Datagrams of each kind since the beginning.
-    pub(crate) by_kind: [u64; KINDS.len()],
+    pub(crate) by_kind: [u64; MESSAGE_KINDS.len()],
     /// Probes that were begun, second opinions apart, and those.
     pub(crate) probes: u64,
     pub(crate) asked: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Load {
     pub(crate) began_us: u64,
     pub(crate) loaded: Option<(u64, Option<u64>)>,
     pub(crate) calm: Calm,
-    pub(crate) broken: Vec<Broken>,
+    pub(crate) broken: Vec<BrokenBound>,
     pub(crate) rows: Vec<Row>,
     pub(crate) last: Totals,
     /// Checks that too many nodes probe, and since when.
@@ -77,7 +77,7 @@ pub(crate) struct Calm {
 
 /// A bound that did not hold.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Broken {
+pub struct BrokenBound {
     /// Which.
     pub bound: &'static str,
     /// How often, counted where it was looked at.
@@ -159,7 +159,7 @@ pub struct Row {
     pub turn_ms: (f64, f64),
 }
 
-impl Load {
+impl LoadWatch {
     pub(crate) fn new(options: &Options) -> Self {
         let sender = || Sender {
             datagrams: Bucket::new(limits::DATAGRAMS_PER_S, limits::DATAGRAM_BURST),
@@ -174,7 +174,7 @@ impl Load {
         Self {
             hosts: (0..options.nodes).map(|_| sender()).collect(),
             kinds: Kinds::default(),
-            by_kind: [0; KINDS.len()],
+            by_kind: [0; MESSAGE_KINDS.len()],
             probes: 0,
             asked: 0,
             suspected: 0,
@@ -248,9 +248,9 @@ impl Load {
         }
     }
 
-    /// What a datagram is, by one of the names of [`KINDS`].
+    /// What a datagram is, by one of the names of [`MESSAGE_KINDS`].
     pub(crate) fn kind_of(&mut self, bytes: &[u8]) -> &'static str {
-        KINDS[self.kinds.of(bytes)]
+        MESSAGE_KINDS[self.kinds.of(bytes)]
     }
 
     /// A bound was exceeded by so much, if it was.
@@ -261,7 +261,7 @@ impl Load {
                 known.times += 1;
                 known.worst = known.worst.max(worst);
             }
-            None => self.broken.push(Broken {
+            None => self.broken.push(BrokenBound {
                 bound,
                 times: 1,
                 first_s: now_us as f64 / SECOND_US as f64,

@@ -79,8 +79,8 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
     }
 }
 
-/// Where nothing but handovers happens, a release never beats the word of
-/// the successor: it was written after that word was seen, and at its own
+/// Where nothing but handovers happens, a release never beats the slot of
+/// the successor: it was written after that slot was seen, and at its own
 /// term. While a POP forms, nodes that do not know each other yet write
 /// side by side, and that is no handover: what they wrote then stands until the next
 /// transition, and is remembered.
@@ -188,29 +188,29 @@ pub(crate) fn judge_agreement(world: &mut World) {
     }
 }
 
-/// Who has the winning word on a check, and what it is.
+/// Who has the winning slot on a check, and what it is.
 fn winner(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
     let winner = agent.node().store().winner(check);
-    winner.map(|word| (word.actor, word.slot.seq))
+    winner.map(|authored| (authored.actor, authored.slot.seq))
 }
 
 /// What a node holds of an actor, hashed slot by slot, trusting no digest that
 /// the node keeps itself.
 fn held_of(node: &Node, actor: Actor) -> u64 {
     let mut hasher = SmallHasher::default();
-    for slot in node.store().words_by(actor) {
+    for slot in node.store().slots_by(actor) {
         slot.hash(&mut hasher);
     }
     hasher.finish()
 }
 
-/// Whose live word on a check loses to a release, if that is so: the author
-/// of the release, and the author of the live word.
+/// Whose live slot on a check loses to a release, if that is so: the author
+/// of the release, and the author of the live slot.
 fn beaten_by_release(node: &Node, check: CheckId) -> Option<(Actor, Actor)> {
     let store = node.store();
     let winner = store.winner(check)?;
     let live = store
-        .words(check)
-        .find(|word| word.slot.hold == Hold::Live)?;
+        .slots_on(check)
+        .find(|authored| authored.slot.hold == Hold::Live)?;
     (winner.slot.hold != Hold::Live).then_some((winner.actor, live.actor))
 }

@@ -10,7 +10,7 @@ use crate::limits;
 use crate::world::World;
 use crate::world::liar::{BEYOND_MS, Liar};
 
-/// Once it is known to be dead nobody goes by its word against a living one's.
+/// Once it is known to be dead nobody goes by its slot against a living one's.
 pub(crate) fn judge_dead(world: &mut World) {
     let Some(liar) = &world.liar else { return };
     let node = liar.actor.node;
@@ -42,7 +42,7 @@ pub(crate) fn judge_lies(world: &mut World, liar: &Liar) {
 
 /// What is wrong with what an honest node holds.
 fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize, String)> {
-    // A dead member's last words stay for a while, one for each check, and so do
+    // A dead member's last slots stay for a while, one for each check, and so do
     // releases of those from whom it took checks.
     let most = liar.slots_before + liar.slots_before / 5 + 2 * world.catalog.ids.len();
     honest.iter().find_map(|&host| {
@@ -57,8 +57,8 @@ fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize
         } else if greatest_term(node) > world.wall_ms(host) + BEYOND_MS {
             "it holds terms from far ahead of the time".to_owned()
         } else {
-            let strangers = strangers(node, world);
-            format!("a member that there is not: {}", strangers.first()?)
+            let outsiders = outsiders(node, world);
+            format!("a member that there is not: {}", outsiders.first()?)
         };
         Some((host, words))
     })
@@ -84,7 +84,7 @@ fn left_in_tables(world: &World, honest: &[usize]) -> Option<(usize, String)> {
 /// The greatest term that a node holds.
 fn greatest_term(node: &Node) -> u64 {
     let store = node.store();
-    let slots = store.claims().flat_map(|(actor, _)| store.words_by(actor));
+    let slots = store.claims().flat_map(|(actor, _)| store.slots_by(actor));
     slots.map(|slot| slot.term).max().unwrap_or(0)
 }
 
@@ -95,7 +95,7 @@ fn knows(node: &Node, name: &str) -> bool {
 }
 
 /// Members that live to a node and are none of these.
-fn strangers(node: &Node, world: &World) -> Vec<String> {
+fn outsiders(node: &Node, world: &World) -> Vec<String> {
     let members = node.members();
     members
         .filter(|it| it.state.is_living() && !world.by_node.contains_key(&it.actor.node))
@@ -103,18 +103,18 @@ fn strangers(node: &Node, world: &World) -> Vec<String> {
         .collect()
 }
 
-/// A check on which a node goes by the word of a dead one though it holds a live
+/// A check on which a node goes by the slot of a dead one though it holds a live
 /// one of another that lives.
 fn goes_by(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
     checks.iter().position(|&check| {
         let by = node.winner(check).is_some_and(|it| it.owner == dead);
-        let living = node.store().words(check).any(|word| {
-            let measured = word.slot.value.reason.unmeasured().is_none();
-            word.slot.hold == Hold::Live
+        let living = node.store().slots_on(check).any(|authored| {
+            let measured = authored.slot.value.reason.unmeasured().is_none();
+            authored.slot.hold == Hold::Live
                 && measured
                 && node
-                    .member(word.actor.node)
-                    .is_some_and(|it| it.actor == word.actor && it.state == State::Alive)
+                    .member(authored.actor.node)
+                    .is_some_and(|it| it.actor == authored.actor && it.state == State::Alive)
         });
         by && living
     })

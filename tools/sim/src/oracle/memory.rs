@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::gate::Gate;
+use super::gate::GateOracle;
 use watchfire_core::overrides::{Decision, DecisionId};
 use watchfire_wire::Actor;
 
@@ -30,7 +30,7 @@ pub struct Violation {
 pub(crate) struct Oracles {
     pub(crate) violations: Vec<Violation>,
     pub(crate) coverage: Coverage,
-    pub(crate) gate: Gate,
+    pub(crate) gate: GateOracle,
     /// When any table last changed its mind about each check.
     pub(crate) changed_us: Vec<u64>,
     pub(crate) overrides: Made,
@@ -51,7 +51,7 @@ pub(crate) struct Oracles {
     pub(crate) crash: Option<CrashWatch>,
     /// By check, verdicts that not every table has.
     pub(crate) spreading: BTreeMap<u32, SpreadWatch>,
-    /// Releases that were written beside another word while the POP formed, and by whom.
+    /// Releases that were written beside another slot while the POP formed, and by whom.
     pub(crate) side_by_side: BTreeSet<(u32, Actor)>,
     /// Checks that more than one node probes, and since when.
     pub(crate) overlaps: BTreeMap<u32, u64>,
@@ -68,7 +68,7 @@ impl Oracles {
         Self {
             violations: Vec::new(),
             coverage: Coverage::new(options),
-            gate: Gate::default(),
+            gate: GateOracle::default(),
             changed_us: vec![0; options.checks],
             overrides: Made::default(),
             calm_since_us: 0,

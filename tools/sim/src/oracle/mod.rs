@@ -5,6 +5,7 @@
 pub(crate) mod bounds;
 mod convergence;
 mod coverage;
+pub(crate) mod events;
 mod gate;
 pub(crate) mod lies;
 mod membership;
@@ -12,7 +13,6 @@ pub(crate) mod memory;
 mod overrides;
 pub(crate) mod truth;
 pub(crate) mod uplink;
-pub(crate) mod words;
 pub(crate) mod writes;
 
 use crate::action::Phase;

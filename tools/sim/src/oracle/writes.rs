@@ -7,7 +7,7 @@ use crate::agent::Agent;
 use crate::faults::Fault;
 use crate::limits;
 use crate::world::World;
-use crate::world::host::Written;
+use crate::world::host::LastWrite;
 
 /// A node's prober reports: it has something to write by. What it wrote
 /// before was by earlier outcomes, though no table showed it yet.
@@ -21,7 +21,7 @@ pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
     let id = world.catalog.id(check);
     let it = &mut world.hosts[host];
     let Some(agent) = &it.agent else { return };
-    let Some(seq) = own_word(agent, id) else {
+    let Some(seq) = own_slot(agent, id) else {
         return;
     };
     let epoch = agent.actor().epoch;
@@ -33,7 +33,7 @@ pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
             format!("wrote of check {check} without an outcome of its own")
         });
     } else if is_new {
-        *written = Written {
+        *written = LastWrite {
             epoch,
             seq,
             reported: false,
@@ -74,10 +74,10 @@ pub(crate) fn judge_quiet_writes(world: &mut World) {
     }
 }
 
-/// The sequence number of a node's own live word on a check, unless that says
+/// The sequence number of a node's own live slot on a check, unless that says
 /// that nothing could be measured.
-fn own_word(agent: &Agent, check: CheckId) -> Option<u64> {
-    let slot = agent.node().store().word_of(agent.actor(), check)?;
+fn own_slot(agent: &Agent, check: CheckId) -> Option<u64> {
+    let slot = agent.node().store().slot_of(agent.actor(), check)?;
     let measured = slot.value.reason.unmeasured().is_none();
     (slot.hold == Hold::Live && measured).then_some(slot.seq)
 }

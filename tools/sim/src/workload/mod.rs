@@ -16,7 +16,7 @@ use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 
 use turmoil::{Turmoil, some_checks};
 
@@ -93,7 +93,7 @@ fn standard(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Pla
     let mut at_us = from_us;
     plan.push((at_us, Action::Phase(Phase::Single)));
     let one = vec![rng.index(options.checks) as u32];
-    for health in [Health::Refusing, Health::Good] {
+    for health in [OriginHealth::Refusing, OriginHealth::Good] {
         let checks = one.clone();
         plan.push((
             at_us + rng.below(interval_us),
@@ -107,7 +107,7 @@ fn standard(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Pla
     }
     plan.push((at_us, Action::Phase(Phase::Mass)));
     let half = some_checks(rng, options.checks, 0.5);
-    for health in [Health::Refusing, Health::Good] {
+    for health in [OriginHealth::Refusing, OriginHealth::Good] {
         plan.push((
             at_us,
             Action::Origins {

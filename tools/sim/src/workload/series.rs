@@ -10,7 +10,7 @@ use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 use crate::world::places::network;
 
 /// What can happen. Each does once before any comes again.
@@ -76,7 +76,7 @@ fn lay_out(
     let end_us = judged_us + rng.range(1, 2 * options.interval_us);
     plan.push((judged_us, Action::JudgeDowns));
     let checks = victims(outage, options, rng);
-    for (at_us, health) in [(at_us, Health::Hanging), (end_us, Health::Good)] {
+    for (at_us, health) in [(at_us, OriginHealth::Hanging), (end_us, OriginHealth::Good)] {
         let (checks, why) = (checks.clone(), None);
         plan.push((
             at_us,

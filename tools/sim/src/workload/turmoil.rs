@@ -7,7 +7,7 @@ use crate::action::{Action, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 
 /// The turmoil, as it is laid out.
 pub(super) struct Turmoil<'a> {
@@ -75,8 +75,8 @@ impl Turmoil<'_> {
             Fault::MassFailure => {
                 let checks = some_checks(self.rng, self.options.checks, 0.8);
                 let (from_us, to_us) = self.span(5 * SECOND_US, 15 * SECOND_US);
-                self.turn(from_us, checks.clone(), Health::Hanging, fault);
-                self.turn(to_us, checks, Health::Good, fault);
+                self.turn(from_us, checks.clone(), OriginHealth::Hanging, fault);
+                self.turn(to_us, checks, OriginHealth::Good, fault);
             }
             Fault::Blind => self.switch(|on| Action::Blind { host, on }),
             Fault::Unmeasurable => self.switch(|on| Action::Unmeasurable { host, on }),
@@ -183,14 +183,14 @@ impl Turmoil<'_> {
     fn flap(&mut self) {
         for check in self.rng.sample(self.options.checks, 5) {
             let mut at_us = self.from_us;
-            let mut health = Health::Refusing;
+            let mut health = OriginHealth::Refusing;
             while at_us < self.end_us - 2 * SECOND_US {
                 at_us += self.rng.range(500_000, 8 * SECOND_US);
                 self.turn(at_us, vec![check as u32], health, Fault::Flapping);
                 health = if health.is_good() {
-                    Health::Hanging
+                    OriginHealth::Hanging
                 } else {
-                    Health::Good
+                    OriginHealth::Good
                 };
             }
         }
@@ -245,7 +245,7 @@ impl Turmoil<'_> {
     }
 
     /// These origins behave like this from then on.
-    fn turn(&mut self, at_us: u64, checks: Vec<u32>, health: Health, why: Fault) {
+    fn turn(&mut self, at_us: u64, checks: Vec<u32>, health: OriginHealth, why: Fault) {
         let why = Some(why);
         let origins = Action::Origins {
             checks,

@@ -4,7 +4,7 @@ use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::Health;
+use crate::world::origin::OriginHealth;
 use crate::world::places::network;
 
 /// How long it lasts.
@@ -43,7 +43,10 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
             at_us = down_us + SECOND_US;
             plan.push((at_us, Action::Uplink(Some(Uplink::Dead))));
         }
-        for (at_us, health) in [(died_us, Health::Hanging), (at_us + LASTS_US, Health::Good)] {
+        for (at_us, health) in [
+            (died_us, OriginHealth::Hanging),
+            (at_us + LASTS_US, OriginHealth::Good),
+        ] {
             let (checks, why) = (checks.clone(), None);
             let origins = Action::Origins {
                 checks,
@@ -71,7 +74,7 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         .collect();
     let down_us = down_within_us(options);
     at_us += 2 * options.interval_us;
-    for (wait_us, health) in [(0, Health::Hanging), (down_us, Health::Good)] {
+    for (wait_us, health) in [(0, OriginHealth::Hanging), (down_us, OriginHealth::Good)] {
         let (checks, why) = (few.clone(), None);
         let origins = Action::Origins {
             checks,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use watchfire_host::Origins;
 use watchfire_host::book::Book;
-use watchfire_host::resolve::{Names, ResolveConfig};
+use watchfire_host::resolve::{NameCache, ResolveConfig};
 use watchfire_probe_core::HostName;
 use watchfire_testkit::SeededRng;
 
@@ -38,7 +38,7 @@ pub(crate) struct Dns {
 /// What one server knows of names.
 #[derive(Debug)]
 pub(crate) struct Resolving {
-    pub(crate) names: Names,
+    pub(crate) names: NameCache,
     pub(crate) book: Book,
     pub(crate) origins: Origins,
     pub(crate) behind_us: u64,
@@ -80,7 +80,7 @@ impl Resolving {
     pub(crate) fn new(options: &Options, rng: &mut SeededRng) -> Self {
         let second = Duration::from_secs(1);
         Self {
-            names: Names::new(ResolveConfig {
+            names: NameCache::new(ResolveConfig {
                 ttl_min: second,
                 ttl_max: second * 300,
                 missing_after: second * 30,

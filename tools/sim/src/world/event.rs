@@ -6,18 +6,18 @@ use watchfire_probe_core::engine::Slot;
 use watchfire_wire::Time;
 
 use crate::cpu::{SocketEvent, Task};
-use crate::world::places::Peer;
-use crate::world::prober::Outcome;
+use crate::world::places::Party;
+use crate::world::prober::SimOutcome;
 
 /// What happens next.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum WorldEvent {
     /// A node's timer.
     Tick { host: usize },
     /// A datagram arrives.
     Datagram {
         host: usize,
-        from: Peer,
+        from: Party,
         bytes: Vec<u8>,
     },
     /// A process goes on after a stop.
@@ -25,32 +25,32 @@ pub(crate) enum Event {
     /// Something concerns a process, and nobody once that has ended.
     Process {
         host: usize,
-        life: u32,
-        what: Happening,
+        boots: u32,
+        what: ProcessEvent,
     },
     /// A core's thread has ended a piece of work, or its slice.
     Core { core: usize },
     /// A thread wanted to be woken.
-    Wake { task: Task, life: u32 },
+    Wake { task: Task, boots: u32 },
 }
 
 /// What concerns one process.
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum ProcessEvent {
     /// A frame of a bulk stream arrives, or the end of one.
     Stream {
         conn: ConnId,
         frame: Option<Vec<u8>>,
     },
     /// A probe is due.
-    Probe(Due),
+    Probe(DueProbe),
     /// Its outcome is known.
     Probed(Probed),
     /// The outcome of a probe for a second opinion is known.
     Asked {
         check: u32,
         ask: u64,
-        outcome: Outcome,
+        outcome: SimOutcome,
     },
     /// A name may be due to be asked for.
     Names,
@@ -66,7 +66,7 @@ pub(crate) enum Happening {
 
 /// A probe that is to begin.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Due {
+pub(crate) struct DueProbe {
     pub(crate) check: u32,
     pub(crate) generation: u32,
     pub(crate) at: Time,
@@ -77,11 +77,11 @@ pub(crate) struct Due {
 pub(crate) struct Probed {
     pub(crate) check: u32,
     pub(crate) generation: u32,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: SimOutcome,
     pub(crate) took_us: u32,
 }
 
-impl Event {
+impl WorldEvent {
     /// At which host, if at one.
     pub(crate) const fn host(&self) -> Option<usize> {
         match *self {

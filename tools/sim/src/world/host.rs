@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::Published;
-use watchfire_core::overrides::Kept;
+use watchfire_core::overrides::KeptOverrides;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_table::HeapHome;
 use watchfire_testkit::SeededRng;
@@ -18,14 +18,14 @@ use crate::cpu::Threads;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::world::dns::Resolving;
-use crate::world::prober::Prober;
+use crate::world::prober::SimProber;
 
 /// The weight of a node unless it changes.
 pub(crate) const CAPACITY: u16 = 100;
 
 /// A server of the POP.
 #[derive(Debug)]
-pub(crate) struct Host {
+pub(crate) struct SimHost {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) clock: Clock,
@@ -33,7 +33,7 @@ pub(crate) struct Host {
     pub(crate) agent: Option<Agent>,
     /// Counts its starts, so that what was meant for one does not reach the
     /// next.
-    pub(crate) life: u32,
+    pub(crate) boots: u32,
     pub(crate) started_us: u64,
     /// When checks are due, as the process worked it out at its start.
     pub(crate) schedule: Schedule,
@@ -43,16 +43,16 @@ pub(crate) struct Host {
     pub(crate) held_until_us: u64,
     pub(crate) waiting_datagrams: usize,
     pub(crate) tick_due_us: u64,
-    pub(crate) prober: Prober,
+    pub(crate) prober: SimProber,
     pub(crate) disk_epoch: u64,
-    pub(crate) disk_overrides: Arc<Kept>,
+    pub(crate) disk_overrides: Arc<KeptOverrides>,
     pub(crate) capacity: u16,
     /// When some node last held it for dead.
     pub(crate) died_us: u64,
     /// What it wrote of each check, and whether a report has come since.
-    pub(crate) writes: HashMap<u32, Written>,
+    pub(crate) writes: HashMap<u32, LastWrite>,
     pub(crate) config: Vec<bool>,
-    pub(crate) table: Table,
+    pub(crate) table: ShownVerdicts,
     pub(crate) blind: bool,
     /// When it was last blind, if it is not any more.
     pub(crate) sighted_us: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Host {
     /// Where its table is, from one process to the next.
     pub(crate) shown: HeapHome,
     /// The life that was given its first set of origins.
-    pub(crate) configured_life: u32,
+    pub(crate) configured_boot: u32,
     /// Everything takes so many times longer than it should.
     pub(crate) slowness: f64,
     /// What it knows of names, if origins have some.
@@ -76,7 +76,7 @@ pub(crate) struct Host {
 
 /// A node's last word on a check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Written {
+pub(crate) struct LastWrite {
     /// In which epoch: a greater one writes all anew.
     pub(crate) epoch: u64,
     pub(crate) seq: u64,
@@ -85,11 +85,11 @@ pub(crate) struct Written {
 
 /// What a host's table says, as far as the oracles care.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct ShownVerdicts {
     pub(crate) verdicts: Vec<Option<Published>>,
 }
 
-impl Host {
+impl SimHost {
     pub(crate) fn new(
         options: &Options,
         name: String,
@@ -107,21 +107,21 @@ impl Host {
             addr,
             clock: Clock::new(boot_us, rate_ppm),
             agent: None,
-            life: 0,
+            boots: 0,
             started_us: 0,
             schedule: Schedule::new(Time::ZERO, 0),
             stalled_until_us: 0,
             held_until_us: 0,
             waiting_datagrams: 0,
             tick_due_us: u64::MAX,
-            prober: Prober::default(),
+            prober: SimProber::default(),
             disk_epoch: 0,
             disk_overrides: Arc::default(),
             capacity: CAPACITY,
             died_us: 0,
             writes: HashMap::new(),
             config: vec![true; options.checks],
-            table: Table {
+            table: ShownVerdicts {
                 verdicts: vec![None; options.checks],
             },
             blind: false,
@@ -132,7 +132,7 @@ impl Host {
             packets_sent: 0,
             threads: None,
             shown: HeapHome::new(),
-            configured_life: 0,
+            configured_boot: 0,
             slowness: 1.0,
             resolving: (options.by_name).then(|| Box::new(Resolving::new(options, rng))),
             names_due_us: 0,

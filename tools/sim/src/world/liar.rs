@@ -6,19 +6,19 @@
 
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
-use watchfire_core::gate::{Gate, Keys};
+use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::overrides::{Decision, Op as SaidOp, Overrides};
+use watchfire_wire::message::overrides::{Decision, Op as SaidOp, OverridesBody};
 use watchfire_wire::message::replica::{
-    ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
-    Weather,
+    ArchivedReplica, Claim, Delta, FailureShare, Floor, Head, Hold, Opinion, Question, Replica,
+    Slot, Value,
 };
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{ArchivedBody, Body, Packet};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
-use crate::world::host::Host;
+use crate::world::host::SimHost;
 
 /// Slots of one answer: fewer than six datagrams hold.
 const SLOTS: usize = 60;
@@ -58,7 +58,7 @@ impl Liar {
     pub(crate) fn new(
         host: usize,
         actor: Actor,
-        keys: Keys,
+        keys: Sealing,
         mut rng: SeededRng,
         slots_before: usize,
     ) -> Self {
@@ -76,7 +76,7 @@ impl Liar {
         }
     }
 
-    /// Its own log grows, by words on these checks and on others.
+    /// Its own log grows, by slots on these checks and on others.
     pub(crate) fn make_up(&mut self, pop_ms: u64, checks: &[CheckId]) {
         let term = match self.tale {
             Tale::Saturated => u64::MAX,
@@ -122,7 +122,7 @@ impl Liar {
     }
 
     /// One of each kind of body.
-    pub(crate) fn lies(&mut self, hosts: &[Host], check: CheckId) -> Vec<Body> {
+    pub(crate) fn lies(&mut self, hosts: &[SimHost], check: CheckId) -> Vec<Body> {
         let me = self.actor;
         let seq = self.log.last().map_or(0, |slot| slot.seq);
         let victim = self.rng.index(hosts.len());
@@ -146,7 +146,7 @@ impl Liar {
         let pull = self.rng.bits();
         let bodies = replica_lies(me, victim, nobody, (seq, pull), check);
         let mut all: Vec<Body> = bodies.into_iter().map(Body::Replica).collect();
-        all.push(Body::Overrides(Overrides::Decisions {
+        all.push(Body::Overrides(OverridesBody::Decisions {
             hops: 0,
             decisions: vec![decision],
         }));
@@ -155,7 +155,7 @@ impl Liar {
     }
 
     /// What rides on them: everybody is dead, and a name is out of its own reach.
-    pub(crate) fn rumors(&mut self, others: &[&Host]) -> Vec<Rumor> {
+    pub(crate) fn rumors(&mut self, others: &[&SimHost]) -> Vec<Rumor> {
         let it = others[self.rng.index(others.len())];
         let Some(about) = it.agent.as_ref().map(|agent| agent.actor()) else {
             return Vec::new();
@@ -303,8 +303,8 @@ fn replica_lies(
         Replica::Ask {
             questions: vec![question],
         },
-        Replica::Weather {
-            weather: [Weather {
+        Replica::Failures {
+            failure_share: [FailureShare {
                 window_ms: u32::MAX,
                 probed: u32::MAX,
                 failed: u32::MAX,

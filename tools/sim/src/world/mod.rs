@@ -27,19 +27,19 @@ use crate::action::Phase;
 use crate::agent::Agent;
 use crate::cpu::{Processors, Task};
 use crate::faults::{Fault, Fired};
-use crate::load::Load;
+use crate::load::LoadWatch;
 use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::memory::Oracles;
-use crate::trace::Trace;
+use crate::trace::History;
 use crate::uplink::Uplink;
 use crate::world::catalog::Catalog;
 use crate::world::dns::Dns;
-use crate::world::event::{Event, Happening};
-use crate::world::host::Host;
+use crate::world::event::{ProcessEvent, WorldEvent};
+use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::net::Net;
-use crate::world::origin::Origins;
+use crate::world::origin::SimOrigins;
 use crate::world::places::host_addr;
 use crate::world::prober::SmallHasher;
 use crate::world::streams::Streams;
@@ -49,12 +49,12 @@ use crate::world::streams::Streams;
 pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now_us: u64,
-    pub(crate) queue: EventQueue<Event>,
-    pub(crate) hosts: Vec<Host>,
+    pub(crate) queue: EventQueue<WorldEvent>,
+    pub(crate) hosts: Vec<SimHost>,
     pub(crate) by_node: HashMap<NodeId, usize, BuildHasherDefault<SmallHasher>>,
     pub(crate) net: Net,
     pub(crate) streams: Streams,
-    pub(crate) origins: Origins,
+    pub(crate) origins: SimOrigins,
     /// What is probed.
     pub(crate) catalog: Catalog,
     pub(crate) phase: Phase,
@@ -64,8 +64,8 @@ pub(crate) struct World {
     pub(crate) fired: Fired,
     pub(crate) oracles: Oracles,
     pub(crate) measures: Measures,
-    pub(crate) trace: Trace,
-    pub(crate) load: Load,
+    pub(crate) trace: History,
+    pub(crate) load: LoadWatch,
     /// What is the matter with the way to the origins.
     pub(crate) uplink: Option<Uplink>,
     /// The hosts that reach nothing under [`Uplink::HalfOfPop`].
@@ -82,12 +82,12 @@ pub(crate) struct World {
 
 impl World {
     /// The world of this seed, before anything happened.
-    pub(crate) fn new(options: Options, seed: u64, trace: Trace) -> Self {
+    pub(crate) fn new(options: Options, seed: u64, trace: History) -> Self {
         let root = SeededRng::new(seed);
         let mut rng = root.fork(1);
         let name = |i: usize| format!("edge-{i}");
-        let hosts: Vec<Host> = (0..options.nodes)
-            .map(|i| Host::new(&options, name(i), host_addr(i), &mut rng))
+        let hosts: Vec<SimHost> = (0..options.nodes)
+            .map(|i| SimHost::new(&options, name(i), host_addr(i), &mut rng))
             .collect();
         let mut net = Net::new(options.nodes, root.fork(3));
         net.set_recording(options.faults.has(Fault::Replay));
@@ -101,7 +101,7 @@ impl World {
                 .collect(),
             net,
             streams: Streams::default(),
-            origins: Origins::new(options.checks),
+            origins: SimOrigins::new(options.checks),
             phase: Phase::Settle,
             healed_us: 0,
             rng,
@@ -109,7 +109,7 @@ impl World {
             oracles: Oracles::new(&options),
             measures: Measures::default(),
             trace,
-            load: Load::new(&options),
+            load: LoadWatch::new(&options),
             uplink: None,
             without_uplink: (0..options.nodes).map(|host| host % 2 == 0).collect(),
             liar: None,
@@ -205,7 +205,7 @@ impl World {
     }
 
     /// A line of the history, if one is written.
-    pub(crate) fn say(&mut self, host: usize, words: impl FnOnce() -> String) {
+    pub(crate) fn log(&mut self, host: usize, words: impl FnOnce() -> String) {
         if self.trace.is_on() {
             self.trace
                 .line(self.now_us, Some(host), format_args!("{}", words()));
@@ -222,14 +222,15 @@ impl World {
         if let Some(machines) = &mut self.cpu.machines
             && let Some(core) = machines.wake(task)
         {
-            self.queue.push(self.now_us, Event::Core { core });
+            self.queue.push(self.now_us, WorldEvent::Core { core });
         }
     }
 
     /// Something will concern the process that a host has now.
-    pub(crate) fn later(&mut self, host: usize, at_us: u64, what: Happening) {
-        let life = self.hosts[host].life;
-        self.queue.push(at_us, Event::Process { host, life, what });
+    pub(crate) fn later(&mut self, host: usize, at_us: u64, what: ProcessEvent) {
+        let boots = self.hosts[host].boots;
+        self.queue
+            .push(at_us, WorldEvent::Process { host, boots, what });
     }
 
     /// When what a host sends now is on the wire.

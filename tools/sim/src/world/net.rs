@@ -28,7 +28,7 @@ const TAPE: usize = 256;
 
 /// The shares of datagrams that suffer, and the delays.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Weather {
+pub(crate) struct Impairment {
     /// Least one-way delay, microseconds.
     pub(crate) delay_us: u64,
     /// Mean of what is added to it, exponentially distributed, microseconds.
@@ -49,7 +49,7 @@ pub(crate) struct Weather {
     pub(crate) loses_pulls: bool,
 }
 
-impl Default for Weather {
+impl Default for Impairment {
     /// 0.2 ms round trip, nothing suffers.
     fn default() -> Self {
         Self {
@@ -70,7 +70,7 @@ impl Default for Weather {
 #[derive(Debug)]
 pub(crate) struct Net {
     /// How it behaves at present.
-    pub(crate) weather: Weather,
+    pub(crate) impairment: Impairment,
     /// The half that each host is in; hosts in different halves are cut off.
     side: Vec<u8>,
     /// Only what side 1 sends to side 0 is cut off.
@@ -106,7 +106,7 @@ impl Net {
     #[must_use]
     pub(crate) fn new(hosts: usize, rng: SeededRng) -> Self {
         Self {
-            weather: Weather::default(),
+            impairment: Impairment::default(),
             side: vec![0; hosts],
             one_way: false,
             tape: Vec::new(),
@@ -135,21 +135,21 @@ impl Net {
             });
             return [None, None];
         }
-        let weather = self.weather;
-        if self.rng.chance(weather.loss) {
+        let impairment = self.impairment;
+        if self.rng.chance(impairment.loss) {
             fired.count(Fault::Loss);
             return [None, None];
         }
         let mut after_us = self.delay_us();
-        if self.rng.chance(weather.reordering) {
+        if self.rng.chance(impairment.reordering) {
             fired.count(Fault::Reordering);
             after_us += self.rng.range(200, 5_000);
         }
-        if self.rng.chance(weather.late) {
+        if self.rng.chance(impairment.late) {
             fired.count(Fault::Delay);
             after_us += 10_000 + self.rng.exponential(30_000.0) as u64;
         }
-        let copy = if self.rng.chance(weather.duplication) {
+        let copy = if self.rng.chance(impairment.duplication) {
             fired.count(Fault::Duplication);
             let after_us = after_us + self.rng.below(2_000);
             Some(Arrival {
@@ -159,11 +159,11 @@ impl Net {
         } else {
             None
         };
-        if self.rng.chance(weather.truncation) && !bytes.is_empty() {
+        if self.rng.chance(impairment.truncation) && !bytes.is_empty() {
             fired.count(Fault::Truncation);
             bytes.truncate(self.rng.index(bytes.len()));
         }
-        if self.rng.chance(weather.bit_flips) && !bytes.is_empty() {
+        if self.rng.chance(impairment.bit_flips) && !bytes.is_empty() {
             fired.count(Fault::BitFlips);
             for _ in 0..=self.rng.index(3) {
                 let at = self.rng.index(bytes.len());
@@ -214,7 +214,7 @@ impl Net {
     fn lost_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut Fired) -> u64 {
         let mut cost_us = 0;
         for tries in 0..STREAM_TRIES {
-            if !self.rng.chance(self.weather.loss) {
+            if !self.rng.chance(self.impairment.loss) {
                 break;
             }
             fired.count(Fault::Loss);
@@ -292,7 +292,7 @@ impl Net {
     }
 
     fn delay_us(&mut self) -> u64 {
-        self.weather.delay_us + self.rng.exponential(self.weather.jitter_us as f64) as u64
+        self.impairment.delay_us + self.rng.exponential(self.impairment.jitter_us as f64) as u64
     }
 }
 
@@ -329,14 +329,14 @@ mod tests {
     fn each_kind_of_weather_falls() {
         let mut net = Net::new(2, SeededRng::new(1));
         let mut fired = Fired::default();
-        net.weather = Weather {
+        net.impairment = Impairment {
             loss: 0.1,
             duplication: 0.1,
             reordering: 0.1,
             late: 0.1,
             truncation: 0.1,
             bit_flips: 0.1,
-            ..Weather::default()
+            ..Impairment::default()
         };
         for _ in 0..1_000 {
             arrivals(&mut net, &mut fired, 0, 1);

@@ -5,7 +5,7 @@ use watchfire_wire::Verdict;
 
 /// How an origin behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Health {
+pub(crate) enum OriginHealth {
     /// It answers as it should.
     Good,
     /// It refuses connections at once.
@@ -14,7 +14,7 @@ pub(crate) enum Health {
     Hanging,
 }
 
-impl Health {
+impl OriginHealth {
     /// Whether a probe passes.
     #[must_use]
     pub(crate) fn is_good(self) -> bool {
@@ -24,24 +24,24 @@ impl Health {
 
 /// All origins, one per check.
 #[derive(Clone, Debug)]
-pub(crate) struct Origins {
-    now: Vec<Health>,
+pub(crate) struct SimOrigins {
+    now: Vec<OriginHealth>,
     changed_us: Vec<u64>,
 }
 
-impl Origins {
+impl SimOrigins {
     /// So many, all good.
     #[must_use]
     pub(crate) fn new(n: usize) -> Self {
         Self {
-            now: vec![Health::Good; n],
+            now: vec![OriginHealth::Good; n],
             changed_us: vec![0; n],
         }
     }
 
     /// How this one behaves.
     #[must_use]
-    pub(crate) fn health(&self, check: u32) -> Health {
+    pub(crate) fn health(&self, check: u32) -> OriginHealth {
         self.now[check as usize]
     }
 
@@ -57,7 +57,7 @@ impl Origins {
 
     /// Changes one; the time of change counts only if good turns bad or bad
     /// turns good.
-    pub(crate) fn set(&mut self, now_us: u64, check: u32, health: Health) {
+    pub(crate) fn set(&mut self, now_us: u64, check: u32, health: OriginHealth) {
         let i = check as usize;
         if self.now[i].is_good() != health.is_good() {
             self.changed_us[i] = now_us;
@@ -85,12 +85,12 @@ mod tests {
 
     #[test]
     fn the_past_is_remembered_as_far_as_it_matters() {
-        let mut origins = Origins::new(1);
+        let mut origins = SimOrigins::new(1);
         assert!(!origins.was_bad_since(0, 0));
-        origins.set(100, 0, Health::Refusing);
-        origins.set(150, 0, Health::Hanging);
+        origins.set(100, 0, OriginHealth::Refusing);
+        origins.set(150, 0, OriginHealth::Hanging);
         assert!(origins.was_bad_since(0, 1_000));
-        origins.set(200, 0, Health::Good);
+        origins.set(200, 0, OriginHealth::Good);
         assert!(origins.was_bad_since(0, 150) && !origins.was_bad_since(0, 201));
         assert_eq!(origins.since_us(0), 200);
     }

@@ -1,4 +1,4 @@
-//! Who is where: the addresses of hosts, of strangers, and of origins.
+//! Who is where: the addresses of hosts, of outsiders, and of origins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -7,19 +7,19 @@ use crate::uplink::Uplink;
 
 /// Who sent a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Peer {
+pub(crate) enum Party {
     /// A host of the POP.
     Host(usize),
     /// Somebody else.
-    Stranger(u16),
+    Outsider(u16),
 }
 
-impl Peer {
+impl Party {
     pub(crate) fn addr(self) -> SocketAddr {
         match self {
             Self::Host(host) => host_addr(host),
-            Self::Stranger(stranger) => {
-                let [hi, lo] = stranger.to_be_bytes();
+            Self::Outsider(outsider) => {
+                let [hi, lo] = outsider.to_be_bytes();
                 SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, hi, lo)), 40_000)
             }
         }
@@ -34,7 +34,7 @@ impl Peer {
         let number = u16::from_be_bytes([hi, lo]);
         match (a, b) {
             (10, 0) if usize::from(number) < hosts => Some(Self::Host(usize::from(number))),
-            (198, 51) => Some(Self::Stranger(number)),
+            (198, 51) => Some(Self::Outsider(number)),
             _ => None,
         }
     }

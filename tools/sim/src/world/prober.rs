@@ -15,7 +15,7 @@ use watchfire_wire::{Reason, Time, Unmeasured, Verdict, Vote};
 
 /// What one probe found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum SimOutcome {
     /// The origin answered as it should.
     Pass,
     /// It did not.
@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
     NotMeasured(Unmeasured),
 }
 
-impl Outcome {
+impl SimOutcome {
     /// The same, read late by a process that was stopped: that nothing came in
     /// time proves nothing then.
     #[must_use]
@@ -50,8 +50,8 @@ impl Outcome {
 
 /// What is probed at one node.
 #[derive(Debug, Default)]
-pub(crate) struct Prober {
-    targets: HashMap<u32, Target, BuildHasherDefault<SmallHasher>>,
+pub(crate) struct SimProber {
+    targets: HashMap<u32, ProbedCheck, BuildHasherDefault<SmallHasher>>,
     /// See [`Engine::set_hurry`](watchfire_probe_core::engine::Engine::set_hurry);
     /// it has no fast interval, so this changes nothing.
     pub(crate) hurry: bool,
@@ -59,7 +59,7 @@ pub(crate) struct Prober {
 
 /// One check that is being probed.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct ProbedCheck {
     /// Names the start in reports.
     pub(crate) generation: u32,
     /// When the next probe is due, on the node's clock.
@@ -72,7 +72,7 @@ pub(crate) struct Target {
 /// The default rule: two passes make a check Up, three fails make it Down.
 const RULE: HealthRule = HealthRule::RiseFall { rise: 2, fall: 3 };
 
-impl Prober {
+impl SimProber {
     /// Begins to probe, or begins anew.
     pub(crate) fn start(
         &mut self,
@@ -85,7 +85,7 @@ impl Prober {
             || Health::new(RULE),
             |known| Health::inherited(RULE, known.verdict, known.contrary),
         );
-        let target = Target {
+        let target = ProbedCheck {
             generation,
             due,
             health,
@@ -114,12 +114,12 @@ impl Prober {
 
     /// What is known of a check that is being probed.
     #[must_use]
-    pub(crate) fn target(&self, check: u32) -> Option<&Target> {
+    pub(crate) fn target(&self, check: u32) -> Option<&ProbedCheck> {
         self.targets.get(&check)
     }
 
     /// The same, to be changed.
-    pub(crate) fn target_mut(&mut self, check: u32) -> Option<&mut Target> {
+    pub(crate) fn target_mut(&mut self, check: u32) -> Option<&mut ProbedCheck> {
         self.targets.get_mut(&check)
     }
 
@@ -131,12 +131,12 @@ impl Prober {
     /// Whether an outcome could change or report anything. Most could not, and
     /// need not be simulated to their end.
     #[must_use]
-    pub(crate) fn matters(&self, check: u32, outcome: Outcome) -> bool {
+    pub(crate) fn matters(&self, check: u32, outcome: SimOutcome) -> bool {
         self.targets.get(&check).is_some_and(|target| {
             let agrees = match outcome {
-                Outcome::Pass => target.health.verdict() == Verdict::Up,
-                Outcome::Fail(_) => target.health.verdict() == Verdict::Down,
-                Outcome::NotMeasured(_) => false,
+                SimOutcome::Pass => target.health.verdict() == Verdict::Up,
+                SimOutcome::Fail(_) => target.health.verdict() == Verdict::Down,
+                SimOutcome::NotMeasured(_) => false,
             };
             !agrees || target.health.contrary() > 0 || target.unmeasured > 0 || target.report_next
         })
@@ -147,7 +147,7 @@ impl Prober {
         &mut self,
         check: u32,
         generation: u32,
-        outcome: Outcome,
+        outcome: SimOutcome,
         latency_us: u32,
     ) -> Option<ReportKind> {
         let target = self.targets.get_mut(&check)?;
@@ -155,9 +155,9 @@ impl Prober {
             return None;
         }
         let (pass, reason) = match outcome {
-            Outcome::Pass => (true, Reason::Passed.cause()),
-            Outcome::Fail(reason) => (false, reason.cause()),
-            Outcome::NotMeasured(reason) => {
+            SimOutcome::Pass => (true, Reason::Passed.cause()),
+            SimOutcome::Fail(reason) => (false, reason.cause()),
+            SimOutcome::NotMeasured(reason) => {
                 target.unmeasured += 1;
                 let in_a_row = target.unmeasured;
                 return Some(ReportKind::Unmeasured {

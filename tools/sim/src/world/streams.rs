@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use watchfire_core::io::ConnId;
 
-use crate::world::event::{Event, Happening};
+use crate::world::event::{ProcessEvent, WorldEvent};
 
 /// All open streams.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Stream {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     pub(crate) host: usize,
-    pub(crate) life: u32,
+    pub(crate) boots: u32,
     pub(crate) conn: ConnId,
     /// What was sent to this end arrives by then.
     pub(crate) ready_us: u64,
@@ -30,12 +30,12 @@ pub(crate) struct End {
 
 impl End {
     /// A frame arrives here, or the end of the stream.
-    pub(crate) fn hears(self, frame: Option<Vec<u8>>) -> Event {
+    pub(crate) fn hears(self, frame: Option<Vec<u8>>) -> WorldEvent {
         let conn = self.conn;
-        Event::Process {
+        WorldEvent::Process {
             host: self.host,
-            life: self.life,
-            what: Happening::Stream { conn, frame },
+            boots: self.boots,
+            what: ProcessEvent::Stream { conn, frame },
         }
     }
 }

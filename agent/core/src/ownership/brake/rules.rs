@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::replica::Weather;
+use watchfire_wire::message::replica::FailureShare;
 
 use crate::ownership::config::BrakeConfig;
 
@@ -32,11 +32,11 @@ pub(crate) enum References {
 
 /// All that a ruling rests on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Evidence {
+pub(crate) struct BrakeFacts {
     /// What this node saw.
-    pub(crate) own: Weather,
+    pub(crate) own: FailureShare,
     /// What it heard, added up.
-    pub(crate) heard: Weather,
+    pub(crate) heard: FailureShare,
     /// Living members beside this node, and how many of them are braked.
     pub(crate) members: usize,
     pub(crate) braked: usize,
@@ -47,8 +47,8 @@ pub(crate) struct Evidence {
     pub(crate) held_for: Option<Duration>,
 }
 
-impl Evidence {
-    const fn pooled(&self) -> Weather {
+impl BrakeFacts {
+    const fn pooled(&self) -> FailureShare {
         sum(&self.own, &self.heard)
     }
 }
@@ -78,7 +78,11 @@ pub(crate) enum Freed {
 
 /// What to do with a Down, by what is known of addresses of its family and of the
 /// whole world. The family decides where it can.
-pub(crate) fn rule_of_family(family: &Evidence, world: &Evidence, config: &BrakeConfig) -> Ruling {
+pub(crate) fn rule_of_family(
+    family: &BrakeFacts,
+    world: &BrakeFacts,
+    config: &BrakeConfig,
+) -> Ruling {
     let part = family.pooled();
     if part.probed == world.pooled().probed {
         return rule(world, config);
@@ -108,8 +112,8 @@ fn of_one_family(config: &BrakeConfig) -> BrakeConfig {
 }
 
 /// The rules, in their order.
-pub(super) fn rule(evidence: &Evidence, config: &BrakeConfig) -> Ruling {
-    let Evidence { own, heard, .. } = evidence;
+pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
+    let BrakeFacts { own, heard, .. } = evidence;
     let pooled = evidence.pooled();
     let bound = if passing_somewhere(&pooled) {
         config.hold
@@ -125,7 +129,8 @@ pub(super) fn rule(evidence: &Evidence, config: &BrakeConfig) -> Ruling {
     if evidence.references == References::Dead {
         return Ruling::Hold;
     }
-    let far_apart = |weather: &Weather| weather.networks.count_ones() >= config.networks;
+    let far_apart =
+        |failure_share: &FailureShare| failure_share.networks.count_ones() >= config.networks;
     let alone = far_apart(own) && checks(own) >= config.alone && fails(own, config.share_of_few);
     let waited = evidence.held_for >= Some(evidence.reference_wait);
     if evidence.references == References::Living && waited {
@@ -156,14 +161,18 @@ pub(super) fn rule(evidence: &Evidence, config: &BrakeConfig) -> Ruling {
 }
 
 /// Whole checks that were probed.
-const fn checks(weather: &Weather) -> u64 {
-    (weather.probed / 1_000) as u64
+const fn checks(failure_share: &FailureShare) -> u64 {
+    (failure_share.probed / 1_000) as u64
 }
 
 /// Such a share fails, of the checks and of the networks.
-fn fails(weather: &Weather, share: u64) -> bool {
-    is_share(weather.failed, weather.probed, share)
-        && is_share(weather.networks_failed, weather.networks_probed, share)
+fn fails(failure_share: &FailureShare, share: u64) -> bool {
+    is_share(failure_share.failed, failure_share.probed, share)
+        && is_share(
+            failure_share.networks_failed,
+            failure_share.networks_probed,
+            share,
+        )
 }
 
 fn is_share(failed: u32, probed: u32, share: u64) -> bool {
@@ -171,14 +180,14 @@ fn is_share(failed: u32, probed: u32, share: u64) -> bool {
 }
 
 /// A twentieth of the networks, and of the checks, still answers.
-fn passing_somewhere(pooled: &Weather) -> bool {
+fn passing_somewhere(pooled: &FailureShare) -> bool {
     !is_share(pooled.networks_failed, pooled.networks_probed, 950)
         && !is_share(pooled.failed, pooled.probed, 950)
 }
 
 /// Both together.
-pub(crate) const fn sum(one: &Weather, other: &Weather) -> Weather {
-    Weather {
+pub(crate) const fn sum(one: &FailureShare, other: &FailureShare) -> FailureShare {
+    FailureShare {
         window_ms: one.window_ms,
         probed: one.probed.saturating_add(other.probed),
         failed: one.failed.saturating_add(other.failed),
@@ -189,10 +198,10 @@ pub(crate) const fn sum(one: &Weather, other: &Weather) -> Weather {
 }
 
 /// So much fails that others should hear of it: in all, or of one family.
-pub(crate) fn is_foul(weather: &Families<Weather>) -> bool {
-    let all = sum(&weather[0], &weather[1]);
+pub(crate) fn is_foul(failure_share: &Families<FailureShare>) -> bool {
+    let all = sum(&failure_share[0], &failure_share[1]);
     let several = all.failed >= 2_000 || all.probed < 6_000;
     let foul = all.failed > 0 && several && is_share(all.failed, all.probed, 100);
-    let cut_off = |it: &Weather| it.failed >= 2_000 && is_share(it.failed, it.probed, 800);
-    foul || weather.iter().any(cut_off)
+    let cut_off = |it: &FailureShare| it.failed >= 2_000 && is_share(it.failed, it.probed, 800);
+    foul || failure_share.iter().any(cut_off)
 }

@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use watchfire_wire::message::replica::Weather;
+use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Reason, Time, Verdict};
 
 use super::rules::{Families, References, family_of};
@@ -12,8 +12,8 @@ use crate::ownership::check::{Check, Measured};
 use crate::ownership::checks::Checks;
 use crate::ownership::config::BrakeConfig;
 use crate::ownership::context::Ctx;
+use crate::ownership::path::PathState;
 use crate::ownership::roster::Roster;
-use crate::ownership::sight::Sight;
 use crate::ownership::standing::reading;
 use crate::replica::Store;
 
@@ -32,7 +32,7 @@ pub(crate) struct Survey<'a> {
 
 /// Over which time probes count.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Span {
+pub(crate) enum SurveyWindow {
     /// What failed first since then.
     Since(Time),
     /// What failed first in a window as long as anybody's failures go back; those of others
@@ -52,7 +52,7 @@ pub(crate) struct Failing {
 /// The path of one check, as far as it counts.
 struct Seen<'a> {
     check: &'a Check,
-    sight: &'a Sight,
+    path: &'a PathState,
 }
 
 /// The first failures in a window.
@@ -75,14 +75,14 @@ struct Network {
 
 impl Network {
     /// All of a family together: each counts one, however many checks lie in it.
-    fn sum(networks: &BTreeMap<u64, Self>, family: usize) -> Weather {
+    fn sum(networks: &BTreeMap<u64, Self>, family: usize) -> FailureShare {
         let of_family = || (networks.iter()).filter(move |&(&id, _)| family_of(id) == family);
         let all = |part: fn(&Self) -> u64| {
             let sum = of_family().map(|(_, network)| part(network)).sum::<u64>();
             u32::try_from(sum).unwrap_or(u32::MAX)
         };
         let failing = of_family().filter(|(_, network)| network.failed > 0);
-        Weather {
+        FailureShare {
             window_ms: 0,
             probed: all(|network| network.probed),
             failed: all(|network| network.failed),
@@ -126,15 +126,15 @@ impl<'a> Survey<'a> {
     /// What this node's own probes show. Since passes are not
     /// reported, what was probed is reckoned: a check is probed once in its
     /// interval.
-    pub(super) fn own(&self, span: Span) -> Families<Weather> {
-        let held = matches!(span, Span::Held(_));
+    pub(super) fn own(&self, span: SurveyWindow) -> Families<FailureShare> {
+        let held = matches!(span, SurveyWindow::Held(_));
         let failures = self.failures(span);
         let all = failures.of_family[0] + failures.of_family[1];
         let since_oldest = (failures.oldest).map_or(Duration::ZERO, |(at, _)| self.now.since(at));
         let lasts = match span {
-            Span::Held(lasts) => lasts,
-            Span::Since(since) => self.now.since(since),
-            Span::Lately(heard) => {
+            SurveyWindow::Held(lasts) => lasts,
+            SurveyWindow::Since(since) => self.now.since(since),
+            SurveyWindow::Lately(heard) => {
                 let longest = since_oldest.max(heard);
                 longest.clamp(self.config.telling, self.config.window)
             }
@@ -156,7 +156,7 @@ impl<'a> Survey<'a> {
             sum.failed -= 1_000;
             sum.networks_failed -= sum.networks_failed / failures.of_family[family];
         }
-        sums.map(|sum| Weather {
+        sums.map(|sum| FailureShare {
             window_ms: u32::try_from(lasts.as_millis()).unwrap_or(u32::MAX),
             failed: sum.failed.min(sum.probed),
             networks_failed: sum.networks_failed.min(sum.networks_probed),
@@ -165,38 +165,38 @@ impl<'a> Survey<'a> {
     }
 
     /// When a check first failed, if that lies within the span.
-    fn first_failure(&self, span: Span, sight: &Sight) -> Option<Time> {
+    fn first_failure(&self, span: SurveyWindow, path: &PathState) -> Option<Time> {
         let reach = match span {
-            Span::Since(since) => self.now.since(since),
-            Span::Lately(_) | Span::Held(_) => self.config.window + sight.took,
+            SurveyWindow::Since(since) => self.now.since(since),
+            SurveyWindow::Lately(_) | SurveyWindow::Held(_) => self.config.window + path.took,
         };
-        sight.failed_at.filter(|&at| self.now.since(at) <= reach)
+        path.failed_at.filter(|&at| self.now.since(at) <= reach)
     }
 
-    fn failures(&self, span: Span) -> Failures {
+    fn failures(&self, span: SurveyWindow) -> Failures {
         let mut failures = Failures::default();
         for seen in self.checks.own().filter_map(counts) {
-            if let Some(at) = self.first_failure(span, seen.sight) {
+            if let Some(at) = self.first_failure(span, seen.path) {
                 let this = (at, seen.family());
                 let oldest = failures.oldest.map_or(this, |oldest| oldest.min(this));
                 failures.oldest = Some(oldest);
-                failures.took += seen.sight.took;
+                failures.took += seen.path.took;
                 failures.of_family[seen.family()] += 1;
             }
         }
         failures
     }
 
-    fn networks(&self, span: Span, window: Duration) -> BTreeMap<u64, Network> {
+    fn networks(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
         let mut networks: BTreeMap<u64, Network> = BTreeMap::new();
         for seen in self.checks.own().filter_map(counts) {
             let network = networks.entry(seen.check.meta.network).or_default();
             let part = part_of(window, seen.check.meta.interval);
             network.checks += 1;
             network.probed += part;
-            if matches!(span, Span::Held(_)) {
-                network.failed += if seen.sight.failing { part } else { 0 };
-            } else if self.first_failure(span, seen.sight).is_some() {
+            if matches!(span, SurveyWindow::Held(_)) {
+                network.failed += if seen.path.failing { part } else { 0 };
+            } else if self.first_failure(span, seen.path).is_some() {
                 network.failed += 1_000;
             }
         }
@@ -212,7 +212,7 @@ impl<'a> Survey<'a> {
         for seen in self.checks.own().filter_map(counts) {
             checks += 1;
             let lately = |at: Time| self.now.since(at) < 2 * self.config.window;
-            recovered += u64::from(seen.sight.recovered_at.is_some_and(lately));
+            recovered += u64::from(seen.path.recovered_at.is_some_and(lately));
         }
         recovered > 1 && recovered * 1_000 >= checks * self.config.lossy
     }
@@ -232,8 +232,8 @@ impl<'a> Survey<'a> {
             if family.is_some_and(|family| family_of(check.meta.network) != family) {
                 continue;
             }
-            let word = reading(check, self.store, self.roster);
-            let verdict = word.map(|word| word.slot.value.verdict);
+            let authored = reading(check, self.store, self.roster);
+            let verdict = authored.map(|authored| authored.slot.value.verdict);
             if verdict == Some(Verdict::Up) {
                 up += 1;
             }
@@ -259,11 +259,11 @@ impl Seen<'_> {
 /// its interval.
 pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     let (mut probed, mut failed) = (0, 0);
-    for Seen { check, sight } in checks.own().filter_map(counts) {
+    for Seen { check, path } in checks.own().filter_map(counts) {
         // By then a probe that nobody answers has failed.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
         probed += part_of(ended, check.meta.interval);
-        let fails = sight.failing && sight.failed_at.is_some_and(|at| at >= since);
+        let fails = path.failing && path.failed_at.is_some_and(|at| at >= since);
         failed += if fails { 1_000 } else { 0 };
     }
     probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
@@ -276,7 +276,7 @@ pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bo
     let mut dark: Families<Vec<u64>> = Families::default();
     for seen in checks.own().filter_map(counts) {
         all[seen.family()] += 1;
-        if seen.sight.failing {
+        if seen.path.failing {
             dark[seen.family()].push(seen.check.meta.network);
         }
     }
@@ -291,7 +291,7 @@ pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bo
 pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
     let failing = checks.own().filter_map(counts);
     let networks: Vec<u64> = failing
-        .filter(|seen| seen.sight.failing && held[seen.family()])
+        .filter(|seen| seen.path.failing && held[seen.family()])
         .map(|seen| seen.check.meta.network)
         .collect();
     let distinct: BTreeSet<_> = networks.iter().collect();
@@ -303,24 +303,24 @@ pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
 
 /// The path of this check counts, and fails.
 pub(crate) fn fails(check: &Check) -> bool {
-    counts(check).is_some_and(|seen| seen.sight.failing)
+    counts(check).is_some_and(|seen| seen.path.failing)
 }
 
 /// It fails, or what was measured would be a Down if it were not held.
 pub(crate) fn would_be_down(check: &Check) -> bool {
     let measured = check.probing().and_then(|probing| probing.measured);
     let down = measured.is_some_and(|it| it.verdict == Verdict::Down);
-    counts(check).is_some_and(|seen| seen.sight.failing || down)
+    counts(check).is_some_and(|seen| seen.path.failing || down)
 }
 
 /// A check that this node probes and that is not Down, nor known to fail: only of
 /// these may a failure be news. Where silence is well it says nothing of the path.
 fn counts(check: &Check) -> Option<Seen<'_>> {
-    let probing = check.probing().filter(|it| !it.sight.believed)?;
+    let probing = check.probing().filter(|it| !it.path.believed)?;
     let speaks = |measured: Measured| measured.reason != Reason::Silent.cause();
     (!check.is_down() && probing.measured.is_some_and(speaks)).then_some(Seen {
         check,
-        sight: &probing.sight,
+        path: &probing.path,
     })
 }
 
@@ -347,20 +347,17 @@ mod tests {
         let now = Time::from_millis(10_000);
         let took = Duration::from_millis(500);
         let see =
-            |sight: &mut Sight, good, reason: Reason| sight.see(now, good, reason.cause(), took);
-        let mut sight = Sight::default();
-        assert!(!see(&mut sight, true, Reason::BadStatus) && !sight.failing);
-        assert!(see(&mut sight, true, Reason::ConnectTimeout));
-        assert_eq!(sight.failed_at, Some(Time::from_millis(9_500)));
-        assert!(!see(&mut sight, true, Reason::ConnectTimeout));
-        assert!(!see(&mut sight, true, Reason::Passed));
-        assert_eq!(sight.recovered_at, Some(now));
-        assert!(
-            !see(&mut sight, false, Reason::ConnectTimeout),
-            "it is Down"
-        );
-        let mut sight = Sight::default();
-        assert!(!see(&mut sight, true, Reason::Silent));
-        assert!(!sight.failing && sight.recovered_at.is_none());
+            |path: &mut PathState, good, reason: Reason| path.see(now, good, reason.cause(), took);
+        let mut path = PathState::default();
+        assert!(!see(&mut path, true, Reason::BadStatus) && !path.failing);
+        assert!(see(&mut path, true, Reason::ConnectTimeout));
+        assert_eq!(path.failed_at, Some(Time::from_millis(9_500)));
+        assert!(!see(&mut path, true, Reason::ConnectTimeout));
+        assert!(!see(&mut path, true, Reason::Passed));
+        assert_eq!(path.recovered_at, Some(now));
+        assert!(!see(&mut path, false, Reason::ConnectTimeout), "it is Down");
+        let mut path = PathState::default();
+        assert!(!see(&mut path, true, Reason::Silent));
+        assert!(!path.failing && path.recovered_at.is_none());
     }
 }

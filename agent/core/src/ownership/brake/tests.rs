@@ -1,8 +1,8 @@
 use super::rules::rule;
 use super::*;
 
-fn weather(probed: u32, failed: u32, networks_failed: u32) -> Weather {
-    Weather {
+fn failure_share(probed: u32, failed: u32, networks_failed: u32) -> FailureShare {
+    FailureShare {
         window_ms: 2_000,
         probed: probed * 1_000,
         failed: failed * 1_000,
@@ -20,11 +20,25 @@ fn each_row_of_the_rules() {
     use References::{Dead, Living, None, Unsure};
     use Ruling::{Free, Hold};
     let rows = [
-        ("all fails", weather(100, 100, 100), None, 0, Hold, Hold),
-        ("half fails", weather(100, 50, 50), None, 0, Hold, Hold),
+        (
+            "all fails",
+            failure_share(100, 100, 100),
+            None,
+            0,
+            Hold,
+            Hold,
+        ),
+        (
+            "half fails",
+            failure_share(100, 50, 50),
+            None,
+            0,
+            Hold,
+            Hold,
+        ),
         (
             "a third fails",
-            weather(100, 33, 33),
+            failure_share(100, 33, 33),
             None,
             0,
             Free(Passing),
@@ -32,7 +46,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "one network fails",
-            weather(100, 60, 1),
+            failure_share(100, 60, 1),
             None,
             0,
             Free(Passing),
@@ -40,7 +54,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "between the lines it stays",
-            weather(100, 41, 41),
+            failure_share(100, 41, 41),
             None,
             0,
             Free(Passing),
@@ -48,7 +62,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "few checks, most fail",
-            weather(10, 7, 7),
+            failure_share(10, 7, 7),
             None,
             0,
             Free(Passing),
@@ -56,7 +70,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "few checks, all fail",
-            weather(10, 10, 10),
+            failure_share(10, 10, 10),
             None,
             0,
             Hold,
@@ -64,7 +78,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "too few checks",
-            weather(5, 5, 5),
+            failure_share(5, 5, 5),
             None,
             0,
             Free(Passing),
@@ -72,7 +86,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "too few checks, others are braked",
-            weather(5, 5, 5),
+            failure_share(5, 5, 5),
             None,
             5,
             Hold,
@@ -80,7 +94,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "others are braked, this node sees well",
-            weather(100, 3, 3),
+            failure_share(100, 3, 3),
             None,
             5,
             Free(Passing),
@@ -88,7 +102,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "all fails and the references live",
-            weather(100, 100, 100),
+            failure_share(100, 100, 100),
             Living,
             0,
             Hold,
@@ -96,7 +110,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "half fails, one reference of several lives",
-            weather(100, 50, 50),
+            failure_share(100, 50, 50),
             Unsure,
             0,
             Hold,
@@ -104,7 +118,7 @@ fn each_row_of_the_rules() {
         ),
         (
             "little fails and all references are dead",
-            weather(100, 3, 3),
+            failure_share(100, 3, 3),
             Dead,
             0,
             Hold,
@@ -113,9 +127,9 @@ fn each_row_of_the_rules() {
     ];
     let config = BrakeConfig::default();
     for (what, pooled, references, braked, free, held) in rows {
-        let mut evidence = Evidence {
+        let mut evidence = BrakeFacts {
             own: pooled,
-            heard: Weather::default(),
+            heard: FailureShare::default(),
             members: 10,
             braked,
             references,
@@ -139,24 +153,28 @@ fn each_row_of_the_rules() {
 fn who_sees_nothing_where_others_see_is_blind() {
     let config = BrakeConfig::default();
     let of = |own, heard| {
-        let evidence = Evidence {
+        let evidence = BrakeFacts {
             own,
             heard,
             members: 10,
-            ..Evidence::default()
+            ..BrakeFacts::default()
         };
         rule(&evidence, &config)
     };
-    let (nothing, well) = (weather(20, 20, 20), weather(80, 2, 2));
+    let (nothing, well) = (failure_share(20, 20, 20), failure_share(80, 2, 2));
     assert_eq!(of(nothing, well), Ruling::Blind);
     assert_eq!(of(well, nothing), Ruling::Free(Freed::Passing));
-    assert_eq!(of(nothing, weather(80, 35, 35)), Ruling::Hold, "half does");
     assert_eq!(
-        of(nothing, weather(10, 0, 0)),
+        of(nothing, failure_share(80, 35, 35)),
+        Ruling::Hold,
+        "half does"
+    );
+    assert_eq!(
+        of(nothing, failure_share(10, 0, 0)),
         Ruling::Hold,
         "not known yet"
     );
-    let few = weather(8, 8, 8);
+    let few = failure_share(8, 8, 8);
     assert_eq!(
         of(few, well),
         Ruling::Free(Freed::Passing),
@@ -167,40 +185,40 @@ fn who_sees_nothing_where_others_see_is_blind() {
 #[test]
 fn the_bound_is_shorter_where_something_answers() {
     let config = BrakeConfig::default();
-    let mut evidence = Evidence {
-        own: weather(100, 60, 60),
+    let mut evidence = BrakeFacts {
+        own: failure_share(100, 60, 60),
         members: 10,
         held_for: Some(config.hold),
-        ..Evidence::default()
+        ..BrakeFacts::default()
     };
     assert_eq!(rule(&evidence, &config), Ruling::Free(Freed::Bound));
-    evidence.own = weather(100, 100, 100);
+    evidence.own = failure_share(100, 100, 100);
     assert_eq!(rule(&evidence, &config), Ruling::Hold);
 }
 
 #[test]
 fn foul_weather_is_told_while_it_lasts_and_then_no_more() {
     let config = BrakeConfig::default();
-    let nothing = Weather::default();
+    let nothing = FailureShare::default();
     let mut brake = Brake::default();
     let mut now = Time::from_millis(1_000);
     assert_eq!(brake.next_timeout(), Time::NEVER, "nothing in the calm");
     brake.failed(now, &config);
     now = brake.next_timeout();
     assert!(
-        !brake.tells(now, &[weather(100, 1, 1), nothing], &config),
+        !brake.tells(now, &[failure_share(100, 1, 1), nothing], &config),
         "one of 100"
     );
     assert_eq!(brake.next_timeout(), Time::NEVER);
-    brake.hear(now, NodeId(2), [weather(100, 60, 60), nothing]);
+    brake.hear(now, NodeId(2), [failure_share(100, 60, 60), nothing]);
     assert!(
-        brake.tells(now, &[weather(100, 0, 0), nothing], &config),
+        brake.tells(now, &[failure_share(100, 0, 0), nothing], &config),
         "it answers"
     );
     let mut told = 0;
     while brake.next_timeout() != Time::NEVER {
         now = brake.next_timeout();
-        told += u32::from(brake.tells(now, &[weather(100, 0, 0), nothing], &config));
+        told += u32::from(brake.tells(now, &[failure_share(100, 0, 0), nothing], &config));
         assert!(told < 20, "two that answer each other go on for ever");
     }
     assert_eq!(brake.others(now, &config)[0], nothing, "it is old");
@@ -210,18 +228,18 @@ fn foul_weather_is_told_while_it_lasts_and_then_no_more() {
 fn a_family_of_addresses_may_be_cut_off_alone() {
     use Ruling::{Free, Hold};
     let config = BrakeConfig::default();
-    let of = |own: Weather, networks: u64, references, held_s: u64| Evidence {
-        own: Weather { networks, ..own },
+    let of = |own: FailureShare, networks: u64, references, held_s: u64| BrakeFacts {
+        own: FailureShare { networks, ..own },
         members: 10,
         references,
         reference_wait: Duration::from_secs(10),
         held_for: (held_s > 0).then(|| Duration::from_secs(held_s)),
-        ..Evidence::default()
+        ..BrakeFacts::default()
     };
     let none = References::None;
-    let rule = |family: Evidence, world: Evidence| rule_of_family(&family, &world, &config);
-    let (dead, half) = (weather(30, 30, 30), weather(30, 15, 15));
-    let (third, most) = (weather(100, 30, 30), weather(100, 70, 70));
+    let rule = |family: BrakeFacts, world: BrakeFacts| rule_of_family(&family, &world, &config);
+    let (dead, half) = (failure_share(30, 30, 30), failure_share(30, 15, 15));
+    let (third, most) = (failure_share(100, 30, 30), failure_share(100, 70, 70));
     let free = Free(Freed::Passing);
     let rows = [
         (
@@ -245,7 +263,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
         ("half of it", half, 0xff, none, third, 0, free),
         (
             "it is well, the other is dead",
-            weather(30, 1, 1),
+            failure_share(30, 1, 1),
             1,
             none,
             most,
@@ -254,7 +272,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
         ),
         (
             "it is small, the other is dead",
-            weather(5, 5, 5),
+            failure_share(5, 5, 5),
             0x1f,
             none,
             most,
@@ -286,7 +304,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
         assert_eq!(rule(family, world), expected, "{what}");
     }
     // Nothing answers at all: the longer bound.
-    let world = of(weather(100, 100, 100), 0xff, none, 300);
+    let world = of(failure_share(100, 100, 100), 0xff, none, 300);
     assert_eq!(rule(of(dead, 0xff, none, 300), world), Hold);
 }
 

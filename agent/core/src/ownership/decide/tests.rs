@@ -78,17 +78,17 @@ enum Is {
     Stop,
 }
 
-fn is(decision: Decision) -> Is {
+fn is(decision: RoleChange) -> Is {
     match decision {
-        Decision::Rest { until, .. } if until == Time::NEVER => Is::Rest,
-        Decision::Rest { until, .. } => Is::RestUntil(until),
-        Decision::Start { overlap: true, .. } => Is::Overlap,
-        Decision::Start { basis, .. } => Is::Start(basis),
-        Decision::GoOn {
+        RoleChange::Rest { until, .. } if until == Time::NEVER => Is::Rest,
+        RoleChange::Rest { until, .. } => Is::RestUntil(until),
+        RoleChange::Start { overlap: true, .. } => Is::Overlap,
+        RoleChange::Start { basis, .. } => Is::Start(basis),
+        RoleChange::GoOn {
             basis, pays: true, ..
         } => Is::Pay(basis),
-        Decision::GoOn { basis, .. } => Is::GoOn(basis),
-        Decision::Stop => Is::Stop,
+        RoleChange::GoOn { basis, .. } => Is::GoOn(basis),
+        RoleChange::Stop => Is::Stop,
     }
 }
 
@@ -437,7 +437,7 @@ fn the_rules_row_by_row() {
 fn since_when_is_remembered_and_forgotten() {
     let config = OwnershipConfig::default();
     let remembered = |facts: &Facts, role: &Role| match decide(facts, role, &config) {
-        Decision::Rest { standby, .. } => standby,
+        RoleChange::Rest { standby, .. } => standby,
         other => panic!("{other:?}"),
     };
     let mut facts = Facts {

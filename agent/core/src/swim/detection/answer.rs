@@ -27,7 +27,7 @@ pub(crate) fn answer(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor, s
         return outbox.send_bare(Class::Ack, from, body);
     }
     let Some(member) = outbox.members.get(sender.node) else {
-        outbox.ctx.shared.counters.strangers += 1;
+        outbox.ctx.shared.counters.non_member_messages += 1;
         return;
     };
     let at_home = member.addr == from;
@@ -37,12 +37,12 @@ pub(crate) fn answer(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor, s
         // One that is held for dead, or a later life, of which the news has not come yet.
         (Ordering::Equal, State::Dead) | (Ordering::Greater, _) => at_home,
         (Ordering::Less, _) => {
-            outbox.ctx.shared.counters.strangers += 1;
-            return tell_former_life(outbox, from, sender);
+            outbox.ctx.shared.counters.non_member_messages += 1;
+            return tell_former_actor(outbox, from, sender);
         }
     };
     if !is_answered {
-        outbox.ctx.shared.counters.strangers += 1;
+        outbox.ctx.shared.counters.non_member_messages += 1;
         return;
     }
     outbox.ctx.shared.counters.acks += 1;
@@ -66,7 +66,7 @@ pub(crate) fn answer(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor, s
 /// A later life of the sender's node is known. If the sender is where its own
 /// life or that one was, it hears so: it is over, or it is a process that
 /// has forgotten the later one and must rise above it to be heard.
-fn tell_former_life(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor) {
+fn tell_former_actor(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor) {
     let Some(member) = outbox.members.get(sender.node) else {
         return;
     };

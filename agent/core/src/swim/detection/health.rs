@@ -10,9 +10,9 @@ use crate::swim::limits::HEALTH_MAX;
 
 /// 0 is well; [`HEALTH_MAX`] is the worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Health(u32);
+pub(crate) struct LocalHealth(u32);
 
-impl Health {
+impl LocalHealth {
     /// Something went wrong that may be our own fault.
     pub(crate) fn worsen(&mut self, by: u32) {
         self.0 = self.0.saturating_add(by).min(HEALTH_MAX);

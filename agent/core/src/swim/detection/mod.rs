@@ -16,7 +16,7 @@ use core::time::Duration;
 
 use watchfire_wire::{Actor, NodeId, Time};
 
-use self::health::Health;
+use self::health::LocalHealth;
 use self::hearing::Hearing;
 use self::relay::Relays;
 use self::rollcall::RollCalls;
@@ -33,13 +33,13 @@ pub(crate) struct Detector {
     pub(crate) relays: Relays,
     pub(crate) roll_calls: RollCalls,
     pub(crate) hearing: Hearing,
-    pub(crate) health: Health,
+    pub(crate) health: LocalHealth,
     rtt: RoundTrip,
 }
 
 /// What an ack answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answered {
+pub(crate) enum Acked {
     /// The ping of the round that is under way.
     Round,
     /// Another one that this node sent: of an earlier round, for a relay, or to many.
@@ -56,7 +56,7 @@ impl Detector {
             relays: Relays::default(),
             roll_calls: RollCalls::new(now),
             hearing: Hearing::new(now),
-            health: Health::default(),
+            health: LocalHealth::default(),
             rtt: RoundTrip::default(),
         }
     }
@@ -81,25 +81,25 @@ impl Detector {
     }
 
     /// A member answered.
-    pub(crate) fn acked(&mut self, outbox: &mut Outbox<'_>, sender: Actor, seq: u32) -> Answered {
+    pub(crate) fn acked(&mut self, outbox: &mut Outbox<'_>, sender: Actor, seq: u32) -> Acked {
         let now = outbox.ctx.now;
         if let Some(took) = self.rounds.acked(now, sender, seq) {
             self.rtt.sample(took);
             self.health.better();
-            return Answered::Round;
+            return Acked::Round;
         }
         if self.relays.acked(outbox, sender, seq)
             || self.roll_calls.asked(seq)
             || self.hearing.asked(seq)
         {
-            return Answered::Other;
+            return Acked::Other;
         }
         let Some(took) = self.rounds.acked_late(now, sender, seq) else {
-            return Answered::Nothing;
+            return Acked::Nothing;
         };
         outbox.ctx.shared.counters.late_acks += 1;
         self.rtt.sample(took);
-        Answered::Other
+        Acked::Other
     }
 
     /// A relay says that the target answered it.

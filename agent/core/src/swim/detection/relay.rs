@@ -31,7 +31,7 @@ struct Relay {
 
 /// A ping request as it arrived.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Request {
+pub(crate) struct PingRequest {
     pub(crate) asker: Actor,
     pub(crate) asker_addr: SocketAddr,
     pub(crate) seq: u32,
@@ -48,7 +48,12 @@ impl Relays {
     }
 
     /// A living member asks for a ping.
-    pub(crate) fn serve(&mut self, outbox: &mut Outbox<'_>, request: Request, ack_wait: Duration) {
+    pub(crate) fn serve(
+        &mut self,
+        outbox: &mut Outbox<'_>,
+        request: PingRequest,
+        ack_wait: Duration,
+    ) {
         let Some(target) = outbox.members.get(request.target) else {
             // Nothing will be heard of a stranger; say so at once.
             let body = Body::Nack { seq: request.seq };

@@ -10,14 +10,14 @@ use watchfire_wire::message::swim::{Rumor, rumor_bytes};
 /// a newer rumor of one member replaces the older.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Piggyback {
-    rumors: BTreeMap<NodeId, Entry>,
+    rumors: BTreeMap<NodeId, Queued>,
     /// Least told first, of those the newest.
     order: BTreeSet<Place>,
     counter: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct Queued {
     rumor: Rumor,
     place: Place,
 }
@@ -41,7 +41,7 @@ impl Piggyback {
             node: rumor.about.node,
         };
         self.order.insert(place);
-        self.rumors.insert(place.node, Entry { rumor, place });
+        self.rumors.insert(place.node, Queued { rumor, place });
     }
 
     /// Nothing is told of this member any more.

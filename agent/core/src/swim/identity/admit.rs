@@ -18,7 +18,7 @@ use crate::swim::output::Output;
 
 /// Who comes in, and by which key tokens are made.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
+pub(crate) struct Admission {
     key: [u8; 32],
 }
 
@@ -48,7 +48,7 @@ struct Welcome {
     epoch_floor: u64,
 }
 
-impl Door {
+impl Admission {
     pub(crate) const fn new(key: [u8; 32]) -> Self {
         Self { key }
     }
@@ -107,7 +107,7 @@ impl Door {
         }
         welcome.epoch_floor = 0;
         let is_crowded = outbox.members.living() + 1 >= MEMBERS;
-        if is_crowded && outbox.members.living_life(sender).is_none() {
+        if is_crowded && outbox.members.living_actor(sender).is_none() {
             outbox.ctx.shared.counters.crowded += 1;
             return None;
         }

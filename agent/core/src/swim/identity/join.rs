@@ -159,7 +159,7 @@ impl Joining {
         if is_expected {
             self.answered = Some(outbox.ctx.now);
         } else {
-            outbox.ctx.shared.counters.strangers += 1;
+            outbox.ctx.shared.counters.non_member_messages += 1;
         }
         is_expected
     }

@@ -6,7 +6,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod rival;
 
-use self::admit::Door;
+use self::admit::Admission;
 use self::join::Joining;
 use self::leave::Presence;
 use self::rival::Rivals;
@@ -16,6 +16,6 @@ use self::rival::Rivals;
 pub(crate) struct Identity {
     pub(crate) joining: Joining,
     pub(crate) presence: Presence,
-    pub(crate) door: Door,
+    pub(crate) door: Admission,
     pub(crate) rivals: Rivals,
 }

@@ -38,7 +38,7 @@ pub(crate) struct Update<'a> {
 
 /// Who is to hear of it.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Told {
+pub(crate) enum Audience {
     Nobody,
     /// Everybody, as it rides on other messages.
     Riding(Rumor),
@@ -103,25 +103,25 @@ impl<'a> Update<'a> {
     }
 
     /// News is told on at once, and records are not.
-    fn pushed(&self) -> Told {
+    fn pushed(&self) -> Audience {
         match self.delivery {
-            Delivery::News => Told::Pushed(self.rumor()),
-            Delivery::Record => Told::Nobody,
+            Delivery::News => Audience::Pushed(self.rumor()),
+            Delivery::Record => Audience::Nobody,
         }
     }
 }
 
 /// Takes what is said of a member that is not this node.
-pub(crate) fn apply(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Told {
+pub(crate) fn apply(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
     let known = members.get(update.about().node);
     let change = merge(known.map(Member::belief), update.belief);
     match change {
-        Change::Nothing => Told::Nobody,
-        Change::Disputed => Told::Disputed,
+        Change::Nothing => Audience::Nobody,
+        Change::Disputed => Audience::Disputed,
         Change::Joins | Change::Renews | Change::Refutes => take_alive(members, ctx, update),
         Change::Suspected | Change::Returns => {
             take_suspect(members, ctx, update, change == Change::Returns);
-            Told::Pushed(update.rumor())
+            Audience::Pushed(update.rumor())
         }
         Change::Confirmed => {
             let (now, grace) = (ctx.now, ctx.shared.config.period);
@@ -129,9 +129,9 @@ pub(crate) fn apply(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_
             let is_news =
                 suspicion.is_some_and(|it| it.speak_out() | it.confirm(now, update.by, grace));
             if is_news {
-                Told::Pushed(update.rumor())
+                Audience::Pushed(update.rumor())
             } else {
-                Told::Nobody
+                Audience::Nobody
             }
         }
         Change::Unfounded => look_for(members, update),
@@ -147,7 +147,7 @@ pub(crate) fn apply(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_
 /// Suspects a member and tells nobody: it may well be this node that cannot hear. An ack
 /// ends it.
 pub(crate) fn suspect_quietly(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor, me: NodeId) {
-    let known = members.living_life(actor);
+    let known = members.living_actor(actor);
     let Some(member) = known.filter(|member| member.state == State::Alive) else {
         return;
     };
@@ -165,7 +165,7 @@ pub(crate) fn suspect_quietly(members: &mut Members, ctx: &mut Ctx<'_>, actor: A
 /// This member lives: if it is suspected quietly, that is over.
 pub(crate) fn lift(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
     let is_quiet = members.suspicions().is_quiet(actor.node);
-    let known = members.living_life(actor).filter(|_| is_quiet);
+    let known = members.living_actor(actor).filter(|_| is_quiet);
     let Some(member) = known else {
         return;
     };
@@ -179,7 +179,7 @@ pub(crate) fn lift(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
 }
 
 /// It lives: it comes, comes back, refutes, or says something new of itself.
-fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Told {
+fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
     let about = update.about();
     let known = members.get(about.node);
     let living = known.filter(|member| member.state.is_living());
@@ -193,7 +193,7 @@ fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> 
     let is_below = about.epoch < members.floor(about.node);
     let Some(profile) = believable.filter(|said| stays(said) && !is_crowded && !is_below) else {
         ctx.shared.counters.rumors_refused += 1;
-        return Told::Nobody;
+        return Audience::Nobody;
     };
     let since = match &before {
         Some(before) if before.state == State::Alive => before.since,
@@ -227,10 +227,10 @@ fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> 
         news: News::Alive(profile),
     };
     match update.delivery {
-        Delivery::Record => Told::Nobody,
-        Delivery::News if refutes => Told::PushedFirst(rumor),
-        Delivery::News if is_urgent => Told::Pushed(rumor),
-        Delivery::News => Told::Riding(rumor),
+        Delivery::Record => Audience::Nobody,
+        Delivery::News if refutes => Audience::PushedFirst(rumor),
+        Delivery::News if is_urgent => Audience::Pushed(rumor),
+        Delivery::News => Audience::Riding(rumor),
     }
 }
 
@@ -258,28 +258,28 @@ fn take_suspect(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>, r
 }
 
 /// A death without a suspicion: this node asks the member itself, and next.
-fn look_for(members: &mut Members, update: &Update<'_>) -> Told {
+fn look_for(members: &mut Members, update: &Update<'_>) -> Audience {
     let node = update.about().node;
     members.hasten(node);
     match members.get(node) {
         // It never said so itself. Whoever believes it may look for the member
         // elsewhere, so that it would not hear of it.
         Some(member) if update.belief.incarnation > member.incarnation => {
-            Told::Itself(member.addr, update.rumor())
+            Audience::Itself(member.addr, update.rumor())
         }
-        _ => Told::Nobody,
+        _ => Audience::Nobody,
     }
 }
 
-fn take_dead(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Told {
+fn take_dead(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
     let about = update.about();
     let (now, grace) = (ctx.now, ctx.shared.config.period);
-    let is_this_life = members.get(about.node).is_some_and(|it| it.actor == about);
-    if is_this_life
+    let is_this_actor = members.get(about.node).is_some_and(|it| it.actor == about);
+    if is_this_actor
         && let Some(suspicion) = members.suspicions_mut().of(about.node)
         && !suspicion.condemn(now, grace)
     {
-        return Told::Nobody;
+        return Audience::Nobody;
     }
     let died = bury(members, ctx, update);
     ctx.out.extend(died.map(Output::Died));

@@ -115,7 +115,7 @@ mod tests {
 
     /// What follows from `said` of a life that is known as `known`, if it is said of an
     /// earlier incarnation, the same, and a later one.
-    fn of_one_life(said: State, known: State) -> [Change; 3] {
+    fn of_one_actor(said: State, known: State) -> [Change; 3] {
         [4, 5, 6].map(|incarnation| merge(Some(belief(7, 5, known)), belief(7, incarnation, said)))
     }
 
@@ -142,44 +142,47 @@ mod tests {
     #[test]
     fn alive() {
         use Change::{Disputed, Joins, Nothing, Refutes, Renews};
-        assert_eq!(of_one_life(Alive, Alive), [Nothing, Nothing, Renews]);
-        assert_eq!(of_one_life(Alive, Suspect), [Nothing, Nothing, Refutes]);
-        assert_eq!(of_one_life(Alive, Dead), [Nothing, Disputed, Joins]);
+        assert_eq!(of_one_actor(Alive, Alive), [Nothing, Nothing, Renews]);
+        assert_eq!(of_one_actor(Alive, Suspect), [Nothing, Nothing, Refutes]);
+        assert_eq!(of_one_actor(Alive, Dead), [Nothing, Disputed, Joins]);
     }
 
     #[test]
     fn suspect() {
         use Change::{Confirmed, Nothing, Returns, Suspected};
-        assert_eq!(of_one_life(Suspect, Alive), [Nothing, Suspected, Suspected]);
         assert_eq!(
-            of_one_life(Suspect, Suspect),
+            of_one_actor(Suspect, Alive),
+            [Nothing, Suspected, Suspected]
+        );
+        assert_eq!(
+            of_one_actor(Suspect, Suspect),
             [Nothing, Confirmed, Suspected]
         );
-        assert_eq!(of_one_life(Suspect, Dead), [Nothing, Nothing, Returns]);
+        assert_eq!(of_one_actor(Suspect, Dead), [Nothing, Nothing, Returns]);
     }
 
     #[test]
     fn dead() {
         use Change::{Dies, Nothing, Unfounded};
-        assert_eq!(of_one_life(Dead, Alive), [Nothing, Unfounded, Unfounded]);
-        assert_eq!(of_one_life(Dead, Suspect), [Nothing, Dies, Dies]);
-        assert_eq!(of_one_life(Dead, Dead), [Nothing, Nothing, Dies]);
+        assert_eq!(of_one_actor(Dead, Alive), [Nothing, Unfounded, Unfounded]);
+        assert_eq!(of_one_actor(Dead, Suspect), [Nothing, Dies, Dies]);
+        assert_eq!(of_one_actor(Dead, Dead), [Nothing, Nothing, Dies]);
     }
 
     #[test]
     fn a_goodbye_is_final_whatever_the_incarnation() {
         for other in [Alive, Suspect, Dead] {
-            assert_eq!(of_one_life(Left, other), [Change::Leaves; 3]);
-            assert_eq!(of_one_life(other, Left), [Change::Nothing; 3]);
+            assert_eq!(of_one_actor(Left, other), [Change::Leaves; 3]);
+            assert_eq!(of_one_actor(other, Left), [Change::Nothing; 3]);
         }
-        assert_eq!(of_one_life(Left, Left), [Change::Nothing; 3]);
+        assert_eq!(of_one_actor(Left, Left), [Change::Nothing; 3]);
     }
 
     /// Of one life.
     #[test]
     fn nobody_dies_who_was_not_suspected() {
         for said in ALL {
-            assert!(!of_one_life(said, Alive).contains(&Change::Dies));
+            assert!(!of_one_actor(said, Alive).contains(&Change::Dies));
         }
     }
 }

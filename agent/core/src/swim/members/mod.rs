@@ -20,7 +20,7 @@ use self::member::{Member, State};
 use self::order::PingOrder;
 use self::suspicion::Suspicions;
 use self::turns::ahead;
-pub(crate) use self::view::{PARTS, View};
+pub(crate) use self::view::{PARTS, ViewDigest};
 use super::limits::{FLOORS, REMEMBERED};
 use crate::node_map::NodeMap;
 use crate::rng::Rng;
@@ -38,7 +38,7 @@ pub(crate) struct Members {
     living: NodeMap<()>,
     order: PingOrder,
     /// Of the living and of this node itself.
-    view: View,
+    view: ViewDigest,
     /// Least epoch of a node's next life, for those whose last was forgotten.
     floors: BTreeMap<NodeId, u64>,
 }
@@ -53,7 +53,7 @@ impl Members {
             dead: BTreeSet::new(),
             living: NodeMap::new(),
             order: PingOrder::default(),
-            view: View::default(),
+            view: ViewDigest::default(),
             floors: BTreeMap::new(),
         };
         members.view.toggle(me, incarnation);
@@ -75,7 +75,7 @@ impl Members {
     }
 
     /// This member, if it lives in that very life.
-    pub(crate) fn living_life(&self, actor: Actor) -> Option<&Member> {
+    pub(crate) fn living_actor(&self, actor: Actor) -> Option<&Member> {
         let known = self.get(actor.node);
         known.filter(|member| member.actor == actor && member.state.is_living())
     }
@@ -91,7 +91,7 @@ impl Members {
     }
 
     /// Who lives, this node among them, as digests.
-    pub(crate) const fn view(&self) -> &View {
+    pub(crate) const fn view(&self) -> &ViewDigest {
         &self.view
     }
 

@@ -9,9 +9,9 @@ pub(crate) const PARTS: usize = 16;
 
 /// A digest of each part. The order in which members came does not matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct View([u32; PARTS]);
+pub(crate) struct ViewDigest([u32; PARTS]);
 
-impl View {
+impl ViewDigest {
     /// The digests that another member sent.
     pub(crate) const fn of(parts: [u32; PARTS]) -> Self {
         Self(parts)

@@ -25,7 +25,7 @@ fn datagram(from: usize, to: usize, sender: Actor, body: Body) -> Datagram {
     }
 }
 
-fn stranger() -> Actor {
+fn non_member() -> Actor {
     Actor {
         node: NodeId(77),
         epoch: 1,
@@ -39,8 +39,8 @@ fn answers(world: &mut World, datagram: Datagram) -> Vec<Datagram> {
     world.inject(datagram, Duration::ZERO);
     world.run(Duration::from_millis(1));
     let record = world.record.take().expect("it was asked for");
-    let to_stranger = |datagram: &Datagram| datagram.to == addr_of(99);
-    record.into_iter().filter(to_stranger).collect()
+    let to_non_member = |datagram: &Datagram| datagram.to == addr_of(99);
+    record.into_iter().filter(to_non_member).collect()
 }
 
 #[test]
@@ -62,10 +62,10 @@ fn a_stranger_gets_a_token_no_larger_than_its_question_and_nothing_else() {
         asked: true,
     };
     for body in [ping, view, forged, Body::News, Body::Roster] {
-        let sent = answers(&mut world, datagram(99, 0, stranger(), body));
+        let sent = answers(&mut world, datagram(99, 0, non_member(), body));
         assert_eq!(sent, []);
     }
-    let ask = datagram(99, 0, stranger(), Body::JoinAsk { nonce: 5 });
+    let ask = datagram(99, 0, non_member(), Body::JoinAsk { nonce: 5 });
     let length = ask.body.len();
     let sent = answers(&mut world, ask);
     assert_eq!(sent.len(), 1);
@@ -76,7 +76,7 @@ fn a_stranger_gets_a_token_no_larger_than_its_question_and_nothing_else() {
 #[test]
 fn a_token_is_good_for_its_address_alone() {
     let mut world = World::settled(3, 1);
-    let ask = datagram(99, 0, stranger(), Body::JoinAsk { nonce: 5 });
+    let ask = datagram(99, 0, non_member(), Body::JoinAsk { nonce: 5 });
     let sent = answers(&mut world, ask);
     let buffer = FrameBuf::copied(&sent[0].body);
     let packet = access(buffer.as_slice()).expect("our own");
@@ -93,7 +93,7 @@ fn a_token_is_good_for_its_address_alone() {
     };
     // The introduction is missing, so both fail; the counter tells that the
     // address was looked at before anything else.
-    let elsewhere = datagram(98, 0, stranger(), join);
+    let elsewhere = datagram(98, 0, non_member(), join);
     world.inject(elsewhere, Duration::ZERO);
     world.run(Duration::from_millis(1));
     assert_eq!(world.swim(0).counters().bad_joins, 1);

@@ -5,7 +5,7 @@ use core::time::Duration;
 use watchfire_wire::NodeId;
 
 use super::world::{World, addr_of, profile};
-use crate::swim::{Output, State, Swim, SwimConfig};
+use crate::swim::{Membership, Output, State, SwimConfig};
 
 #[test]
 fn a_pop_forms_within_seconds() {
@@ -124,7 +124,7 @@ fn who_starts_below_a_goodbye_that_others_heard_rises_above_it() {
     // One half sees it come and leave, the other sees an earlier epoch of it.
     world.start(4, 5_000);
     world.run(Duration::from_secs(3));
-    world.with(4, Swim::leave);
+    world.with(4, Membership::leave);
     world.run(Duration::from_secs(1));
     world.crash(4);
     world.nodes[4].group = 1;
@@ -189,11 +189,11 @@ fn a_copy_of_a_machine_that_is_started_again_and_again_drives_nobody_out() {
     // It knows the one whose copy it is, and no other.
     world.seeds = vec![addr_of(4)];
     let copy = world.add("n4", addr_of(50), 5_000);
-    for life in 1..20 {
+    for start in 1..20 {
         world.run(Duration::from_millis(300));
         world.crash(copy);
         world.run(Duration::from_millis(500));
-        world.start(copy, 5_000 + life);
+        world.start(copy, 5_000 + start);
     }
     world.run(Duration::from_secs(20));
     let conflicts = world.said(|o| matches!(o, Output::Conflict { .. }));

@@ -10,7 +10,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::world::{addr_of, profile};
 use crate::rng::Rng;
-use crate::swim::{Output, State, Swim, SwimConfig};
+use crate::swim::{Membership, Output, State, SwimConfig};
 
 fn me() -> Actor {
     Actor {
@@ -20,11 +20,11 @@ fn me() -> Actor {
     }
 }
 
-fn swim() -> Swim {
+fn swim() -> Membership {
     let seeds = Vec::new();
     let rng = Rng::from_seed([1; 32]);
     let me_profile = profile("me", addr_of(0));
-    Swim::new(
+    Membership::new(
         SwimConfig::default(),
         me(),
         me_profile,
@@ -56,7 +56,7 @@ fn rumor() -> impl Strategy<Value = Rumor> {
     )
 }
 
-fn hear(swim: &mut Swim, now: Time, rumors: &[Rumor]) -> Vec<Output> {
+fn hear(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Output> {
     let mut out = Vec::new();
     for rumors in rumors.chunks(4) {
         let packet = Packet {
@@ -87,7 +87,7 @@ fn in_any_order() -> impl Strategy<Value = Rumor> {
 
 /// Lives introduce themselves before anything else is heard of them; then the
 /// order of the rest must not matter.
-fn introduced(swim: &mut Swim, rumors: &[Rumor]) {
+fn introduced(swim: &mut Membership, rumors: &[Rumor]) {
     let mut lives: Vec<Rumor> = Vec::new();
     for rumor in rumors {
         let name = ["a", "b", "c"]
@@ -105,7 +105,7 @@ fn introduced(swim: &mut Swim, rumors: &[Rumor]) {
     hear(swim, Time::from_millis(2), &lives);
 }
 
-fn beliefs(swim: &Swim) -> Vec<(Actor, u32, State)> {
+fn beliefs(swim: &Membership) -> Vec<(Actor, u32, State)> {
     swim.members()
         .map(|member| {
             // Which incarnation of a life was the last does not matter once it

@@ -15,7 +15,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Budget;
 use crate::rng::Rng;
-use crate::swim::{Output, State, Swim, SwimConfig};
+use crate::swim::{Membership, Output, State, SwimConfig};
 
 /// One way through the network.
 pub(crate) const ONE_WAY: Duration = Duration::from_micros(100);
@@ -31,7 +31,7 @@ pub(crate) struct Datagram {
 }
 
 pub(crate) struct Node {
-    pub(crate) swim: Option<Swim>,
+    pub(crate) swim: Option<Membership>,
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) group: u8,
@@ -149,7 +149,7 @@ impl World {
         let seeds = self.seeds.clone();
         let rng = self.rng.split();
         let config = self.config.clone();
-        let swim = Swim::new(config, me, profile(&name, addr), seeds, self.now, rng);
+        let swim = Membership::new(config, me, profile(&name, addr), seeds, self.now, rng);
         self.nodes[index].swim = Some(swim);
         self.at.insert(addr, index);
         self.ticks.push(Reverse((self.now, index)));
@@ -161,7 +161,7 @@ impl World {
         actor
     }
 
-    pub(crate) fn swim(&self, index: usize) -> &Swim {
+    pub(crate) fn swim(&self, index: usize) -> &Membership {
         self.nodes[index].swim.as_ref().expect("it runs")
     }
 
@@ -169,7 +169,7 @@ impl World {
     pub(crate) fn with(
         &mut self,
         index: usize,
-        act: impl FnOnce(&mut Swim, Time, &mut Vec<Output>),
+        act: impl FnOnce(&mut Membership, Time, &mut Vec<Output>),
     ) {
         let mut act = Some(act);
         self.act(index, &mut |swim, now, out| {
@@ -179,7 +179,7 @@ impl World {
         });
     }
 
-    fn act(&mut self, index: usize, act: &mut dyn FnMut(&mut Swim, Time, &mut Vec<Output>)) {
+    fn act(&mut self, index: usize, act: &mut dyn FnMut(&mut Membership, Time, &mut Vec<Output>)) {
         let mut out = Vec::new();
         let now = self.now;
         let node = &mut self.nodes[index];

@@ -7,8 +7,10 @@ fn checks_of(text: &str) -> (String, Vec<String>) {
     let set = load_text(text).unwrap();
     let checks = &set.origins.names["a"];
     let combine = match checks {
-        Checks::One(_) => String::new(),
-        Checks::Several(several) => format!("{}: {}", several.combine, several.called.join(", ")),
+        OriginChecks::One(_) => String::new(),
+        OriginChecks::Several(several) => {
+            format!("{}: {}", several.combine, several.called.join(", "))
+        }
     };
     let specs = checks.ids().iter();
     let specs = specs.map(|id| set.origins.checks[id].to_string());

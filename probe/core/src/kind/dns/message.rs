@@ -39,9 +39,9 @@ pub(super) const RCODES: [(&str, u8); 6] = [
 
 /// A name in lower case, each label after its length.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Name(pub(super) Vec<u8>);
+pub(super) struct DnsName(pub(super) Vec<u8>);
 
-impl Name {
+impl DnsName {
     /// Reads what people write; nothing if no question can be about it.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut name = Vec::new();
@@ -123,7 +123,7 @@ impl Name {
 }
 
 /// A question with the id that its answer has.
-pub(super) fn question(id: u16, name: &Name, record_type: u16) -> Vec<u8> {
+pub(super) fn question(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
     let mut message = id.to_be_bytes().to_vec();
     // A query that wishes for recursion, as resolvers expect it; one question.
     message.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
@@ -155,15 +155,15 @@ pub(super) struct Message {
     pub(super) is_cut: bool,
     pub(super) rcode: u8,
     /// Name and type.
-    pub(super) asked: Option<(Name, u16)>,
+    pub(super) asked: Option<(DnsName, u16)>,
     /// The answers, as far as they were looked at.
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<DnsRecord>,
 }
 
 /// A record of an answer.
 #[derive(Debug)]
-pub(super) struct Record {
-    owner: Name,
+pub(super) struct DnsRecord {
+    owner: DnsName,
     record_type: u16,
     /// As people write it; nothing for a type that is not asked for.
     pub(super) data: Option<String>,
@@ -179,7 +179,7 @@ impl Message {
         let asked = match questions {
             0 => None,
             1 => {
-                let name = Name::read(bytes, &mut at)?;
+                let name = DnsName::read(bytes, &mut at)?;
                 let (record_type, class) = (take(bytes, &mut at)?, take(bytes, &mut at)?);
                 (class == INTERNET).then_some((name, record_type))
             }
@@ -188,7 +188,7 @@ impl Message {
         let is_cut = flags & 0x0200 != 0;
         let mut records = Vec::new();
         for _ in 0..usize::from(answers).min(DNS_RECORDS) {
-            match Record::read(bytes, &mut at) {
+            match DnsRecord::read(bytes, &mut at) {
                 Some(record) => records.push(record),
                 None if is_cut => break,
                 None => return None,
@@ -207,12 +207,12 @@ impl Message {
 
     /// What the records of this type say of a name, aliases followed. What is said of
     /// other names is no answer.
-    pub(super) fn data_of(&self, name: &Name, record_type: u16) -> Vec<&str> {
+    pub(super) fn data_of(&self, name: &DnsName, record_type: u16) -> Vec<&str> {
         let mut name = name;
         let mut aliases = Vec::new();
         // Each step is a record of its own, so that a ring of aliases ends.
         for _ in 0..self.records.len() {
-            let of_name = |record: &&Record| record.owner == *name;
+            let of_name = |record: &&DnsRecord| record.owner == *name;
             let found = self.records.iter().filter(of_name);
             let data: Vec<&str> = found
                 .filter(|record| record.record_type == record_type)
@@ -221,9 +221,9 @@ impl Message {
             if !data.is_empty() {
                 return data;
             }
-            let is_alias = |record: &&Record| of_name(record) && record.record_type == CNAME;
+            let is_alias = |record: &&DnsRecord| of_name(record) && record.record_type == CNAME;
             let alias = self.records.iter().find(is_alias);
-            let Some(next) = alias.and_then(|it| Name::parse(it.data.as_deref()?)) else {
+            let Some(next) = alias.and_then(|it| DnsName::parse(it.data.as_deref()?)) else {
                 break;
             };
             aliases.push(next);
@@ -257,9 +257,9 @@ impl Message {
     }
 }
 
-impl Record {
+impl DnsRecord {
     fn read(message: &[u8], at: &mut usize) -> Option<Self> {
-        let owner = Name::read(message, at)?;
+        let owner = DnsName::read(message, at)?;
         let (record_type, class) = (take(message, at)?, take(message, at)?);
         // The time to live.
         *at += 4;
@@ -289,7 +289,7 @@ fn take(message: &[u8], at: &mut usize) -> Option<u16> {
 
 /// A record's data, from `at` to the end of `message`, as people write it.
 fn data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
-    let name = |at: &mut usize| Some(Name::read(message, at)?.text());
+    let name = |at: &mut usize| Some(DnsName::read(message, at)?.text());
     let rest = &message[at..];
     match TYPES.iter().find(|(_, code)| *code == record_type)?.0 {
         "A" => Some(Ipv4Addr::from(<[u8; 4]>::try_from(rest).ok()?).to_string()),

@@ -12,17 +12,17 @@ use core::net::SocketAddr;
 
 use watchfire_wire::{Reason, Unmeasured};
 
-use self::message::{Message, Name, RCODES, TYPES};
+use self::message::{DnsName, Message, RCODES, TYPES};
 use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
 use crate::check::encoding::Canonical;
-use crate::keys::{self, KeyError, Keys, Value};
+use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;
 
 /// What is asked, and what is to be answered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    query: Name,
+    query: DnsName,
     record_type: u16,
     rcode: u8,
     /// Each must be among the answers.
@@ -36,7 +36,7 @@ impl CheckKind for Spec {
         &[&["query", "query_type", "rcode", "expect_answer"]];
     const CARRIES_BYTES: bool = false;
     const PORT: Option<u16> = Some(53);
-    type Exchange = Asking;
+    type Exchange = DnsExchange;
 
     fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let hint = "write the name that is asked for, like query = \"example.com\", or \".\" for \
@@ -45,7 +45,7 @@ impl CheckKind for Spec {
         if text.is_empty() {
             return Err(KeyError::new("kind", "there is nothing to ask for", hint));
         }
-        let query = Name::parse(&text).ok_or_else(|| {
+        let query = DnsName::parse(&text).ok_or_else(|| {
             KeyError::new("query", format!("\"{text}\" is no name of the DNS"), hint)
         })?;
         let record_type = keys::word(keys, "query_type", &TYPES)?.unwrap_or(TYPES[0].1);
@@ -82,9 +82,9 @@ impl CheckKind for Spec {
         Transport::Udp
     }
 
-    fn begin(&self, fresh: Fresh) -> Asking {
+    fn begin(&self, fresh: Fresh) -> DnsExchange {
         let id = fresh.nonce as u16;
-        Asking {
+        DnsExchange {
             id,
             next_id: (fresh.nonce >> 16) as u16,
             question: message::question(id, &self.query, self.record_type).into(),
@@ -118,11 +118,11 @@ fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyErro
     };
     let list = match keys.take("expect_answer") {
         None => return Ok(Vec::new()),
-        Some(Value::List(list)) => list,
+        Some(KeyValue::List(list)) => list,
         Some(one) => vec![one],
     };
     let read = list.into_iter().map(|value| {
-        let Value::Text(text) = value else {
+        let KeyValue::Text(text) = value else {
             return Err(error("an expected answer is no text".to_owned()));
         };
         let expected = message::expected(record_type, &text);
@@ -133,7 +133,7 @@ fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyErro
 
 /// One question.
 #[derive(Debug)]
-pub(crate) struct Asking {
+pub(crate) struct DnsExchange {
     id: u16,
     /// Of the question with more room, so that a late answer to the first is none to it.
     next_id: u16,
@@ -147,7 +147,7 @@ pub(crate) struct Asking {
     heard_else: bool,
 }
 
-impl Asking {
+impl DnsExchange {
     /// The message that answers the question. One that reports an error may leave the
     /// question out, for the server may not have understood it.
     fn answer(&self, spec: &Spec, datagram: &[u8]) -> Option<Message> {
@@ -160,7 +160,7 @@ impl Asking {
     }
 }
 
-impl Exchange for Asking {
+impl Exchange for DnsExchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {

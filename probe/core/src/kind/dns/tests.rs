@@ -8,14 +8,14 @@ fn spec(record_type: &str, answers: &[&str]) -> Spec {
     let code = code.unwrap().1;
     let expected = |text: &&str| message::expected(code, text).unwrap();
     Spec {
-        query: Name::parse("Shop.Example.").unwrap(),
+        query: DnsName::parse("Shop.Example.").unwrap(),
         record_type: code,
         rcode: 0,
         answers: answers.iter().map(expected).collect(),
     }
 }
 
-fn ask(spec: &Spec) -> Asking {
+fn ask(spec: &Spec) -> DnsExchange {
     spec.begin(Fresh {
         nonce: 0x5678_1234,
         v6: false,
@@ -179,18 +179,18 @@ fn pointers_lead_backwards_and_not_for_ever() {
     }
     let came = answer(&spec, 0, &[(ASKED, 2, &chain)]);
     let mut at = came.len() - 2;
-    assert_eq!(Name::read(&came, &mut at), None, "too many jumps");
+    assert_eq!(DnsName::read(&came, &mut at), None, "too many jumps");
     let mut at = usize::from(start) + 3;
-    assert_eq!(Name::read(&came, &mut at).unwrap().text(), "a");
+    assert_eq!(DnsName::read(&came, &mut at).unwrap().text(), "a");
 }
 
 #[test]
 fn names_that_cannot_be_asked_for_are_refused() {
-    assert_eq!(Name::parse(".").unwrap().text(), ".");
-    assert_eq!(Name::parse("_sip._udp.A").unwrap().text(), "_sip._udp.a");
+    assert_eq!(DnsName::parse(".").unwrap().text(), ".");
+    assert_eq!(DnsName::parse("_sip._udp.A").unwrap().text(), "_sip._udp.a");
     let long = "a.".repeat(128);
     for bad in ["a..b", "..", "a b", "\u{e4}", &"a".repeat(64), &long] {
-        assert_eq!(Name::parse(bad), None, "{bad}");
+        assert_eq!(DnsName::parse(bad), None, "{bad}");
     }
 }
 

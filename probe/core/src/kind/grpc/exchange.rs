@@ -3,7 +3,7 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Client, Hears, Progress};
+use crate::http2::{Hears, Http2Client, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
 use crate::kind::http::is_late;
 use crate::limits::GRPC_MESSAGE_BYTES;
@@ -11,11 +11,11 @@ use crate::limits::GRPC_MESSAGE_BYTES;
 /// A probe of a gRPC service. It is in a box: what it sends of its own must stay where
 /// it is while it is being sent.
 #[derive(Debug)]
-pub(crate) struct Asked(Box<State>);
+pub(crate) struct GrpcExchange(Box<State>);
 
 #[derive(Debug)]
 struct State {
-    client: Client,
+    client: Http2Client,
     heard: Heard,
 }
 
@@ -33,16 +33,16 @@ struct Heard {
     message: Vec<u8>,
 }
 
-impl Asked {
+impl GrpcExchange {
     pub(super) fn new(body_sent: usize) -> Self {
         Self(Box::new(State {
-            client: Client::new(false, body_sent),
+            client: Http2Client::new(false, body_sent),
             heard: Heard::default(),
         }))
     }
 }
 
-impl Exchange for Asked {
+impl Exchange for GrpcExchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {
@@ -53,13 +53,13 @@ impl Exchange for Asked {
     fn receive(&mut self, _spec: &Spec, bytes: &[u8]) -> Next {
         let State { client, heard } = &mut *self.0;
         match client.feed(bytes, heard) {
-            Progress::More if client.has_to_send() => Next::Send,
-            Progress::More => Next::More,
-            Progress::Done => match heard.judge() {
+            StreamProgress::More if client.has_to_send() => Next::Send,
+            StreamProgress::More => Next::More,
+            StreamProgress::Done => match heard.judge() {
                 Ok(()) => Next::Pass { keep: false },
                 Err(reason) => Next::Fail(reason),
             },
-            Progress::Failed(reason) => Next::Fail(reason),
+            StreamProgress::Failed(reason) => Next::Fail(reason),
         }
     }
 

@@ -9,7 +9,7 @@ mod tests;
 use core::fmt;
 use core::net::SocketAddr;
 
-pub(crate) use exchange::Asked;
+pub(crate) use exchange::GrpcExchange;
 pub use spec::Spec;
 
 use super::contract::{CheckKind, Fresh, Transport};
@@ -18,7 +18,7 @@ use super::http::{
     host_of, read_close, read_headers, validate_headers, validate_host, without_port,
 };
 use crate::check::encoding::Canonical;
-use crate::http2::{self, Request};
+use crate::http2::{self, Http2Request};
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::GRPC_SERVICE_BYTES;
 use crate::stream::TlsSpec;
@@ -37,7 +37,7 @@ impl CheckKind for Spec {
     ]];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
     const HAS_HEADS: bool = true;
-    type Exchange = Asked;
+    type Exchange = GrpcExchange;
 
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self {
@@ -99,7 +99,7 @@ impl CheckKind for Spec {
     }
 
     fn prepare(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
-        let request = Request {
+        let request = Http2Request {
             method: "POST",
             tls,
             path: "/grpc.health.v1.Health/Check",
@@ -112,8 +112,8 @@ impl CheckKind for Spec {
         request.build()
     }
 
-    fn begin(&self, _fresh: Fresh) -> Asked {
-        Asked::new(self.message().len())
+    fn begin(&self, _fresh: Fresh) -> GrpcExchange {
+        GrpcExchange::new(self.message().len())
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

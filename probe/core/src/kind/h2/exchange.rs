@@ -3,20 +3,20 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Client, Hears, Progress};
+use crate::http2::{Hears, Http2Client, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
-use crate::kind::http::{self, Expected, Method, Plain, Seen, Wanted};
+use crate::kind::http::{self, Expected, HeadMatches, Method, Plain, Wanted};
 
 /// A probe of an HTTP/2 check. It is in a box: what it sends of its own must stay where
 /// it is while it is being sent.
 #[derive(Debug)]
-pub(crate) struct Answered(Box<State>);
+pub(crate) struct H2Exchange(Box<State>);
 
 #[derive(Debug)]
 struct State {
-    client: Client,
+    client: Http2Client,
     /// What was seen of the head, where the check looks at it.
-    seen: Option<Box<Seen>>,
+    seen: Option<Box<HeadMatches>>,
     body: Body,
 }
 
@@ -31,13 +31,13 @@ struct Body {
     enough: u64,
 }
 
-impl Answered {
+impl H2Exchange {
     pub(super) fn new(spec: &http::Spec) -> Self {
         let (keep, enough) = spec.reads();
         let body_sent = spec.extra.as_ref().map_or(0, |extra| extra.body.len());
         Self(Box::new(State {
-            client: Client::new(spec.method == Method::Head, body_sent),
-            seen: Seen::of(spec),
+            client: Http2Client::new(spec.method == Method::Head, body_sent),
+            seen: HeadMatches::of(spec),
             body: Body {
                 kept: Vec::new(),
                 keep,
@@ -48,7 +48,7 @@ impl Answered {
     }
 }
 
-impl Exchange for Answered {
+impl Exchange for H2Exchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {
@@ -70,11 +70,13 @@ impl Exchange for Answered {
             }
         };
         match progress {
-            Progress::More if client.has_to_send() => Next::Send,
-            Progress::More => Next::More,
-            Progress::Done if spec.content_holds(&self.0.body.kept) => Next::Pass { keep: false },
-            Progress::Done => Next::Fail(Reason::BadContent),
-            Progress::Failed(reason) => Next::Fail(reason),
+            StreamProgress::More if client.has_to_send() => Next::Send,
+            StreamProgress::More => Next::More,
+            StreamProgress::Done if spec.content_holds(&self.0.body.kept) => {
+                Next::Pass { keep: false }
+            }
+            StreamProgress::Done => Next::Fail(Reason::BadContent),
+            StreamProgress::Failed(reason) => Next::Fail(reason),
         }
     }
 

@@ -8,14 +8,14 @@ mod spec;
 use core::fmt;
 use core::net::SocketAddr;
 
-pub(crate) use exchange::Answered;
+pub(crate) use exchange::H2Exchange;
 pub use spec::Spec;
 
 use super::contract::{CheckKind, Fresh, Transport};
 use super::http::{self, EXTRA_KEYS, OWN_KEYS, REQUEST_KEYS};
 use crate::check::encoding::Canonical;
-use crate::http2::{self, Request};
-use crate::keys::{KeyError, Keys, Value};
+use crate::http2::{self, Http2Request};
+use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;
 use crate::trace::shown;
 
@@ -23,7 +23,7 @@ use crate::trace::shown;
 struct Shared<'a>(&'a mut dyn Keys);
 
 impl Keys for Shared<'_> {
-    fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         (!OWN_KEYS.contains(&key)).then(|| self.0.take(key))?
     }
 }
@@ -34,7 +34,7 @@ impl CheckKind for Spec {
     const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, EXTRA_KEYS];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
     const HAS_HEADS: bool = true;
-    type Exchange = Answered;
+    type Exchange = H2Exchange;
 
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         let http = http::Spec::read(&mut Shared(keys), target)?;
@@ -57,7 +57,7 @@ impl CheckKind for Spec {
     fn prepare(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
         let http = &self.http;
         let body = http.extra.as_ref().map_or("", |extra| &extra.body);
-        let request = Request {
+        let request = Http2Request {
             method: http.method.as_str(),
             tls,
             path: &http.path,
@@ -70,8 +70,8 @@ impl CheckKind for Spec {
         request.build()
     }
 
-    fn begin(&self, _fresh: Fresh) -> Answered {
-        Answered::new(&self.http)
+    fn begin(&self, _fresh: Fresh) -> H2Exchange {
+        H2Exchange::new(&self.http)
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

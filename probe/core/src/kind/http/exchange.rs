@@ -2,25 +2,25 @@
 
 use watchfire_wire::Reason;
 
-use super::judge::{self, Expected, Plain, Seen};
+use super::judge::{self, Expected, HeadMatches, Plain};
 use super::response::{Progress, Response};
 use super::spec::{Method, Spec};
 use crate::kind::contract::{Exchange, Next};
 
 /// A probe of an HTTP check.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct HttpExchange {
     response: Response,
     /// What was seen of the head, where the check looks at it.
-    seen: Option<Box<Seen>>,
+    seen: Option<Box<HeadMatches>>,
 }
 
-impl Answered {
+impl HttpExchange {
     pub(super) fn new(spec: &Spec) -> Self {
         let (keep, enough) = spec.reads();
         Self {
             response: Response::new(matches!(spec.method, Method::Head), keep, enough),
-            seen: Seen::of(spec),
+            seen: HeadMatches::of(spec),
         }
     }
 
@@ -44,7 +44,7 @@ impl Answered {
     }
 }
 
-impl Exchange for Answered {
+impl Exchange for HttpExchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {

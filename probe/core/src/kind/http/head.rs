@@ -31,7 +31,7 @@ pub(super) enum Framing {
 
 /// What a head says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ResponseHead {
     pub(super) status: u16,
     /// The version keeps connections open unless it says otherwise.
     persistent: bool,
@@ -44,21 +44,21 @@ pub(super) struct Head {
 }
 
 /// What a piece of bytes holds.
-pub(super) enum Found {
+pub(super) enum HeadProgress {
     /// A whole head, and how long it is.
-    Whole(Head, usize),
+    Whole(ResponseHead, usize),
     /// One that must be looked at to its end and then parsed with patience.
     Unclear,
 }
 
-impl Head {
+impl ResponseHead {
     /// Looks for a head at the start of `bytes`: nearly always it is whole and
     /// as the grammar wants it.
     ///
     /// # Errors
     ///
     /// What the head says of its body makes no sense, or it is too large.
-    pub(super) fn quick(bytes: &[u8], wanted: &mut impl Wanted) -> Result<Found, Reason> {
+    pub(super) fn quick(bytes: &[u8], wanted: &mut impl Wanted) -> Result<HeadProgress, Reason> {
         let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
         let mut parsed = httparse::Response::new(&mut []);
         let result = httparse::ParserConfig::default().parse_response_with_uninit_headers(
@@ -67,7 +67,7 @@ impl Head {
             &mut headers,
         );
         let Ok(httparse::Status::Complete(length)) = result else {
-            return Ok(Found::Unclear);
+            return Ok(HeadProgress::Unclear);
         };
         let mut head = Self {
             status: parsed.code.unwrap_or(0),
@@ -81,7 +81,7 @@ impl Head {
             head.header(header.name.as_bytes(), header.value)?;
             wanted.header(header.name.as_bytes(), header.value);
         }
-        Ok(Found::Whole(head, length))
+        Ok(HeadProgress::Whole(head, length))
     }
 
     /// Parses a head that `bytes` hold to its last byte, with as much patience
@@ -200,7 +200,7 @@ impl Head {
 const LOWEST: u16 = 100;
 
 /// `HTTP/1.1 200 OK`, with any number of spaces.
-fn status_line(line: &[u8]) -> Option<Head> {
+fn status_line(line: &[u8]) -> Option<ResponseHead> {
     if line.iter().any(|byte| matches!(byte, b'\0' | b'\r')) {
         return None;
     }
@@ -220,10 +220,10 @@ fn status_line(line: &[u8]) -> Option<Head> {
     let status = digits
         .iter()
         .fold(0, |status, digit| status * 10 + u16::from(digit - b'0'));
-    (status >= LOWEST).then_some(Head {
+    (status >= LOWEST).then_some(ResponseHead {
         status,
         persistent,
-        ..Head::default()
+        ..ResponseHead::default()
     })
 }
 
@@ -288,7 +288,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\nX: a\u{1}\u{7f}b\r\n\r\n",
             "HTTP/1.1 200 OK\nX: a\n\n",
         ] {
-            let head = Head::patient(text.as_bytes(), &mut Anything);
+            let head = ResponseHead::patient(text.as_bytes(), &mut Anything);
             assert_eq!(head.map(|head| head.status), Ok(200), "{text:?}");
         }
     }
@@ -315,7 +315,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\nX: a\rb\r\n\r\n",
             "HTTP/1.1 200 OK\r\nX: a\0b\r\n\r\n",
         ] {
-            let head = Head::patient(text.as_bytes(), &mut Anything);
+            let head = ResponseHead::patient(text.as_bytes(), &mut Anything);
             assert_eq!(head, Err(Reason::NotHttp), "{text:?}");
         }
     }
@@ -338,17 +338,17 @@ mod tests {
         for version in ["HTTP/1.1 200 OK\r\n", "HTTP/1.0 204\r\n"] {
             for header in headers {
                 let text = format!("{version}{header}\r\n");
-                let quick = match Head::quick(text.as_bytes(), &mut Anything) {
-                    Ok(Found::Whole(head, length)) => {
+                let quick = match ResponseHead::quick(text.as_bytes(), &mut Anything) {
+                    Ok(HeadProgress::Whole(head, length)) => {
                         assert_eq!(length, text.len());
                         Ok(head)
                     }
-                    Ok(Found::Unclear) => panic!("{text:?} is plain"),
+                    Ok(HeadProgress::Unclear) => panic!("{text:?} is plain"),
                     Err(reason) => Err(reason),
                 };
                 assert_eq!(
                     quick,
-                    Head::patient(text.as_bytes(), &mut Anything),
+                    ResponseHead::patient(text.as_bytes(), &mut Anything),
                     "{text:?}"
                 );
             }

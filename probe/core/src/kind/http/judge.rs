@@ -22,14 +22,14 @@ pub(crate) trait Wanted {
 
 /// What was seen of a head.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct HeadMatches {
     /// Which of the expected headers came; more are never configured.
     expected: u64,
     degraded: bool,
     down_at_once: bool,
 }
 
-impl Seen {
+impl HeadMatches {
     /// What is to be seen of a response, where a check looks at more than its status.
     pub(crate) fn of(spec: &Spec) -> Option<Box<Self>> {
         spec.extra.as_ref().map(|_| Box::default())
@@ -41,7 +41,7 @@ impl Seen {
 }
 
 /// Whether a response that passed shows a sign of trouble.
-pub(crate) fn is_degraded(spec: &Spec, seen: Option<&Seen>, first_byte_us: u32) -> bool {
+pub(crate) fn is_degraded(spec: &Spec, seen: Option<&HeadMatches>, first_byte_us: u32) -> bool {
     let most = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
     is_late(most, first_byte_us) || seen.is_some_and(|seen| seen.degraded)
 }
@@ -72,7 +72,7 @@ impl Wanted for Plain<'_> {
 pub(crate) struct Expected<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) extra: &'a Extra,
-    pub(crate) seen: &'a mut Seen,
+    pub(crate) seen: &'a mut HeadMatches,
 }
 
 impl Wanted for Expected<'_> {
@@ -88,7 +88,7 @@ impl Wanted for Expected<'_> {
     }
 
     fn again(&mut self) {
-        *self.seen = Seen::default();
+        *self.seen = HeadMatches::default();
     }
 
     fn judge(&mut self, status: u16) -> Result<(), Reason> {

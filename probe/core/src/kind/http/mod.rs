@@ -15,12 +15,12 @@ pub mod status;
 use core::fmt;
 use core::net::SocketAddr;
 
-pub(crate) use exchange::Answered;
+pub(crate) use exchange::HttpExchange;
 pub use extra::{Extra, Signs};
 pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close, read_headers, validate_headers};
 pub(crate) use header::is_token;
 pub(crate) use host::{host_of, validate_host, without_port};
-pub(crate) use judge::{Expected, Plain, Seen, Wanted, is_degraded, is_late};
+pub(crate) use judge::{Expected, HeadMatches, Plain, Wanted, is_degraded, is_late};
 pub use rules::{BodyRule, HeaderRule};
 pub use spec::{Method, Spec};
 
@@ -45,7 +45,7 @@ impl CheckKind for Spec {
     const TAG: u8 = 1;
     const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, OWN_KEYS, EXTRA_KEYS];
     const HAS_HEADS: bool = true;
-    type Exchange = Answered;
+    type Exchange = HttpExchange;
 
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         let methods = Method::ALL.map(|method| (method.as_str(), method));
@@ -117,8 +117,8 @@ impl CheckKind for Spec {
         request::build(self, user_agent)
     }
 
-    fn begin(&self, _fresh: Fresh) -> Answered {
-        Answered::new(self)
+    fn begin(&self, _fresh: Fresh) -> HttpExchange {
+        HttpExchange::new(self)
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

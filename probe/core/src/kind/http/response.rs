@@ -6,7 +6,7 @@
 
 use watchfire_wire::Reason;
 
-use super::head::{Found, Framing, Head, START};
+use super::head::{Framing, HeadProgress, ResponseHead, START};
 use super::judge::Wanted;
 use crate::limits::{
     BODY_BYTES, CHUNK_LINE_BYTES, HEAD_BYTES, INTERIM_HEADS, TRAILER_BYTES, TRAILER_LINE_BYTES,
@@ -141,8 +141,8 @@ impl Response {
     fn head(&mut self, rest: &mut &[u8], wanted: &mut impl Wanted) -> Progress {
         // Nearly always the whole head is here in one piece.
         if self.partial.is_empty() && rest.starts_with(START) {
-            match Head::quick(rest, wanted) {
-                Ok(Found::Whole(head, length)) => {
+            match ResponseHead::quick(rest, wanted) {
+                Ok(HeadProgress::Whole(head, length)) => {
                     if length > HEAD_BYTES {
                         return self.fail(Reason::HeadersTooLarge);
                     }
@@ -150,7 +150,7 @@ impl Response {
                     *rest = &rest[length..];
                     return self.after_head(next, rest.is_empty());
                 }
-                Ok(Found::Unclear) => wanted.again(),
+                Ok(HeadProgress::Unclear) => wanted.again(),
                 Err(reason) => return self.fail(reason),
             }
         }
@@ -188,11 +188,11 @@ impl Response {
     /// Parses the head that `partial` holds to its last byte.
     fn whole_head(&mut self, wanted: &mut impl Wanted, last: bool) -> Progress {
         let bytes = core::mem::take(&mut self.partial);
-        let parsed = match Head::quick(&bytes, wanted) {
-            Ok(Found::Whole(head, length)) if length == bytes.len() => Ok(head),
+        let parsed = match ResponseHead::quick(&bytes, wanted) {
+            Ok(HeadProgress::Whole(head, length)) if length == bytes.len() => Ok(head),
             Ok(_) => {
                 wanted.again();
-                Head::patient(&bytes, wanted)
+                ResponseHead::patient(&bytes, wanted)
             }
             Err(reason) => Err(reason),
         };
@@ -201,7 +201,7 @@ impl Response {
     }
 
     /// Judges a parsed head: what state follows it.
-    fn begin(&mut self, head: &Head, wanted: &mut impl Wanted) -> Result<State, Reason> {
+    fn begin(&mut self, head: &ResponseHead, wanted: &mut impl Wanted) -> Result<State, Reason> {
         if head.is_interim() {
             self.interim += 1;
             if self.interim > INTERIM_HEADS {

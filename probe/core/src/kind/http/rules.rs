@@ -3,7 +3,7 @@
 use core::fmt;
 
 use crate::check::encoding::Canonical;
-use crate::keys::{KeyError, Keys, Value};
+use crate::keys::{KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::pattern::Pattern;
 
@@ -37,8 +37,8 @@ impl HeaderRule {
                     \"Server\" = \"~^nginx\" }";
         let entries = match keys.take(key) {
             None => return Ok(Vec::new()),
-            Some(Value::Table(entries)) if entries.len() <= RULES => entries,
-            Some(Value::Table(_)) => {
+            Some(KeyValue::Table(entries)) if entries.len() <= RULES => entries,
+            Some(KeyValue::Table(_)) => {
                 return Err(KeyError::new(
                     key,
                     format!("{key} has more than {RULES} headers"),
@@ -51,8 +51,8 @@ impl HeaderRule {
             .into_iter()
             .map(|(name, value)| {
                 let want = match value {
-                    Value::Flag(true) => Want::Present,
-                    Value::Text(text) => match text.strip_prefix('~') {
+                    KeyValue::Flag(true) => Want::Present,
+                    KeyValue::Text(text) => match text.strip_prefix('~') {
                         Some(pattern) => Want::Matches(Pattern::new(key, pattern)?),
                         None => Want::Equals(text),
                     },
@@ -150,7 +150,7 @@ impl BodyRule {
         let hint = "write a table of JSON pointers, like { \"/status\" = \"ok\" }";
         let places = match keys.take("expect_json") {
             None => Vec::new(),
-            Some(Value::Table(places)) if places.len() <= RULES => places,
+            Some(KeyValue::Table(places)) if places.len() <= RULES => places,
             Some(_) => {
                 let what = format!("expect_json is no table of at most {RULES} places");
                 return Err(KeyError::new("expect_json", what, hint));
@@ -158,10 +158,10 @@ impl BodyRule {
         };
         for (pointer, value) in places {
             let value = match value {
-                Value::Text(text) => serde_json::Value::from(text),
-                Value::Number(number) => serde_json::Value::from(number),
-                Value::Flag(flag) => serde_json::Value::from(flag),
-                Value::List(_) | Value::Table(_) | Value::Other(_) => {
+                KeyValue::Text(text) => serde_json::Value::from(text),
+                KeyValue::Number(number) => serde_json::Value::from(number),
+                KeyValue::Flag(flag) => serde_json::Value::from(flag),
+                KeyValue::List(_) | KeyValue::Table(_) | KeyValue::Other(_) => {
                     let what = format!("expect_json: the value of \"{pointer}\" is not plain");
                     return Err(KeyError::new("expect_json", what, hint));
                 }
@@ -224,26 +224,26 @@ fn contains(body: &[u8], text: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    struct One(&'static str, Option<Value>);
+    struct One(&'static str, Option<KeyValue>);
 
     impl Keys for One {
-        fn take(&mut self, key: &'static str) -> Option<Value> {
+        fn take(&mut self, key: &'static str) -> Option<KeyValue> {
             (key == self.0).then(|| self.1.take()).flatten()
         }
     }
 
-    fn table(entries: &[(&str, Value)]) -> Option<Value> {
+    fn table(entries: &[(&str, KeyValue)]) -> Option<KeyValue> {
         let entries = entries
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()));
-        Some(Value::Table(entries.collect()))
+        Some(KeyValue::Table(entries.collect()))
     }
 
     #[test]
     fn a_header_is_there_or_equals_or_matches() {
-        let text = |text: &str| Value::Text(text.to_owned());
+        let text = |text: &str| KeyValue::Text(text.to_owned());
         let value = table(&[
-            ("X-There", Value::Flag(true)),
+            ("X-There", KeyValue::Flag(true)),
             ("X-Ready", text("yes")),
             ("Server", text("~^nginx/[0-9.]+$")),
         ]);
@@ -254,8 +254,8 @@ mod tests {
         assert!(rules[2].holds(b"server", b"nginx/1.27"));
         assert!(!rules[2].holds(b"server", b"apache"));
         for value in [
-            table(&[("a b", Value::Flag(true))]),
-            table(&[("a", Value::Flag(false))]),
+            table(&[("a b", KeyValue::Flag(true))]),
+            table(&[("a", KeyValue::Flag(false))]),
             table(&[("a", text("~("))]),
             Some(text("a")),
         ] {
@@ -266,9 +266,9 @@ mod tests {
     #[test]
     fn a_body_contains_or_matches_or_is_json() {
         let json = table(&[
-            ("/status", Value::Text("ok".to_owned())),
-            ("/db/0/up", Value::Flag(true)),
-            ("/n", Value::Number(7)),
+            ("/status", KeyValue::Text("ok".to_owned())),
+            ("/db/0/up", KeyValue::Flag(true)),
+            ("/n", KeyValue::Number(7)),
         ]);
         let rules = BodyRule::read(&mut One("expect_json", json)).unwrap();
         let body = br#"{"status": "ok", "db": [{"up": true}], "n": 7}"#;

@@ -27,7 +27,7 @@ impl CheckKind for Spec {
     const KEYS: &'static [&'static [&'static str]] = &[];
     const CARRIES_BYTES: bool = false;
     const PORT: Option<u16> = Some(443);
-    type Exchange = Asking;
+    type Exchange = QuicExchange;
 
     fn read(_keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self)
@@ -39,7 +39,7 @@ impl CheckKind for Spec {
         Transport::Udp
     }
 
-    fn begin(&self, fresh: Fresh) -> Asking {
+    fn begin(&self, fresh: Fresh) -> QuicExchange {
         let nonce = fresh.nonce.to_be_bytes();
         let (destination, source) = nonce.split_at(nonce.len() / 2);
         // A long header: all that every version has in common (RFC 8999).
@@ -50,7 +50,7 @@ impl CheckKind for Spec {
             datagram.extend_from_slice(id);
         }
         datagram.resize(ASKED_BYTES, 0);
-        Asking {
+        QuicExchange {
             datagram: datagram.into(),
             heard_else: false,
         }
@@ -79,7 +79,7 @@ impl CheckKind for Spec {
 
 /// One question for versions.
 #[derive(Debug)]
-pub(crate) struct Asking {
+pub(crate) struct QuicExchange {
     datagram: Box<[u8]>,
     /// Something came that is no answer.
     heard_else: bool,
@@ -113,7 +113,7 @@ impl<'a> Packet<'a> {
     }
 }
 
-impl Asking {
+impl QuicExchange {
     /// Whether this answers the question: it has its ids, each in the other's place, and
     /// names a version that can be spoken (RFC 9000, section 17.2.1).
     fn is_answer(&self, datagram: &[u8]) -> bool {
@@ -131,7 +131,7 @@ impl Asking {
     }
 }
 
-impl Exchange for Asking {
+impl Exchange for QuicExchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {

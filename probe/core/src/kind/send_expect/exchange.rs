@@ -16,7 +16,7 @@ const SCANNED_BYTES: usize = 1_024 * 1_024;
 
 /// A probe by steps.
 #[derive(Debug, Default)]
-pub(crate) struct Talk {
+pub(crate) struct StepsExchange {
     /// The step to take next.
     at: usize,
     /// What came and answered no step yet.
@@ -28,7 +28,7 @@ pub(crate) struct Talk {
     scanned: usize,
 }
 
-impl Talk {
+impl StepsExchange {
     /// Takes steps as far as what was heard allows.
     fn go_on(&mut self, spec: &Spec) -> Next {
         loop {
@@ -67,7 +67,7 @@ impl Talk {
     }
 }
 
-impl Exchange for Talk {
+impl Exchange for StepsExchange {
     type Spec = Spec;
 
     fn connected(&mut self, spec: &Spec) -> Next {
@@ -127,7 +127,7 @@ mod tests {
     /// What comes of these answers, each cut at `cut`; a talk that wants to
     /// send has sent before the next one comes.
     fn talk(spec: &Spec, answers: &[&[u8]], cut: usize) -> Next {
-        let mut talk = Talk::default();
+        let mut talk = StepsExchange::default();
         let mut next = talk.connected(spec);
         for answer in answers {
             let (one, two) = answer.split_at(cut.min(answer.len()));
@@ -168,7 +168,7 @@ mod tests {
     fn bytes_that_drip_cost_little_and_a_slow_greeting_passes() {
         let spec = spec();
         let drip = |bytes: &[u8]| {
-            let mut talk = Talk::default();
+            let mut talk = StepsExchange::default();
             let mut next = talk.connected(&spec);
             let mut taken = 0;
             for byte in bytes {

@@ -8,13 +8,13 @@ mod steps;
 use core::fmt;
 use core::net::SocketAddr;
 
-pub(crate) use exchange::Talk;
+pub(crate) use exchange::StepsExchange;
 pub use steps::Spec;
 pub(crate) use steps::Step;
 
 use super::contract::{CheckKind, Fresh, Transport};
 use crate::check::encoding::Canonical;
-use crate::keys::{self, KeyError, Keys, Value};
+use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;
 
@@ -22,7 +22,7 @@ impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["send-expect", "send-expect-tls"];
     const TAG: u8 = 2;
     const KEYS: &'static [&'static [&'static str]] = &[&["steps", "recipe"]];
-    type Exchange = Talk;
+    type Exchange = StepsExchange;
 
     fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let recipe = keys::word(keys, "recipe", &recipes::ALL)?;
@@ -30,7 +30,7 @@ impl CheckKind for Spec {
         let hint = "write steps = [ ... ], or recipe = \"...\" for one that is ready-made";
         match (recipe, steps) {
             (Some(recipe), None) => Ok(Self { steps: recipe()? }),
-            (None, Some(Value::List(list))) => Ok(Self {
+            (None, Some(KeyValue::List(list))) => Ok(Self {
                 steps: list.into_iter().map(Step::read).collect::<Result<_, _>>()?,
             }),
             (None, Some(_)) => Err(KeyError::new("steps", "steps is no list", hint)),
@@ -94,8 +94,8 @@ impl CheckKind for Spec {
             .into_boxed_slice()
     }
 
-    fn begin(&self, _fresh: Fresh) -> Talk {
-        Talk::default()
+    fn begin(&self, _fresh: Fresh) -> StepsExchange {
+        StepsExchange::default()
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,7 +1,7 @@
 //! The steps themselves: what they are, how they are written, and what answers one.
 
 use crate::check::encoding::Canonical;
-use crate::keys::{KeyError, Value};
+use crate::keys::{KeyError, KeyValue};
 use crate::pattern::Pattern;
 
 /// Longest text of one step, bytes. A longer one is refused.
@@ -54,14 +54,14 @@ impl Step {
         }
     }
 
-    pub(crate) fn read(value: Value) -> Result<Self, KeyError> {
+    pub(crate) fn read(value: KeyValue) -> Result<Self, KeyError> {
         let hint = "write each step like { send = \"PING\\r\\n\" }, { send_hex = \"00ff\" }, \
                     { expect = \"+PONG\" }, { expect_hex = \"00ff\" } or { expect_regex = \"^220\" }";
         let error = |what: String| KeyError::new("steps", what, hint);
-        let Value::Table(mut entries) = value else {
+        let KeyValue::Table(mut entries) = value else {
             return Err(error("a step is no table".to_owned()));
         };
-        let (Some((verb, Value::Text(text))), true) = (entries.pop(), entries.is_empty()) else {
+        let (Some((verb, KeyValue::Text(text))), true) = (entries.pop(), entries.is_empty()) else {
             return Err(error("a step has not one key with a text".to_owned()));
         };
         let step = match verb.as_str() {

@@ -8,7 +8,7 @@ use watchfire_wire::Reason;
 use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
 use super::send_expect::Step;
 use crate::check::encoding::Canonical;
-use crate::keys::{self, KeyError, Keys, Value};
+use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{DATAGRAM_BYTES, RULES};
 use crate::stream::TlsSpec;
 
@@ -30,13 +30,13 @@ impl CheckKind for Spec {
     const TAG: u8 = 5;
     const KEYS: &'static [&'static [&'static str]] = &[&["steps", "silence"]];
     const CARRIES_BYTES: bool = false;
-    type Exchange = Waiting;
+    type Exchange = UdpExchange;
 
     fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let silence = keys::word(keys, "silence", &[("fail", false), ("pass", true)])?;
         let steps = match keys.take("steps") {
             None => return Err(KeyError::new("kind", "there is nothing to send", HINT)),
-            Some(Value::List(list)) => list,
+            Some(KeyValue::List(list)) => list,
             Some(_) => return Err(KeyError::new("steps", "steps is no list", HINT)),
         };
         let mut steps = steps.into_iter().map(Step::read);
@@ -84,8 +84,8 @@ impl CheckKind for Spec {
         self.send.as_slice().into()
     }
 
-    fn begin(&self, _fresh: Fresh) -> Waiting {
-        Waiting::default()
+    fn begin(&self, _fresh: Fresh) -> UdpExchange {
+        UdpExchange::default()
     }
 
     fn describe(&self, _tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,12 +99,12 @@ impl CheckKind for Spec {
 
 /// A probe by one datagram.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct UdpExchange {
     /// Something came that is not what is expected.
     heard_else: bool,
 }
 
-impl Exchange for Waiting {
+impl Exchange for UdpExchange {
     type Spec = Spec;
 
     fn connected(&mut self, _spec: &Spec) -> Next {

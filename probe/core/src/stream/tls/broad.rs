@@ -19,16 +19,16 @@ use rustls::pki_types::CertificateDer;
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::fault;
-use super::handshake::{Fed, Start};
+use super::handshake::{Fed, HandshakeStart};
 use super::judge::{bears, store_of};
 use super::options::{MinVersion, TlsOptions, offered};
-use super::told::{Certificate, Told};
+use super::told::{Certificate, SessionInfo};
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::Shelf;
 
 /// What all its sessions share; made when the first one is needed.
-pub(super) struct Context {
+pub(super) struct OpensslContext {
     roots: Arc<[CertificateDer<'static>]>,
     strict: OnceLock<Option<SslContext>>,
     lax: OnceLock<Option<SslContext>>,
@@ -63,7 +63,7 @@ impl KeptSession {
 type Last = Shelf<Option<KeptSession>>;
 
 /// What a check keeps: what it asks for, read once, and its last session.
-pub(super) struct Own {
+pub(super) struct OpensslState {
     /// Of a check that trusts others than the prober does.
     context: Option<SslContext>,
     /// Who it is: its certificate, and those above it.
@@ -76,14 +76,14 @@ pub(super) struct Own {
     refused: Option<Arc<Shelf<Vec<Certificate>>>>,
 }
 
-impl fmt::Debug for Own {
+impl fmt::Debug for OpensslState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Own").finish_non_exhaustive()
     }
 }
 
-impl Own {
-    fn new(start: Start<'_>) -> Result<Self, ErrorStack> {
+impl OpensslState {
+    fn new(start: HandshakeStart<'_>) -> Result<Self, ErrorStack> {
         let mut own = Self {
             context: None,
             chain: Vec::new(),
@@ -106,7 +106,7 @@ impl Own {
     }
 }
 
-impl Context {
+impl OpensslContext {
     pub(super) const fn new(roots: Arc<[CertificateDer<'static>]>) -> Self {
         Self {
             roots,
@@ -122,14 +122,14 @@ impl Context {
 
     pub(super) fn connect(
         &self,
-        start: Start<'_>,
-        kept: &mut Option<Own>,
-    ) -> Result<Connection, Outcome> {
+        start: HandshakeStart<'_>,
+        kept: &mut Option<OpensslState>,
+    ) -> Result<OpensslConnection, Outcome> {
         let internal = Outcome::NotMeasured(Unmeasured::Internal);
         let own = match &*kept {
             Some(own) => own,
             None => {
-                let own = Own::new(start).map_err(|_| internal)?;
+                let own = OpensslState::new(start).map_err(|_| internal)?;
                 kept.insert(own)
             }
         };
@@ -149,7 +149,7 @@ impl Context {
     }
 }
 
-impl fmt::Debug for Context {
+impl fmt::Debug for OpensslContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
             .field("roots", &self.roots.len())
@@ -189,7 +189,7 @@ fn strict(roots: &[CertificateDer<'static>]) -> Result<SslContext, ErrorStack> {
 }
 
 /// What a check asks for beyond the usual.
-fn apply(ssl: &mut SslRef, options: &TlsOptions, own: &Own) -> Result<(), ErrorStack> {
+fn apply(ssl: &mut SslRef, options: &TlsOptions, own: &OpensslState) -> Result<(), ErrorStack> {
     if options.min_version == MinVersion::Tls13 {
         ssl.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     }
@@ -217,11 +217,11 @@ fn wire(names: &[&str]) -> Vec<u8> {
 
 fn begin(
     context: &SslContext,
-    start: Start<'_>,
+    start: HandshakeStart<'_>,
     alpn: &[u8],
-    own: &Own,
+    own: &OpensslState,
     resume: Option<Resume>,
-) -> Result<Connection, ErrorStack> {
+) -> Result<OpensslConnection, ErrorStack> {
     let spec = start.spec;
     let mut ssl = Ssl::new(context)?;
     if !alpn.is_empty() {
@@ -257,7 +257,7 @@ fn begin(
         ssl.set_ex_data(place, Arc::clone(last));
     }
     ssl.set_connect_state();
-    Ok(Connection {
+    Ok(OpensslConnection {
         tls: SslStream::new(ssl, Pipe::default())?,
         name: spec.verify.then(|| spec.server_name.clone()),
         any_name: (spec.options.as_ref()).is_some_and(|options| options.any_name),
@@ -269,7 +269,7 @@ fn begin(
 }
 
 /// One session.
-pub(super) struct Connection {
+pub(super) struct OpensslConnection {
     tls: SslStream<Pipe>,
     /// What the certificate must be for, if it is verified.
     name: Option<String>,
@@ -289,7 +289,7 @@ enum Failure {
     Name,
 }
 
-impl Drop for Connection {
+impl Drop for OpensslConnection {
     fn drop(&mut self) {
         if self.shaken {
             // We close by a reset; OpenSSL takes a session whose end it was not
@@ -299,7 +299,7 @@ impl Drop for Connection {
     }
 }
 
-impl Connection {
+impl OpensslConnection {
     pub(super) const fn offered(&self) -> bool {
         self.offered
     }
@@ -313,7 +313,7 @@ impl Connection {
         self.tls.ssl().selected_alpn_protocol()
     }
 
-    pub(super) fn told(&self) -> Told {
+    pub(super) fn told(&self) -> SessionInfo {
         let ssl = self.tls.ssl();
         let cipher = ssl.current_cipher();
         let shown = ssl.peer_cert_chain().into_iter().flatten();
@@ -321,7 +321,7 @@ impl Connection {
         if let (true, Some(refused)) = (chain.is_empty(), &self.refused) {
             chain = refused.with(core::mem::take);
         }
-        Told {
+        SessionInfo {
             library: "OpenSSL",
             version: cipher.map(|_| ssl.version_str().to_owned()),
             cipher: cipher.map(|cipher| cipher.name().to_owned()),

@@ -4,7 +4,7 @@ use super::spec::TlsSpec;
 
 /// What a handshake begins with.
 #[derive(Clone, Copy)]
-pub(super) struct Start<'a> {
+pub(super) struct HandshakeStart<'a> {
     pub(super) spec: &'a TlsSpec,
     /// The protocol of the check's kind: offered unless the check names others.
     pub(super) alpn: Option<&'a str>,

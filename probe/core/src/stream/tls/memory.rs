@@ -14,9 +14,9 @@ use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY};
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Memory {
-    pub(super) modern: Option<modern::Own>,
-    pub(super) broad: Option<broad::Own>,
+pub(crate) struct TlsMemory {
+    pub(super) modern: Option<modern::RustlsState>,
+    pub(super) broad: Option<broad::OpensslState>,
     /// It has one of the places for sessions.
     remembers: bool,
     /// Somebody wants to look at what is shown.
@@ -31,7 +31,7 @@ pub(crate) struct Memory {
     not_after_s: Option<u64>,
 }
 
-impl Memory {
+impl TlsMemory {
     /// An empty one, which keeps sessions only if it `remembers`.
     pub(crate) const fn new(remembers: bool) -> Self {
         Self {
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_certificate_is_looked_at_every_ten_minutes_at_its_end_and_after_a_fail() {
         let at = |s: u64| Time::from_millis(s * 1_000);
-        let mut memory = Memory::new(true);
+        let mut memory = TlsMemory::new(true);
         assert!(!memory.may_resume(at(1), 100), "nothing was shown yet");
         assert!(memory.shown(at(1), Some(2_000)));
         assert!(!memory.shown(at(1), Some(2_000)), "no news");
@@ -125,12 +125,12 @@ mod tests {
         memory.forget();
         assert!(!memory.may_resume(at(2), 101), "after a fail");
         assert_eq!(memory.not_after_s(), Some(2_000), "what was seen stays");
-        assert!(!Memory::new(false).may_resume(at(2), 101));
+        assert!(!TlsMemory::new(false).may_resume(at(2), 101));
     }
 
     #[test]
     fn the_broad_library_stays_for_its_time() {
-        let mut memory = Memory::new(true);
+        let mut memory = TlsMemory::new(true);
         assert_eq!(memory.side(Time::ZERO), Side::Modern);
         memory.broaden(Time::ZERO);
         assert_eq!(memory.side(Time::ZERO), Side::Broad);

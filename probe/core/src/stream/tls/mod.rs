@@ -33,21 +33,21 @@ use rustls::pki_types::CertificateDer;
 use watchfire_wire::{Time, Unmeasured};
 
 pub use self::broad::{KeptSession, Resume};
-use self::handshake::Start;
+use self::handshake::HandshakeStart;
 pub(crate) use self::handshake::{Fed, Side};
 use self::judge::WallClock;
-pub(crate) use self::memory::Memory;
+pub(crate) use self::memory::TlsMemory;
 pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions};
 pub use self::spec::TlsSpec;
 use self::told::seconds_of;
-pub use self::told::{Certificate, Told};
+pub use self::told::{Certificate, SessionInfo};
 use crate::outcome::Outcome;
 
 /// What all TLS checks of a prober share.
 #[derive(Debug)]
 pub struct TlsContext {
-    modern: modern::Context,
-    broad: broad::Context,
+    modern: modern::RustlsContext,
+    broad: broad::OpensslContext,
     clock: Arc<WallClock>,
 }
 
@@ -66,8 +66,9 @@ impl TlsContext {
     pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Result<Self, TlsError> {
         let clock = Arc::new(WallClock::new(wall_s));
         Ok(Self {
-            modern: modern::Context::new(&roots, &clock).map_err(|e| TlsError(e.to_string()))?,
-            broad: broad::Context::new(roots),
+            modern: modern::RustlsContext::new(&roots, &clock)
+                .map_err(|e| TlsError(e.to_string()))?,
+            broad: broad::OpensslContext::new(roots),
             clock,
         })
     }
@@ -99,11 +100,11 @@ impl TlsContext {
         &self,
         spec: &TlsSpec,
         alpn: Option<&str>,
-        memory: &mut Memory,
+        memory: &mut TlsMemory,
         now: Time,
     ) -> Result<Box<Session>, Outcome> {
         let wall_s = self.clock.wall_s();
-        let start = Start {
+        let start = HandshakeStart {
             spec,
             alpn,
             remembers: memory.remembers(),
@@ -150,8 +151,8 @@ pub(crate) struct Session {
     reason = "it is in its session's box, and the large one is the usual one"
 )]
 enum Library {
-    Modern(modern::Connection),
-    Broad(broad::Connection),
+    Modern(modern::RustlsConnection),
+    Broad(broad::OpensslConnection),
 }
 
 impl Session {
@@ -228,7 +229,7 @@ impl Session {
     }
 
     /// What is to be told of it to people.
-    pub(crate) fn told(&self) -> Told {
+    pub(crate) fn told(&self) -> SessionInfo {
         match &self.library {
             Library::Modern(connection) => connection.told(),
             Library::Broad(connection) => connection.told(),

@@ -18,17 +18,17 @@ use rustls::{
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::fault;
-use super::handshake::{Fed, Start};
+use super::handshake::{Fed, HandshakeStart};
 use super::judge::{Judge, WallClock};
 use super::options::{MinVersion, TlsOptions, USUAL_ALPN, offered};
-use super::told::{Certificate, Told};
+use super::told::{Certificate, SessionInfo};
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::Shelf;
 
 /// What all its sessions share.
 #[derive(Debug)]
-pub(super) struct Context {
+pub(super) struct RustlsContext {
     /// Nothing if no trusted root was given: then nothing can be verified.
     strict: Option<Shared>,
     lax: Shared,
@@ -46,18 +46,18 @@ struct Shared {
 
 /// What a check keeps: its configuration, and where its sessions lie.
 #[derive(Debug)]
-pub(super) enum Own {
+pub(super) enum RustlsState {
     /// It asks for what rustls does not know.
     Beyond,
     /// One that rustls can serve.
     Usable {
         config: Arc<ClientConfig>,
         /// Nothing for a check that resumes none.
-        sessions: Option<Arc<Sessions>>,
+        sessions: Option<Arc<SessionStore>>,
     },
 }
 
-impl Context {
+impl RustlsContext {
     pub(super) fn new(
         roots: &Arc<[CertificateDer<'static>]>,
         clock: &Arc<WallClock>,
@@ -82,8 +82,8 @@ impl Context {
     }
 
     /// What a check is to keep.
-    fn make(&self, start: Start<'_>) -> Result<Own, Outcome> {
-        let Start { spec, alpn, .. } = start;
+    fn make(&self, start: HandshakeStart<'_>) -> Result<RustlsState, Outcome> {
+        let HandshakeStart { spec, alpn, .. } = start;
         let unsupported = Outcome::NotMeasured(Unmeasured::Unsupported);
         let shared = match self.strict.as_ref() {
             _ if !spec.verify => &self.lax,
@@ -91,14 +91,14 @@ impl Context {
             None if spec.has_own_ca() => &self.lax,
             None => return Err(unsupported),
         };
-        let sessions = start.remembers.then(Arc::<Sessions>::default);
+        let sessions = start.remembers.then(Arc::<SessionStore>::default);
         let config = match (&spec.options, &sessions) {
             (None, None) if alpn.is_none() => Arc::clone(&shared.config),
             (None, sessions) => {
                 let mut config = ClientConfig::clone(&shared.config);
                 config.alpn_protocols = wire(&offered(None, alpn, Some(USUAL_ALPN)));
                 if let Some(sessions) = sessions {
-                    config.resumption = Resumption::store(Arc::<Sessions>::clone(sessions));
+                    config.resumption = Resumption::store(Arc::<SessionStore>::clone(sessions));
                 }
                 Arc::new(config)
             }
@@ -111,30 +111,30 @@ impl Context {
                 };
                 let build = |verifier| build(&self.provider, &self.clock, verifier, Some(options));
                 let Some(mut config) = verifier.and_then(|verifier| build(verifier).ok()) else {
-                    return Ok(Own::Beyond);
+                    return Ok(RustlsState::Beyond);
                 };
                 config.alpn_protocols = wire(&offered(Some(options), alpn, Some(USUAL_ALPN)));
                 if let Some(sessions) = sessions {
-                    config.resumption = Resumption::store(Arc::<Sessions>::clone(sessions));
+                    config.resumption = Resumption::store(Arc::<SessionStore>::clone(sessions));
                 }
                 Arc::new(config)
             }
         };
-        Ok(Own::Usable { config, sessions })
+        Ok(RustlsState::Usable { config, sessions })
     }
 
     /// A session, which goes on with the last one if it may; nothing if its
     /// options are beyond rustls.
     pub(super) fn connect(
         &self,
-        start: Start<'_>,
-        kept: &mut Option<Own>,
-    ) -> Result<Option<Connection>, Outcome> {
+        start: HandshakeStart<'_>,
+        kept: &mut Option<RustlsState>,
+    ) -> Result<Option<RustlsConnection>, Outcome> {
         let own = match &*kept {
             Some(own) => own,
             None => kept.insert(self.make(start)?),
         };
-        let Own::Usable { config, sessions } = own else {
+        let RustlsState::Usable { config, sessions } = own else {
             return Ok(None);
         };
         let offered = match sessions {
@@ -149,7 +149,7 @@ impl Context {
             .map_err(|_| Outcome::NotMeasured(Unmeasured::Unsupported))?;
         ClientConnection::new(Arc::clone(config), name)
             .map(|tls| {
-                Some(Connection {
+                Some(RustlsConnection {
                     tls,
                     offered,
                     failed: None,
@@ -164,7 +164,7 @@ impl Context {
 /// The last session of one check: one of each version, and what the server
 /// liked to exchange keys by.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Shelf<Last>);
+pub(super) struct SessionStore(Shelf<Last>);
 
 #[derive(Default)]
 struct Last {
@@ -173,7 +173,7 @@ struct Last {
     tls13: Option<Box<Tls13ClientSessionValue>>,
 }
 
-impl Sessions {
+impl SessionStore {
     fn holds_one(&self) -> bool {
         self.0
             .with(|last| last.tls12.is_some() || last.tls13.is_some())
@@ -185,7 +185,7 @@ impl Sessions {
 }
 
 // A check has one server name.
-impl ClientSessionStore for Sessions {
+impl ClientSessionStore for SessionStore {
     fn set_kx_hint(&self, _name: ServerName<'static>, group: NamedGroup) {
         self.0.with(|last| last.group = Some(group));
     }
@@ -263,7 +263,7 @@ fn wire(names: &[&str]) -> Vec<Vec<u8>> {
 }
 
 /// One session.
-pub(super) struct Connection {
+pub(super) struct RustlsConnection {
     tls: ClientConnection,
     offered: bool,
     failed: Option<rustls::Error>,
@@ -272,7 +272,7 @@ pub(super) struct Connection {
     is_asked_anew: bool,
 }
 
-impl Connection {
+impl RustlsConnection {
     pub(super) const fn offered(&self) -> bool {
         self.offered
     }
@@ -292,12 +292,12 @@ impl Connection {
         self.tls.alpn_protocol()
     }
 
-    pub(super) fn told(&self) -> Told {
+    pub(super) fn told(&self) -> SessionInfo {
         let version = self.tls.protocol_version();
         let suite = self.tls.negotiated_cipher_suite();
         let alpn = self.tls.alpn_protocol();
         let shown = self.tls.peer_certificates().unwrap_or_default().iter();
-        Told {
+        SessionInfo {
             library: "rustls",
             version: version
                 .and_then(|version| version.as_str())

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use watchfire_wire::CheckId;
 
-use crate::keys::{self, KeyError, Keys, Value};
+use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{ALPN_BYTES, ALPN_NAMES, TLS_CERTIFICATES};
 
 /// The keys that name PEM files; whoever reads the configuration gives their
@@ -34,12 +34,12 @@ pub(super) enum MinVersion {
 
 /// Who this side is: a chain, its own certificate first, and the key.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Client {
+pub(super) struct ClientIdentity {
     pub(super) chain: Vec<CertificateDer<'static>>,
     key: Vec<u8>,
 }
 
-impl Client {
+impl ClientIdentity {
     /// The key as rustls wants it; nothing for a form that it does not know.
     pub(super) fn rustls_key(&self) -> Option<PrivateKeyDer<'static>> {
         PrivateKeyDer::from_pem_slice(&self.key).ok()
@@ -56,7 +56,7 @@ impl Client {
 pub struct TlsOptions {
     /// Trusted instead of the prober's; empty for those.
     pub(super) ca: Arc<[CertificateDer<'static>]>,
-    pub(super) client: Option<Client>,
+    pub(super) client: Option<ClientIdentity>,
     pub(super) min_version: MinVersion,
     /// Protocols that are offered, in order; nothing for the usual one.
     pub(super) alpn: Option<Vec<String>>,
@@ -259,7 +259,7 @@ fn certificates(key: &'static str, pem: &str) -> Result<Vec<CertificateDer<'stat
     Ok(found)
 }
 
-fn client(chain: &str, key: String) -> Result<Client, KeyError> {
+fn client(chain: &str, key: String) -> Result<ClientIdentity, KeyError> {
     let chain = certificates("client_certificate", chain)?;
     let private = PKey::private_key_from_pem_callback(key.as_bytes(), |_| Ok(0)).map_err(|_| {
         KeyError::new(
@@ -276,7 +276,7 @@ fn client(chain: &str, key: String) -> Result<Client, KeyError> {
             "name the key that the certificate was made for, and put its own certificate first",
         ));
     }
-    Ok(Client {
+    Ok(ClientIdentity {
         chain,
         key: key.into_bytes(),
     })
@@ -294,14 +294,14 @@ fn alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
     };
     let list = match keys.take("alpn") {
         None => return Ok(None),
-        Some(Value::List(list)) => list,
+        Some(KeyValue::List(list)) => list,
         Some(_) => return Err(bad("alpn is no list".to_owned())),
     };
     if list.len() > ALPN_NAMES {
         return Err(bad(format!("alpn has {} protocols", list.len())));
     }
     let names = list.into_iter().map(|value| match value {
-        Value::Text(name) if (1..=ALPN_BYTES).contains(&name.len()) => Ok(name),
+        KeyValue::Text(name) if (1..=ALPN_BYTES).contains(&name.len()) => Ok(name),
         other => Err(bad(format!("{other:?} in alpn is no protocol's name"))),
     });
     names.collect::<Result<_, _>>().map(Some)
@@ -311,43 +311,43 @@ fn alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
 mod tests {
     use super::*;
 
-    struct Given(Vec<(&'static str, Value)>);
+    struct Given(Vec<(&'static str, KeyValue)>);
 
     impl Keys for Given {
-        fn take(&mut self, key: &'static str) -> Option<Value> {
+        fn take(&mut self, key: &'static str) -> Option<KeyValue> {
             let at = self.0.iter().position(|(name, _)| *name == key)?;
             Some(self.0.swap_remove(at).1)
         }
     }
 
-    fn read(given: &[(&'static str, Value)]) -> Result<Option<TlsOptions>, KeyError> {
+    fn read(given: &[(&'static str, KeyValue)]) -> Result<Option<TlsOptions>, KeyError> {
         TlsOptions::read(&mut Given(given.to_vec()))
     }
 
-    fn text(text: &str) -> Value {
-        Value::Text(text.to_owned())
+    fn text(text: &str) -> KeyValue {
+        KeyValue::Text(text.to_owned())
     }
 
-    fn list(names: &[&str]) -> Value {
-        Value::List(names.iter().map(|name| text(name)).collect())
+    fn list(names: &[&str]) -> KeyValue {
+        KeyValue::List(names.iter().map(|name| text(name)).collect())
     }
 
     #[test]
     fn what_is_usual_is_nothing() {
         assert_eq!(read(&[]), Ok(None));
         assert_eq!(read(&[("tls_min_version", text("1.2"))]), Ok(None));
-        assert_eq!(read(&[("tls_resumption", Value::Flag(true))]), Ok(None));
-        assert_eq!(read(&[("verify_name", Value::Flag(true))]), Ok(None));
+        assert_eq!(read(&[("tls_resumption", KeyValue::Flag(true))]), Ok(None));
+        assert_eq!(read(&[("verify_name", KeyValue::Flag(true))]), Ok(None));
     }
 
     #[test]
     fn each_choice_has_its_own_name() {
         let all = [
             read(&[("tls_min_version", text("1.3"))]),
-            read(&[("tls_resumption", Value::Flag(false))]),
-            read(&[("verify_name", Value::Flag(false))]),
+            read(&[("tls_resumption", KeyValue::Flag(false))]),
+            read(&[("verify_name", KeyValue::Flag(false))]),
             read(&[
-                ("tls_resumption", Value::Flag(false)),
+                ("tls_resumption", KeyValue::Flag(false)),
                 ("tls_min_version", text("1.3")),
             ]),
             read(&[("alpn", list(&[]))]),

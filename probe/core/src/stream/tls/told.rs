@@ -8,7 +8,7 @@ use openssl::x509::{X509, X509NameRef, X509Ref};
 
 /// A session in words.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct SessionInfo {
     /// Which library: `rustls` or `OpenSSL`.
     pub library: &'static str,
     /// The version, once it is agreed on.

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Hold, Opinion, Question, Weather};
+use watchfire_wire::message::replica::{FailureShare, Hold, Opinion, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
-use super::answering::{Answering, For, Taken};
-use super::asking::Heard;
+use super::answering::{Answering, AskedBy, Intake};
+use super::asking::RoundResult;
+use super::assignments::{Assignments, Release};
 use super::brake::{
     Brake, Freed, Ruling, Survey, failing, fails, family_of, reaches_origins, would_be_down,
 };
 use super::check::Backoff;
 use super::checks::Checks;
 use super::context::Ctx;
-use super::doubt::{Finding, RECHECKS};
+use super::doubt::{Confirmation, RECHECKS};
 use super::late::Lateness;
-use super::members::View;
+use super::members::Candidacy;
 use super::opinions::{Opinions, Panel};
-use super::prober::{Prober, Release};
 use super::ranks::{CheckIx, Ranks};
 use super::reconcile::Reconciler;
 use super::roster::Roster;
@@ -27,25 +27,25 @@ use crate::holdings::Holdings;
 use crate::io::{CheckMeta, Event, Output, Released, Report, ReportKind};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// What a node has to do with its checks.
 #[derive(Clone, Debug)]
-pub struct Duties {
+pub struct Ownership {
     /// This node takes part in probing.
     ready: bool,
     roster: Roster,
     checks: Checks,
     /// When to look at each of them again.
     timers: Timers,
-    prober: Prober,
+    assignments: Assignments,
     opinions: Opinions,
     answering: Answering,
     brake: Brake,
     lateness: Lateness,
 }
 
-impl Duties {
+impl Ownership {
     /// Nothing to do yet.
     #[must_use]
     pub fn new(me: Actor) -> Self {
@@ -54,7 +54,7 @@ impl Duties {
             roster: Roster::new(me.node),
             checks: Checks::default(),
             timers: Timers::default(),
-            prober: Prober::new(),
+            assignments: Assignments::new(),
             // Half of the numbers are left to count on with.
             opinions: Opinions::numbered_from(me.boot >> 1),
             answering: Answering::default(),
@@ -72,7 +72,7 @@ impl Duties {
     /// How many checks this node probes.
     #[must_use]
     pub const fn probing(&self) -> usize {
-        self.prober.probing()
+        self.assignments.probing()
     }
 
     /// The members that are known here, this node among them.
@@ -199,11 +199,12 @@ impl Duties {
                 continue;
             }
             let me = ctx.store.me();
-            let is_left = |word: &Word| {
-                word.slot.hold == Hold::Declined && (word.actor != me || word.slot.seq <= written)
+            let is_left = |authored: &AuthoredSlot| {
+                authored.slot.hold == Hold::Declined
+                    && (authored.actor != me || authored.slot.seq <= written)
             };
             let left = ctx.store.winner(id).filter(is_left);
-            let outdated = left.map(|word| (word.actor, word.slot.term));
+            let outdated = left.map(|authored| (authored.actor, authored.slot.term));
             let ix = self.checks.insert(ctx.now, id, meta, outdated);
             ctx.store.configure(id, true);
             self.roster.add_check(ix, id);
@@ -237,7 +238,7 @@ impl Duties {
         }
     }
 
-    /// The words on these checks changed in the map.
+    /// The slots on these checks changed in the map.
     pub fn changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
         self.reconcile(ctx, self.checks.numbers_of(checks));
     }
@@ -256,7 +257,7 @@ impl Duties {
     /// changes of it counts at once; what changes of others does when
     /// [`take_members`](Self::take_members) is called at the time that
     /// [`next_timeout`](Self::next_timeout) names.
-    pub fn set_member(&mut self, ctx: &mut Ctx<'_>, node: NodeId, view: Option<View>) {
+    pub fn set_member(&mut self, ctx: &mut Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
         self.roster.note(ctx, node, view);
         if node == self.roster.me() {
             self.roster.hurry(ctx.now);
@@ -291,7 +292,7 @@ impl Duties {
         let members = self.roster.members();
         if self.answering.is_crowded() {
             self.answering
-                .forget_strangers(|node| members.get(node).is_some());
+                .forget_non_members(|node| members.get(node).is_some());
         }
         let me = members.get(self.roster.me());
         let healthy = me.is_some_and(|me| me.healthy);
@@ -299,9 +300,9 @@ impl Duties {
         let able = self.ready && healthy && self.checks.is_able(check);
         let linger = ctx.config.opinion_bound;
         match self.answering.asked(ctx.now, from, question, able, linger) {
-            Taken::Probe(ask) => ctx.out.push_back(Output::Ask { check, ask }),
-            Taken::Refused => ctx.counters.opinions_refused += 1,
-            Taken::Known => {}
+            Intake::Probe(ask) => ctx.out.push_back(Output::Ask { check, ask }),
+            Intake::Refused => ctx.counters.opinions_refused += 1,
+            Intake::Known => {}
         }
     }
 
@@ -317,9 +318,9 @@ impl Duties {
             answer
         };
         match self.answering.probed(ask, answer) {
-            Some(For::Peer) => ctx.counters.opinions += 1,
-            Some(For::Me) if self.opinions.saw(answer) => self.see_again(ctx),
-            Some(For::Me) | None => {}
+            Some(AskedBy::Peer) => ctx.counters.opinions += 1,
+            Some(AskedBy::Me) if self.opinions.saw(answer) => self.see_again(ctx),
+            Some(AskedBy::Me) | None => {}
         }
     }
 
@@ -347,12 +348,17 @@ impl Duties {
     }
 
     /// A member tells how its probes fare.
-    pub fn hear_weather(&mut self, ctx: &mut Ctx<'_>, from: NodeId, weather: [Weather; 2]) {
-        self.brake.hear(ctx.now, from, weather);
+    pub fn hear_failures(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        from: NodeId,
+        failure_share: [FailureShare; 2],
+    ) {
+        self.brake.hear(ctx.now, from, failure_share);
     }
 
     /// What a few members are to be told of this node's probes.
-    pub const fn take_weather(&mut self) -> Option<[Weather; 2]> {
+    pub const fn take_failures(&mut self) -> Option<[FailureShare; 2]> {
         self.brake.take_telling()
     }
 
@@ -364,20 +370,20 @@ impl Duties {
     }
 
     /// Rounds of second opinions are over.
-    fn rounds_over(&mut self, ctx: &mut Ctx<'_>, over: impl IntoIterator<Item = Heard>) {
+    fn rounds_over(&mut self, ctx: &mut Ctx<'_>, over: impl IntoIterator<Item = RoundResult>) {
         for heard in over {
             let ix = heard.ix;
             let sees_nothing = self.sees_nothing(ctx, ix);
             let panel = panel(&self.roster, &self.checks);
             match self.opinions.weigh(ctx, panel, heard, sees_nothing) {
-                Finding::Held => {}
-                Finding::Confirmed(votes) => {
+                Confirmation::Held => {}
+                Confirmation::Confirmed(votes) => {
                     if let Some(probing) = self.checks[ix].probing_mut() {
                         probing.confirmed = Some(votes);
                     }
                     self.reconciler(ctx).reconcile(ix);
                 }
-                Finding::Overruled(dissented) => {
+                Confirmation::Overruled(dissented) => {
                     self.reconciler(ctx).overruled(ix, dissented);
                     let (id, probing) = (self.checks[ix].id, self.probing());
                     self.opinions.was_wrong(ctx, id, probing);
@@ -393,8 +399,8 @@ impl Duties {
         };
         let is_up = |&id: &CheckId| {
             let check = self.checks.ix(id).map(|ix| &self.checks[ix]);
-            let word = check.and_then(|check| reading(check, ctx.store, &self.roster));
-            word.is_some_and(|word| word.slot.value.verdict == Verdict::Up)
+            let authored = check.and_then(|check| reading(check, ctx.store, &self.roster));
+            authored.is_some_and(|authored| authored.slot.value.verdict == Verdict::Up)
         };
         let up: Vec<CheckId> = wrong.into_iter().filter(is_up).take(RECHECKS).collect();
         if up.is_empty() {
@@ -450,7 +456,7 @@ impl Duties {
         tell_released(ctx, Released::Blind);
         for check in self.checks.own().filter(|check| fails(check)) {
             self.opinions
-                .was_wrong(ctx, check.id, self.prober.probing());
+                .was_wrong(ctx, check.id, self.assignments.probing());
         }
     }
 
@@ -481,7 +487,7 @@ impl Duties {
                 self.reconciler(ctx).begin_anew(ix);
             }
             if let Some(probing) = self.checks[ix].probing_mut() {
-                probing.sight.believed = is_real;
+                probing.path.believed = is_real;
             }
             if goes_on {
                 self.reconciler(ctx).reconcile(ix);
@@ -501,7 +507,7 @@ impl Duties {
             roster: &self.roster,
             checks: &mut self.checks,
             timers: &mut self.timers,
-            prober: &mut self.prober,
+            assignments: &mut self.assignments,
             opinions: &mut self.opinions,
             brake: &mut self.brake,
             lateness: &mut self.lateness,

@@ -9,9 +9,9 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let Some(agent) = it.agent.take() else { return };
     world.oracles.written_by_dead += agent.written();
-    world.say(host, || "ends".to_owned());
+    world.log(host, || "ends".to_owned());
     let it = &mut world.hosts[host];
-    it.life += 1;
+    it.boots += 1;
     it.tick_due_us = u64::MAX;
     it.stalled_until_us = 0;
     for check in it.prober.checks() {

@@ -4,7 +4,7 @@ use crate::kind::Transport;
 
 /// How a socket meets an origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Manner {
+pub enum SocketMode {
     /// The connection is reset as soon as it stands, or as soon as it failed.
     HalfOpen,
     /// We speak first on it.
@@ -19,7 +19,7 @@ pub enum Manner {
     Echo,
 }
 
-impl Manner {
+impl SocketMode {
     /// Every manner, each at its own number.
     pub const ALL: [Self; 5] = [
         Self::HalfOpen,

@@ -8,11 +8,11 @@ use super::budget::{BACKUP_START, Budgets, SHADOW_START};
 use super::check::{Basis, Check, Probing, Role, Standby};
 use super::context::Ctx;
 use crate::io::{Inherit, Output};
-use crate::replica::Word;
+use crate::replica::AuthoredSlot;
 
 /// What this node probes, and what that costs.
 #[derive(Clone, Debug)]
-pub(super) struct Prober {
+pub(super) struct Assignments {
     /// How many checks it probes.
     probing: usize,
     budgets: Budgets,
@@ -45,7 +45,7 @@ pub(super) enum Release {
     Declined,
 }
 
-impl Prober {
+impl Assignments {
     pub(super) const fn new() -> Self {
         Self {
             probing: 0,
@@ -69,7 +69,7 @@ impl Prober {
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
-        winner: Option<Word>,
+        winner: Option<AuthoredSlot>,
         basis: Basis,
         beginning: Beginning,
     ) {
@@ -129,7 +129,7 @@ impl Prober {
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
-        winner: Option<Word>,
+        winner: Option<AuthoredSlot>,
     ) {
         let Some(&Probing { basis, .. }) = check.probing() else {
             return;
@@ -216,11 +216,11 @@ impl Prober {
 }
 
 /// What a prober begins with: the verdict that stands, and how much spoke against it.
-fn inherited(word: Word) -> Option<Inherit> {
-    let value = word.slot.value;
+fn inherited(authored: AuthoredSlot) -> Option<Inherit> {
+    let value = authored.slot.value;
     (value.verdict != Verdict::Unknown).then_some(Inherit {
         verdict: value.verdict,
-        contrary: if word.slot.hold.is_released() {
+        contrary: if authored.slot.hold.is_released() {
             value.contrary
         } else {
             0

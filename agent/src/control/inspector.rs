@@ -16,7 +16,7 @@ use crate::names::{NameStatus, NamesStatus, NamesView};
 use crate::recorder::{self, Recorder};
 
 /// See the module.
-pub(crate) struct Sights {
+pub(crate) struct Inspector {
     pub(crate) me: NodeId,
     pub(crate) statistics: Statistics,
     pub(crate) timings: Timings,
@@ -30,7 +30,7 @@ pub(crate) struct Sights {
     pub(crate) names: NamesView,
 }
 
-impl Sights {
+impl Inspector {
     /// Adds to what the gossip thread knows of an origin what was seen of it: up to
     /// then, milliseconds since 1970.
     pub(crate) fn recall(&self, why: &mut Why, until_ms: u64) {

@@ -6,7 +6,7 @@ use watchfire_wire::{Cause, Reason, Time};
 
 /// What a probe of a check showed of the path to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sight {
+pub(super) struct PathState {
     /// The last outcome was a failure that may be the path's.
     pub(super) failing: bool,
     /// When the probe began that was the last to fail while the check was good.
@@ -20,7 +20,7 @@ pub(super) struct Sight {
     pub(super) believed: bool,
 }
 
-impl Sight {
+impl PathState {
     /// A measured outcome of a check, good until then or not. True if it is the
     /// first failure of a good one.
     pub(super) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {

@@ -1,6 +1,6 @@
 //! What nodes say, held against what is so.
 
-use watchfire_core::io::Event as Word;
+use watchfire_core::io::Event as NodeEvent;
 use watchfire_wire::{CheckId, Verdict};
 
 use super::membership;
@@ -10,12 +10,12 @@ use crate::measure::SpreadWatch;
 use crate::world::World;
 
 /// A node says something, which is noted and judged.
-pub(crate) fn heard(world: &mut World, host: usize, word: &Word) {
-    world.say(host, || format!("{word:?}"));
-    match *word {
-        Word::Suspected(_) => world.load.suspected += 1,
-        Word::Died(actor) => membership::on_death(world, host, actor),
-        Word::Transition(check, old, new) => on_transition(world, host, check, old, new),
+pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
+    world.log(host, || format!("{event:?}"));
+    match *event {
+        NodeEvent::Suspected(_) => world.load.suspected += 1,
+        NodeEvent::Died(actor) => membership::on_death(world, host, actor),
+        NodeEvent::Transition(check, old, new) => on_transition(world, host, check, old, new),
         _ => {}
     }
 }

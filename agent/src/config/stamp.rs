@@ -9,7 +9,7 @@ use std::time::Duration;
 /// What a file looked like. Another content under the same size and time shows
 /// in its change time or its inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum FileStamp {
     /// Nothing is there, or nothing that may be looked at.
     Missing,
     /// Device, inode, size, and the times of its content and of its inode.
@@ -22,7 +22,7 @@ pub(crate) enum Look {
     },
 }
 
-impl Look {
+impl FileStamp {
     /// Looks at it now; links are followed.
     pub(crate) fn of(path: &Path) -> Self {
         std::fs::metadata(path).map_or(Self::Missing, |meta| Self::seen(&meta))
@@ -59,20 +59,24 @@ const NAMED: usize = 1_024;
 /// What a file names by its keys, such as a secret or a certificate: how each looked before
 /// it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Named(BTreeMap<PathBuf, Look>);
+pub(crate) struct Named(BTreeMap<PathBuf, FileStamp>);
 
 impl Named {
     /// This one is about to be read.
     pub(super) fn note(&mut self, path: &Path) {
         if self.0.len() < NAMED && !self.0.contains_key(path) {
-            self.0.insert(path.to_owned(), Look::of(path));
+            self.0.insert(path.to_owned(), FileStamp::of(path));
         }
     }
 
     /// The same files as they look now.
     pub(crate) fn now(&self) -> Self {
         let paths = self.0.keys();
-        Self(paths.map(|path| (path.clone(), Look::of(path))).collect())
+        Self(
+            paths
+                .map(|path| (path.clone(), FileStamp::of(path)))
+                .collect(),
+        )
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -93,25 +97,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a");
         std::fs::write(&file, "one").unwrap();
-        let first = Look::of(&file);
+        let first = FileStamp::of(&file);
         let modified = std::fs::metadata(&file).unwrap().modified().unwrap();
         std::thread::sleep(Duration::from_millis(20));
         std::fs::write(&file, "two").unwrap();
         let handle = std::fs::File::options().write(true).open(&file).unwrap();
         handle.set_modified(modified).unwrap();
-        assert_ne!(first, Look::of(&file));
+        assert_ne!(first, FileStamp::of(&file));
         std::fs::remove_file(&file).unwrap();
-        assert_eq!(Look::of(&file), Look::Missing);
+        assert_eq!(FileStamp::of(&file), FileStamp::Missing);
     }
 
     #[test]
     fn age_is_by_the_wall_clock() {
         let dir = tempfile::tempdir().unwrap();
-        let look = Look::of(dir.path());
+        let look = FileStamp::of(dir.path());
         let wall = crate::clock::wall();
         let second = Duration::from_secs(1);
         assert!(!look.is_older_than(10 * second, wall));
         assert!(look.is_older_than(second, wall + 10 * second));
-        assert!(!Look::Missing.is_older_than(second, wall));
+        assert!(!FileStamp::Missing.is_older_than(second, wall));
     }
 }

@@ -1,4 +1,4 @@
-//! Looks of every member at an origin, for whoever asked: each is answered once.
+//! Queries of every member at an origin, for whoever asked: each is answered once.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
-use watchfire_core::look::Said;
-use watchfire_host::Checks;
-use watchfire_wire::message::replica::Sight;
+use watchfire_core::query::Said;
+use watchfire_host::OriginChecks;
+use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Unmeasured};
 
 use super::members::name_of;
@@ -50,7 +50,7 @@ pub(crate) type Reply = oneshot::Sender<Result<Vec<Seen>, String>>;
 
 /// Those that are not over, by the core's numbers: as many as it allows.
 #[derive(Default)]
-pub(super) struct Looking(HashMap<u64, Round>);
+pub(super) struct OpenQueries(HashMap<u64, Round>);
 
 /// Looks at the checks of one origin, one after the other.
 struct Round {
@@ -63,12 +63,12 @@ struct Round {
     seen: Vec<Seen>,
 }
 
-impl Looking {
+impl OpenQueries {
     /// Lets every member look at this origin's checks.
     pub(super) fn begin(&mut self, name: &str, reply: Reply, shell: &mut Shell) {
         let rest = match shell.host.catalogue().checks_of(name) {
-            Some(Checks::One(check)) => VecDeque::from([(*check, None)]),
-            Some(Checks::Several(several)) => {
+            Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),
+            Some(OriginChecks::Several(several)) => {
                 let called = several.called.iter().cloned().map(Some);
                 several.checks.iter().copied().zip(called).collect()
             }
@@ -96,24 +96,24 @@ impl Looking {
         let winner = shell.host.node().winner(check);
         round.owner = winner.map(|winner| winner.owner);
         round.called = called;
-        match shell.host.look(clock::now(), check) {
-            Ok(look) => drop(self.0.insert(look, round)),
+        match shell.host.query(clock::now(), check) {
+            Ok(query) => drop(self.0.insert(query, round)),
             Err(why) => drop(round.reply.send(Err(why.to_string()))),
         }
     }
 
     /// A look is over.
-    pub(super) fn over(&mut self, look: u64, said: &Said, shell: &mut Shell) {
-        let Some(mut round) = self.0.remove(&look) else {
+    pub(super) fn over(&mut self, query: u64, said: &Said, shell: &mut Shell) {
+        let Some(mut round) = self.0.remove(&query) else {
             return;
         };
         let node = shell.host.node();
         let mut seen: Vec<_> = said
             .iter()
-            .map(|&(id, sight)| Seen {
+            .map(|&(id, summary)| Seen {
                 check: round.called.as_ref().map(ToString::to_string),
                 decides: round.owner == Some(id),
-                ..of(name_of(node, id), sight)
+                ..of(name_of(node, id), summary)
             })
             .collect();
         seen.sort_by(|a, b| a.member.cmp(&b.member));
@@ -122,27 +122,29 @@ impl Looking {
     }
 }
 
-fn of(member: String, sight: Option<Sight>) -> Seen {
-    let outcome = sight.map(|sight| sight.cause.outcome_key());
-    let because = match sight {
+fn of(member: String, summary: Option<ProbeSummary>) -> Seen {
+    let outcome = summary.map(|summary| summary.cause.outcome_key());
+    let because = match summary {
         None => "no answer in time: its agent is stopped, cut off, or too old to know the question",
-        Some(Sight { cause, .. }) if cause == Unmeasured::NotYet.cause() => {
+        Some(ProbeSummary { cause, .. }) if cause == Unmeasured::NotYet.cause() => {
             "it does not probe this check: not configured there, refused there, or it cannot measure"
         }
-        Some(sight) => sight.cause.words(),
+        Some(summary) => summary.cause.words(),
     };
     Seen {
         member,
         check: None,
         outcome: outcome.map(str::to_owned),
-        reason: sight.map(|sight| sight.cause.key().to_owned()),
+        reason: summary.map(|summary| summary.cause.key().to_owned()),
         because: because.to_owned(),
-        status: sight.map(|sight| sight.status).filter(|status| *status > 0),
-        degraded: sight.is_some_and(|sight| sight.degraded),
-        connect_us: sight.and_then(|sight| sight.connect_us),
-        tls_us: sight.and_then(|sight| sight.tls_us),
-        first_byte_us: sight.and_then(|sight| sight.first_byte_us),
-        total_us: sight.map(|sight| sight.total_us).filter(|us| *us > 0),
+        status: summary
+            .map(|summary| summary.status)
+            .filter(|status| *status > 0),
+        degraded: summary.is_some_and(|summary| summary.degraded),
+        connect_us: summary.and_then(|summary| summary.connect_us),
+        tls_us: summary.and_then(|summary| summary.tls_us),
+        first_byte_us: summary.and_then(|summary| summary.first_byte_us),
+        total_us: summary.map(|summary| summary.total_us).filter(|us| *us > 0),
         decides: false,
     }
 }
