@@ -13,7 +13,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use watchfire_probe::{CheckDraft, Kind, Options, Outcome, Start, Trust};
 use watchfire_probe_core::{KIND_KEYS, TlsSpec};
-use watchfire_wire::{Reason, Unmeasured};
+use watchfire_wire::Reason;
 
 /// What a server does with its connections.
 #[derive(Clone, Copy)]
@@ -239,15 +239,9 @@ fn without_trusted_certificates_nothing_is_measured() {
     let certified = generate_simple_self_signed(vec!["origin.test".to_owned()]).unwrap();
     let addr = server(Manner::Answers, &certified);
     let empty = tempfile::NamedTempFile::new().unwrap();
+    // A name that no certificate can bear is our own mistake, and makes no check.
+    assert!(https(addr, "-", false).build().is_err());
     for backend in backends() {
-        let mut bench = Bench::new(options(backend));
-        // A name that no certificate can bear is our own mistake.
-        let (outcome, _) = bench.ask(&https(addr, "-", false));
-        assert_eq!(
-            outcome,
-            Outcome::NotMeasured(Unmeasured::Unsupported),
-            "{backend}"
-        );
         let refused = watchfire_probe::Prober::start(
             Options {
                 tls_roots: Some(empty.path().to_owned()),

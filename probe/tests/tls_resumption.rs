@@ -130,12 +130,10 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
         let mut bench = Bench::new(roots.clone());
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             // A fail while this machine was busy for half of the timeout is none.
-            let often = Some(Duration::from_millis(100));
+            let patience = Duration::from_secs(1);
             let mut failing = CheckDraft {
-                interval: Duration::from_secs(1),
-                timeout: Duration::from_secs(1),
-                fast_interval: often,
-                down_interval: often,
+                interval: patience,
+                timeout: patience,
                 ..check(&nginx, place, vec![])
             };
             if let Kind::Http(http) = &mut failing.kind {

@@ -54,7 +54,9 @@ def measure(files):
         for at, line in enumerate(lines):
             if found := STRUCT.match(line):
                 last = end(lines, at, "")
-                types[crate, found[1]]["fields"] = sum(bool(FIELD.match(it)) for it in lines[at:last])
+                # A small private one of the same name does not hide a large one.
+                known = types[crate, found[1]]
+                known["fields"] = max(known["fields"], sum(bool(FIELD.match(it)) for it in lines[at:last]))
             elif line.startswith(("impl", "unsafe impl")):
                 header = " ".join(lines[at : at + 4])
                 found = IMPL.match(header)

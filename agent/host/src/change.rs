@@ -304,7 +304,7 @@ mod tests {
             range.map(|n| (format!("o{n}"), n)).collect()
         };
         let set = |names: &[(String, u16)], port: &dyn Fn(u16) -> u16| {
-            let names = names.iter().map(|(name, n)| (name.as_str(), port(*n)));
+            let names = names.iter().map(|(name, n)| (name.as_str(), 1 + port(*n)));
             origins(&names.collect::<Vec<_>>())
         };
         // Some share checks, some go, some come, some change, and some are denied.

@@ -78,6 +78,7 @@ mod tests {
         for port in 1..=5 {
             let spec = CheckDraft {
                 interval: Duration::from_secs(30),
+                timeout: Duration::from_millis(100),
                 down_interval: Some(Duration::from_millis(100)),
                 ..CheckDraft::tcp(([192, 0, 2, 1], port).into())
             }

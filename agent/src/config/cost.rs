@@ -138,7 +138,7 @@ mod tests {
         let ms = |spec: &CheckSpec, fails| fault_to_table(spec, fails, period).as_millis();
         assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_000 + 500 + 650 + 200);
         let fast = CheckDraft {
-            fast_interval: Some(Duration::from_millis(200)),
+            fast_interval: Some(spec.timeout),
             ..spec.to_draft()
         }
         .build()

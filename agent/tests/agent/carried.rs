@@ -89,8 +89,9 @@ fn one_verdict_is_shown_whatever_befalls_the_agent() {
     );
     pop.agents[0].write_origins(&origins(&origin, "good", "900ms"));
     pop.agents[0].start();
-    pop.wait_for(TableVerdict::Up, 1, PATIENCE);
+    // In this order: until it is Down, the one that is assumed to be Up would pass for the good one.
     pop.wait_for(TableVerdict::Down, 3, PATIENCE);
+    pop.wait_for(TableVerdict::Up, 1, PATIENCE);
     let agent = &mut pop.agents[0];
     let only = |verdict: &str| BTreeSet::from([verdict.to_owned()]);
     let expected = ["Up", "Down", "Down", "Down"].map(only);

@@ -26,9 +26,10 @@ impl Keys for Given {
 
 /// Checks of every kind that listens to bytes.
 fn specs() -> Vec<CheckDraft> {
-    let target = "192.0.2.7:80".parse().unwrap();
     let text = |text: &str| KeyValue::Text(text.to_owned());
     let of = |kind: &str, key: &'static str, value: KeyValue| {
+        let port = if kind == "icmp" { 0 } else { 80 };
+        let target = ([192, 0, 2, 7], port).into();
         let read = Kind::read(kind, &mut Given(Some((key, value))), &target);
         let (kind, tls) = read.unwrap().unwrap();
         CheckDraft {

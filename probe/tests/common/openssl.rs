@@ -1,7 +1,7 @@
 //! OpenSSL's own server and certificates, and the keys of a check's TLS.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -109,7 +109,8 @@ fn free_port() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(21_000);
     let next = || SocketAddr::from(([127, 0, 0, 1], NEXT.fetch_add(1, Ordering::Relaxed)));
     let mut all = std::iter::repeat_with(next);
-    let free = all.find(|addr| TcpListener::bind(addr).is_ok());
+    // Not by binding it: a program that another test starts just then would hold it for a moment.
+    let free = all.find(|addr| TcpStream::connect(addr).is_err());
     free.expect("there is no end of them")
 }
 

@@ -17,7 +17,7 @@
 //! use watchfire_sim::trace::History;
 //!
 //! let options = Options { nodes: 4, checks: 12, quiet_s: 5, ..Options::default() };
-//! let [first, again] = [7, 7].map(|seed| run::one(options, seed, Trace::default()).0);
+//! let [first, again] = [7, 7].map(|seed| run::one(options, seed, History::default()).0);
 //! assert!(first.violations.is_empty());
 //! assert_eq!(first.fingerprint, again.fingerprint, "one seed is one history");
 //! ```

@@ -63,6 +63,9 @@ use crate::token::AdminToken;
 )]
 struct Document;
 
+/// Where older clients ask for `/v1/query`. It is answered, and not described.
+const FORMER_QUERY: &str = "/v1/look";
+
 /// Serves the API on a listener from now on, until it is aborted. The token lets in who
 /// comes over TCP.
 pub(super) fn serve<D: Acceptor>(
@@ -90,8 +93,7 @@ fn router(handles: Handles, token: Option<AdminToken>) -> Router {
         .route("/v1/overrides", get(h::overrides).post(h::decide))
         .route("/v1/evictions", get(h::evictions))
         .route("/v1/query", post(h::query))
-        // As older clients ask for it.
-        .route("/v1/look", post(h::query))
+        .route(FORMER_QUERY, post(h::query))
         .route("/v1/diff", get(h::diff))
         .route("/v1/reload", post(h::reload))
         .route("/v1/drain", post(h::drain))
