@@ -5,6 +5,7 @@
 mod common;
 
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use common::openssl::{BROAD, RSA, Server, certificate, shell};
@@ -62,21 +63,33 @@ fn what_the_proxies_speak_is_spoken() {
         ("X.509 v1", "v1", ""),
         ("unknown critical extension", "odd", ""),
         ("plain RSA", "rsa", ""),
-    ]
-    .map(|(name, of, arguments)| (name, Server::start(dir, of, arguments)));
-    let spoken = servers.each_ref().map(|(name, server)| {
+    ];
+    // Where OpenSSL was built without DHE no server can speak it, and no proxy.
+    let ciphers = Command::new("openssl").args(["ciphers", "kDHE"]).output();
+    let has_dhe = ciphers
+        .expect("openssl is installed")
+        .stdout
+        .windows(4)
+        .any(|it| it == b"DHE-");
+    let servers: Vec<_> = servers
+        .into_iter()
+        .filter(|(name, ..)| has_dhe || *name != "DHE only")
+        .map(|(name, of, arguments)| (name, Server::start(dir, of, arguments)))
+        .collect();
+    let spoken = servers.iter().map(|(name, server)| {
         let spoken = server.curl(None);
         // A host's own rules for OpenSSL may leave it out, and then the proxies do.
         assert!(spoken || *name == "DHE only", "curl -k refuses {name}");
         spoken
     });
+    let spoken: Vec<bool> = spoken.collect();
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         let specs: Vec<CheckDraft> = servers
             .iter()
             .map(|(_, server)| https(server.addr, false))
             .collect();
-        let found = bench.ask_all(&specs).into_iter().zip(spoken);
+        let found = bench.ask_all(&specs).into_iter().zip(spoken.clone());
         for ((name, _), (found, spoken)) in servers.iter().zip(found) {
             assert_eq!(
                 found.0 == Outcome::Pass,
