@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::replica::{Hold, Value};
-use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
+use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 
 use super::assignments::{Assignments, Release};
 use super::brake::{Brake, Clearance, Survey, failing, family_of};
@@ -332,9 +332,13 @@ impl Reconciler<'_, '_> {
 
     /// A late node says nothing bad of an origin, and asks nobody to: what it
     /// saw may be its own lateness. But if all are late the origin may be dead
-    /// all the same, so this lasts only so long.
+    /// all the same, so this lasts only so long. Nor does lateness excuse an origin that
+    /// answered, and wrongly.
     fn holds_back(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
-        if !self.ctx.load.late {
+        let last = self.checks[ix]
+            .probing()
+            .and_then(|it| it.measured?.reason.reason());
+        if !self.ctx.load.late || last.is_some_and(Reason::is_answer) {
             return false;
         }
         self.ctx.counters.downs_held += u64::from(since.is_none());

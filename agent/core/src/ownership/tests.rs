@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Unmeasured, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict};
 
 use super::*;
 use crate::io::{Carried, CheckMeta, Output, Report, ReportKind};
@@ -206,6 +206,21 @@ fn a_late_node_holds_a_down_back_and_not_for_ever() {
     assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
     assert_eq!(bench.counters.downs_held, 1);
     bench.pass(Duration::from_millis(200));
+    assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+}
+
+#[test]
+fn lateness_is_no_excuse_for_an_origin_that_answered() {
+    let mut bench = Bench::new(1, 1);
+    bench.measured(0, Verdict::Up);
+    bench.late = true;
+    let unavailable = ReportKind::Measured {
+        verdict: Verdict::Down,
+        reason: Reason::BadStatus.cause(),
+        contrary: 0,
+        latency_us: 1,
+    };
+    bench.tell(0, unavailable);
     assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
 }
 
