@@ -52,11 +52,11 @@ crate::counters::counters! {
         pub joins_deferred: u64,
         /// Joins without a good token or without an introduction.
         pub bad_joins: u64,
-        /// Joins and rumors refused because the POP is full.
+        /// Joins refused because the POP is full.
         pub crowded: u64,
         /// Messages of actors that are no members, left unanswered.
         pub non_member_messages: u64,
-        /// Rumors that cannot be true: absurd epochs, names that do not fit the id.
+        /// Rumors refused: absurd epochs, names that do not fit the id, a full POP.
         pub rumors_refused: u64,
         /// Ping requests of others refused because too many were under way.
         pub relays_refused: u64,

@@ -32,7 +32,7 @@ pub(crate) trait CheckKind: Sized {
     /// What it remembers of one probe.
     type Exchange: Exchange<Spec = Self>;
 
-    /// Takes its keys; `tls` is for whether the stream is to be in TLS.
+    /// Takes its keys; `target` is the origin's address.
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError>;
 
     /// Whether it can be probed and means what it says.
@@ -117,8 +117,8 @@ pub(crate) trait Exchange {
         true
     }
 
-    /// Time is up, or the connection was reset: what comes of it, if that itself is not the
-    /// answer.
+    /// Time is up, or the connection was reset: the result to go by in place of the plain
+    /// timeout or reset, if there is one.
     fn broke_off(&self, _spec: &Self::Spec) -> Option<Next> {
         None
     }

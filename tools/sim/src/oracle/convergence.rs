@@ -119,7 +119,7 @@ pub(crate) fn judge_releases(world: &mut World) {
     let mut new = beaten.filter(|&(check, winner, _)| !known.contains(&(check, winner)));
     if let Some((check, winner, successor)) = new.next() {
         world.violate(Some(host), "release", || {
-            format!("the release of check {check} by {winner:?} beats the word of n{successor}, which probes it")
+            format!("the release of check {check} by {winner:?} beats the slot of n{successor}, which probes it")
         });
     }
 }

@@ -55,7 +55,8 @@ impl Relays {
         ack_wait: Duration,
     ) {
         let Some(target) = outbox.members.get(request.target) else {
-            // Nothing will be heard of a stranger; say so at once.
+            // Nothing will be heard of who is no member; say so at once.
+            outbox.ctx.shared.counters.nacks += 1;
             let body = Body::Nack { seq: request.seq };
             outbox.send(Class::Retry, request.asker_addr, body, Vec::new());
             return;

@@ -53,7 +53,7 @@ pub(crate) enum Audience {
 }
 
 impl<'a> Update<'a> {
-    /// Another's.
+    /// From a rumor that another member sent.
     pub(crate) fn heard(rumor: &'a ArchivedRumor, delivery: Delivery) -> Self {
         let about = Actor::from(&rumor.about);
         let (state, by, profile) = match &rumor.news {
@@ -88,7 +88,7 @@ impl<'a> Update<'a> {
         self.belief.actor
     }
 
-    /// Of whoever is not alive.
+    /// The rumor to pass on of whoever is not alive, which needs no profile.
     const fn rumor(&self) -> Rumor {
         let by = self.by;
         Rumor {

@@ -34,8 +34,8 @@ pub(crate) enum Change {
     /// Death of one whom nobody suspected here: the belief of somebody who was cut off. This
     /// node looks for itself.
     Unfounded,
-    /// A suspect is dead, as is the former life of one who died later; or the dead member
-    /// was so at a greater incarnation than was known.
+    /// A suspect is dead, or a later life is said to be, which ends the known one; or the dead
+    /// member was so at a greater incarnation than was known.
     Dies,
     /// It said goodbye.
     Leaves,
