@@ -25,10 +25,10 @@ use watchfire_wire::{NodeId, Time};
 
 use self::rules::{BrakeFacts, References, is_foul, rule_of_family, sum};
 pub(super) use self::rules::{Families, Freed, Ruling, family_of};
-use self::survey::SurveyWindow;
 pub(super) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
 };
+use self::survey::{SurveyWindow, any_answers};
 use super::check::Check;
 use super::checks::Checks;
 use super::config::BrakeConfig;
@@ -47,6 +47,8 @@ pub struct Brake {
     telling: Option<Families<FailureShare>>,
     /// Whether this node saw nothing at a moment.
     nothing: Option<(Time, Families<bool>)>,
+    /// Until then it has yet to show that its own way is back, see [`Brake::begins_anew`].
+    unproven_until: Families<Time>,
 }
 
 /// What the brake makes of a Down.
@@ -226,7 +228,13 @@ impl Brake {
         let (_, nothing) = *self
             .nothing
             .insert(known.unwrap_or_else(|| (now, sees_nothing(checks, config))));
-        nothing[family]
+        nothing[family] || (now < self.unproven_until[family] && !any_answers(checks, family))
+    }
+
+    /// It lets go because much passes in the POP, and forgets what failed here. That may be
+    /// others' passes alone: until an origin answers this node, or until then, it sees nothing.
+    pub(super) const fn begins_anew(&mut self, family: usize, until: Time) {
+        self.unproven_until[family] = until;
     }
 
     /// A member tells how its probes fare.

@@ -366,7 +366,8 @@ impl Ownership {
     fn sees_nothing(&mut self, ctx: &Ctx<'_>, ix: CheckIx) -> bool {
         let family = family_of(self.checks[ix].meta.network);
         let (checks, config) = (&self.checks, &ctx.config.brake);
-        self.brake.sees_nothing(ctx.now, checks, family, config)
+        // Who turned blind a moment ago probes nothing any more that could show it.
+        self.is_blind() || self.brake.sees_nothing(ctx.now, checks, family, config)
     }
 
     /// Rounds of second opinions are over.
@@ -475,6 +476,10 @@ impl Ownership {
         };
         if self.brake.let_go(family) {
             tell_released(ctx, why);
+        }
+        if freed == Freed::Passing {
+            self.brake
+                .begins_anew(family, ctx.now + ctx.config.blind_window);
         }
         let held_for = ctx.now.since(hold.since);
         for ix in self.checks.numbers() {

@@ -287,6 +287,12 @@ pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bo
     })
 }
 
+/// Some origin of this family of addresses answered this node's last probe of it.
+pub(super) fn any_answers(checks: &Checks, family: usize) -> bool {
+    let mut all = checks.own().filter_map(counts);
+    all.any(|seen| seen.family() == family && !seen.path.failing)
+}
+
 /// The checks that fail, are not Down, and are held as they are.
 pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
     let failing = checks.own().filter_map(counts);
