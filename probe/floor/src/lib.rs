@@ -31,6 +31,7 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
+// The ring shares addresses and buffers with the kernel; the block names its invariant.
 #![allow(unsafe_code)]
 
 use std::io;
