@@ -1,7 +1,7 @@
 //! One run: everything that lives while a scenario is played, and the words
 //! that its steps have in common.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -53,6 +53,8 @@ pub(crate) struct Lab {
     pub(crate) journal: LogReader,
     pub(crate) canary: Canary,
     pub(crate) packets: Packets,
+    /// Dead agents of whom not even the kernel says so.
+    pub(crate) silenced: BTreeSet<usize>,
     pids: Pids,
     rng: ChaCha8Rng,
     pub(crate) metrics: BTreeMap<String, f64>,
@@ -139,6 +141,7 @@ impl Lab {
             agents,
             origins,
             packets,
+            silenced: BTreeSet::new(),
             pids,
             rng,
             metrics: BTreeMap::new(),
@@ -203,7 +206,10 @@ impl Lab {
 
     /// Starts an agent, and lets its old words count no more.
     pub(crate) fn start_agent(&mut self, agent: usize) -> Result<()> {
-        self.packets.unsilence(agent)?;
+        // It takes the kernel a tenth of a second: 168 would not start at once.
+        if self.silenced.remove(&agent) {
+            self.packets.unsilence(agent)?;
+        }
         self.journal.forget(agent, clock::now());
         self.agents.start(agent)
     }

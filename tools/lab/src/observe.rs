@@ -1,17 +1,17 @@
 //! The observer: reads all tables of the POP as proxies do, every millisecond
 //! while something is waited for.
 //!
-//! It is cheap, since it shares the processors with what it watches: a table
-//! whose count of writes stands still is not looked into, only origins that are
-//! waited for are looked up at once, everything else a few times a second, and
-//! after each look it rests four times as long as the look took.
+//! It shares the processors with what it watches and goes before it, so no look is long. A
+//! table whose count of writes stands still is not looked into, and only origins that are waited
+//! for are looked up at once. All others are swept one table at a time: all 168 at once take a
+//! sixth of a second, in which agents are late and no change is seen.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use watchfire_table::{Lookup, Reader, TableVerdict, monotonic_ns};
 
@@ -29,10 +29,17 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Pause while nothing is.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// How many times longer than a look the pause after it is, at least.
-const REST: u32 = 4;
+/// Lookups that a look for what is waited for may take. Of more origins only the last table is
+/// found, see [`Awaited::first`].
+const LOOKUPS: usize = 20_000;
 
-/// How often everything in changed tables is looked up.
+/// Pause between two looks for so many.
+const PAUSE_FOR_MANY: Duration = Duration::from_millis(20);
+
+/// How many times longer than the sweep of a table the pause until the next one is.
+const REST: Us = 30;
+
+/// From one sweep of a table to its next, at least.
 const SWEEP: Us = 250_000;
 
 /// How often a table that is not there yet is looked for.
@@ -47,21 +54,17 @@ pub(crate) struct Board {
     pub(crate) skip: Vec<bool>,
     /// Changes that are waited for, in the order in which they were asked for.
     pub(crate) awaited: Vec<Awaited>,
-    /// Per table, those that it has not shown yet.
-    pending: Vec<Vec<usize>>,
     /// Origins that answer and are Down in a table, with the first such moment
     /// and table.
     pub(crate) false_downs: BTreeMap<u32, (Us, usize)>,
     /// Origins whose verdict a table had and lost, though nothing changed.
     pub(crate) lost: BTreeMap<u32, (Us, usize)>,
-    /// Per table, origins that it shows otherwise than they are, as of the last
-    /// sweep; nothing before its first.
+    /// Per table, origins that it shows otherwise than they are, as of its last
+    /// sweep; nothing if origins or agents have changed since.
     pub(crate) wrong: Vec<Option<u32>>,
     /// Per table, origins by verdict: up, down, anything else.
     pub(crate) tally: Vec<[u32; 3]>,
-    /// Sweeps so far.
-    pub(crate) sweeps: u64,
-    /// Something of the above changed: look at everything again.
+    /// Something new is waited for, which tables may show without being written.
     again: bool,
 }
 
@@ -76,17 +79,19 @@ pub(crate) struct Truth {
     pub(crate) settled: bool,
 }
 
-/// A change of one origin, and when each table showed it.
+/// A change of one origin, and when tables showed it.
 #[derive(Clone, Debug)]
 pub(crate) struct Awaited {
     /// Which origin.
     pub(crate) origin: u32,
     /// What the tables are to show.
     pub(crate) to: TableVerdict,
-    /// When each table did; those of agents that do not run never do.
-    pub(crate) seen: Vec<Option<Us>>,
-    /// Tables that have not shown it.
-    pub(crate) missing: usize,
+    /// When the first one did, unless many origins are waited for.
+    pub(crate) first: Option<Us>,
+    /// When all had.
+    pub(crate) last: Option<Us>,
+    /// Tables that were not seen to.
+    missing: Vec<usize>,
 }
 
 /// The thread that looks, and what it saw.
@@ -109,7 +114,6 @@ impl TableWatcher {
         let board = Arc::new(Mutex::new(Board {
             truth: vec![unsettled; origins],
             skip: vec![true; tables],
-            pending: vec![Vec::new(); tables],
             wrong: vec![None; tables],
             tally: vec![[0; 3]; tables],
             ..Board::default()
@@ -159,22 +163,19 @@ impl Board {
             .map(|&origin| Awaited {
                 origin: origin as u32,
                 to,
-                seen: vec![None; self.skip.len()],
-                missing: tables.len(),
+                first: None,
+                last: None,
+                missing: tables.clone(),
             })
             .collect();
-        for pending in &mut self.pending {
-            pending.clear();
-        }
-        for table in tables {
-            self.pending[table] = (0..origins.len()).collect();
-        }
         self.again = true;
     }
 
     /// Whether every table has shown everything that is waited for.
     pub(crate) fn all_shown(&self) -> bool {
-        self.awaited.iter().all(|awaited| awaited.missing == 0)
+        self.awaited
+            .iter()
+            .all(|awaited| awaited.missing.is_empty())
     }
 
     /// Says what origins do from now on.
@@ -182,7 +183,7 @@ impl Board {
         for origin in origins {
             self.truth[origin] = truth;
         }
-        self.again = true;
+        self.wrong.fill(None);
     }
 
     /// Says which agents run, and so which tables count.
@@ -190,7 +191,7 @@ impl Board {
         for (table, skip) in self.skip.iter_mut().enumerate() {
             *skip = !running.contains(&table);
         }
-        self.again = true;
+        self.wrong.fill(None);
     }
 
     /// Whether every table that counts was looked into and shows what every
@@ -201,25 +202,53 @@ impl Board {
             .iter()
             .zip(&self.skip)
             .filter(|(_, skip)| !**skip);
-        !self.again && counted.into_iter().all(|(wrong, _)| *wrong == Some(0))
+        counted.into_iter().all(|(wrong, _)| *wrong == Some(0))
     }
 
-    fn note(&mut self, table: usize, readers: &[Option<Table>], names: &Names) {
-        let Some(Some(open)) = readers.get(table) else {
-            return;
-        };
-        let now_ns = monotonic_ns();
-        let mut pending = std::mem::take(&mut self.pending[table]);
-        pending.retain(|&index| {
-            let awaited = &mut self.awaited[index];
-            if names.look_up(&open.reader, awaited.origin as usize, now_ns) != Some(awaited.to) {
-                return true;
+    fn awaits_many(&self) -> bool {
+        self.awaited.len() * self.skip.len() > LOOKUPS
+    }
+
+    /// Looks for what is waited for.
+    fn note(&mut self, tables: &[Option<Table>], names: &Names) {
+        let (many, now_ns) = (self.awaits_many(), monotonic_ns());
+        let again = std::mem::take(&mut self.again);
+        for awaited in self.awaited.iter_mut().filter(|it| it.last.is_none()) {
+            let (origin, to) = (awaited.origin as usize, Some(awaited.to));
+            let shows = |table: usize| {
+                let open = tables[table].as_ref();
+                let open = open.filter(|open| open.written || again || many);
+                open.is_some_and(|open| names.look_up(&open.reader, origin, now_ns) == to)
+            };
+            let before = awaited.missing.len();
+            if many {
+                // As long as one table lacks it the others do not matter.
+                while awaited.missing.pop_if(|table| shows(*table)).is_some() {}
+            } else {
+                awaited.missing.retain(|&table| !shows(table));
             }
-            awaited.seen[table] = Some(clock::now());
-            awaited.missing = awaited.missing.saturating_sub(1);
-            false
-        });
-        self.pending[table] = pending;
+            if awaited.missing.len() < before {
+                let now = clock::now();
+                awaited.first = awaited.first.or((!many).then_some(now));
+                awaited.last = awaited.missing.is_empty().then_some(now);
+            }
+        }
+    }
+
+    /// Sweeps the table that has waited longest for it, if one does.
+    fn sweep_one(&mut self, tables: &mut [Option<Table>], names: &Names) {
+        let now = clock::now();
+        let open = tables.iter_mut().enumerate();
+        let due = open
+            .filter_map(|(table, open)| Some((table, open.as_mut()?)))
+            .filter(|(table, _)| !self.skip[*table])
+            .filter(|(table, open)| {
+                self.wrong[*table].is_none() || open.dirty && now > open.swept + SWEEP
+            });
+        if let Some((table, open)) = due.min_by_key(|(_, open)| open.swept) {
+            (open.dirty, open.swept) = (false, now);
+            self.sweep(table, open, names);
+        }
     }
 
     /// Looks everything up in one table.
@@ -280,8 +309,12 @@ impl Names {
 struct Table {
     reader: Reader,
     writes: u64,
+    /// Written since the last look.
+    written: bool,
     /// Written since the last sweep.
     dirty: bool,
+    /// When that was.
+    swept: Us,
     /// What it showed at the last sweep, as places in a tally.
     shown: Vec<usize>,
 }
@@ -297,46 +330,33 @@ fn look(
     let names = Names::of(origins);
     let mut tables: Vec<Option<Table>> = paths.iter().map(|_| None).collect();
     let mut opened = 0;
-    let mut swept = 0;
+    let mut next_sweep = 0;
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
         let now = clock::now();
         if now > opened + OPEN {
             opened = now;
             open_new(&paths, &mut tables, origins);
-        }
-        let mut held = board.lock().expect("no holder panics");
-        let again = held.again;
-        for table in 0..tables.len() {
-            let skip = held.skip[table];
-            let Some(open) = tables[table].as_mut().filter(|_| !skip) else {
-                continue;
-            };
-            let writes = open.reader.writes();
-            let changed = writes != open.writes;
-            open.writes = writes;
-            open.dirty |= changed || again;
-            if (changed || again) && !held.pending[table].is_empty() {
-                held.note(table, &tables, &names);
-            }
-        }
-        held.again = false;
-        if again || now > swept + SWEEP {
-            swept = now;
-            held.sweeps += 1;
-            for (table, open) in tables.iter_mut().enumerate() {
-                let skip = held.skip[table];
-                if let Some(open) = open.as_mut().filter(|open| open.dirty && !skip) {
-                    open.dirty = false;
-                    // A lookup follows a table that moved; its count is another.
-                    held.sweep(table, open, &names);
-                }
-            }
             cpu_ns.store(procs::own_thread_ns(), Ordering::Relaxed);
         }
-        let pause = if held.all_shown() { IDLE } else { PAUSE };
+        for open in tables.iter_mut().flatten() {
+            let writes = open.reader.writes();
+            open.written = std::mem::replace(&mut open.writes, writes) != writes;
+            open.dirty |= open.written;
+        }
+        let mut held = board.lock().expect("no holder panics");
+        held.note(&tables, &names);
+        let begun = clock::now();
+        if begun >= next_sweep {
+            held.sweep_one(&mut tables, &names);
+            next_sweep = begun + clock::now().saturating_sub(begun) * REST;
+        }
+        let pause = match (held.all_shown(), held.awaits_many()) {
+            (true, _) => IDLE,
+            (false, true) => PAUSE_FOR_MANY,
+            (false, false) => PAUSE,
+        };
         drop(held);
-        thread::sleep(pause.max(begun.elapsed() * REST));
+        thread::sleep(pause);
     }
 }
 
@@ -348,7 +368,9 @@ fn open_new(paths: &[PathBuf], tables: &mut [Option<Table>], origins: usize) {
             *table = Some(Table {
                 reader,
                 writes: 0,
+                written: true,
                 dirty: true,
+                swept: 0,
                 shown: vec![2; origins],
             });
         }
@@ -363,12 +385,10 @@ mod tests {
     fn what_is_waited_for_counts_running_tables_only() {
         let mut board = Board {
             skip: vec![false, true, false],
-            pending: vec![Vec::new(); 3],
             ..Board::default()
         };
         board.await_change(&[4, 5], TableVerdict::Down);
-        assert_eq!(board.awaited[1].missing, 2);
-        assert!(board.pending[1].is_empty() && board.pending[2].len() == 2);
+        assert_eq!(board.awaited[1].missing, [0, 2]);
         assert!(!board.all_shown());
     }
 }

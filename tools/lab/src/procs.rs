@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
+
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 /// What one process used and holds.
 #[derive(Clone, Debug, Default)]
@@ -61,12 +65,8 @@ fn cpu(pid: u32) -> Option<BTreeMap<String, u64>> {
 
 /// CPU of a whole process so far, nanoseconds: cheaper than [`ProcessUsage::of`].
 pub(crate) fn cpu_ns(pid: u32) -> Option<u64> {
-    let mut total = 0;
-    for task in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
-        let ran = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-        total += ran_ns(&ran);
-    }
-    Some(total)
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).ok()?;
+    u64::try_from(Duration::from(clock.now().ok()?).as_nanos()).ok()
 }
 
 /// CPU of the calling thread so far, nanoseconds.

@@ -136,19 +136,16 @@ fn take_down(lab: &Lab, at: Us, bad: bool, spread: &mut Spread) {
     let ms = |from: Us, to: Us| to.saturating_sub(from) as f64 / 1_000.0;
     let board = lab.observer.board();
     for awaited in &board.awaited {
-        if awaited.missing > 0 {
+        let Some(last) = awaited.last else {
             spread.missed += 1;
-            continue;
-        }
-        let seen = awaited.seen.iter().flatten().copied();
-        let (Some(first), Some(last)) = (seen.clone().min(), seen.max()) else {
             continue;
         };
         spread.whole.push(ms(at, last));
-        spread.tables.push(ms(first, last));
         if let Some(decided) = log.deciding(awaited.origin, at, count, bad) {
             spread.decided.push(ms(decided, last));
         }
+        let Some(first) = awaited.first else { continue };
+        spread.tables.push(ms(first, last));
         // The log's times are whole milliseconds, cut off.
         let before = Stretch {
             from: at.saturating_sub(1_000),

@@ -134,6 +134,7 @@ fn strike(lab: &mut Lab, victims: Vec<usize>, within: Length, silent: bool) -> R
     if silent {
         for &victim in &victims {
             lab.packets.silence(victim)?;
+            lab.silenced.insert(victim);
         }
     }
     let mut at = clock::now();

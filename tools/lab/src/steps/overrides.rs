@@ -107,7 +107,7 @@ pub(super) fn kept(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
     let shown = all_show(lab, within)?;
     let missing = {
         let board = lab.observer.board();
-        board.awaited.iter().filter(|it| it.missing > 0).count()
+        board.awaited.iter().filter(|it| it.last.is_none()).count()
     };
     lab.metric(name, "missed", missing as f64);
     if shown {
@@ -148,12 +148,8 @@ fn all_show(lab: &mut Lab, within: Length) -> Result<bool> {
 /// Per origin that was waited for, when the first and the last table showed it.
 fn shown_at(lab: &Lab) -> Vec<(Us, Us)> {
     let board = lab.observer.board();
-    let times = |seen: &[Option<Us>]| {
-        let all = || seen.iter().flatten().copied();
-        Some((all().min()?, all().max()?))
-    };
     let awaited = board.awaited.iter();
-    awaited.filter_map(|it| times(&it.seen)).collect()
+    awaited.filter_map(|it| it.first.zip(it.last)).collect()
 }
 
 fn span(from: Us) -> Stretch {
