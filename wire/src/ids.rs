@@ -1,5 +1,6 @@
 //! Who and what: nodes, the actors that they are between two restarts, checks.
 
+use core::cmp::Ordering;
 use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -69,7 +70,7 @@ impl From<&ArchivedActor> for Actor {
 ///
 /// BLAKE3 of the canonical bytes, cut to 128 bits: tenants write checks, and a
 /// fast hash can be collided on purpose.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub struct CheckId(pub [u8; 16]);
 
@@ -96,12 +97,24 @@ impl fmt::Debug for CheckId {
     }
 }
 
+/// The order of the bytes, without a call of `memcmp` at each step through a tree.
+impl Ord for CheckId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for CheckId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl fmt::Display for CheckId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in self.0 {
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Which origins there are, and what changed since the last time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
+use watchfire_core::replica::CheckHasher;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_wire::{CheckId, Unmeasured};
 
@@ -85,35 +87,18 @@ impl OriginChange {
         Self {
             first,
             more: false,
-            names_set: new
-                .names
-                .iter()
-                .filter(|(name, checks)| old.names.get(*name) != Some(checks))
-                .map(|(name, checks)| (name.clone(), checks.clone()))
-                .collect(),
+            names_set: changed(&old.names, &new.names),
             names_removed: missing(&old.names, &new.names).cloned().collect(),
-            checks_added: new
-                .checks
-                .iter()
-                .filter(|(id, _)| !old.checks.contains_key(id))
-                .map(|(id, spec)| (*id, spec.clone()))
+            checks_added: beside(&new.checks, &old.checks)
+                .filter(|(.., before)| before.is_none())
+                .map(|(id, spec, _)| (*id, spec.clone()))
                 .collect(),
-            retargeted: new
-                .checks
-                .iter()
-                .filter(|(id, spec)| {
-                    let before = old.checks.get(id);
-                    before.is_some_and(|before| spec.has_moved(before))
-                })
-                .map(|(id, spec)| (*id, spec.clone()))
+            retargeted: beside(&new.checks, &old.checks)
+                .filter(|(_, spec, before)| before.is_some_and(|before| spec.has_moved(before)))
+                .map(|(id, spec, _)| (*id, spec.clone()))
                 .collect(),
             checks_removed: missing(&old.checks, &new.checks).copied().collect(),
-            refused: new
-                .refused
-                .iter()
-                .filter(|(id, refusal)| old.refused.get(*id) != Some(refusal))
-                .map(|(id, refusal)| (*id, refusal.clone()))
-                .collect(),
+            refused: changed(&old.refused, &new.refused),
             accepted: missing(&old.refused, &new.refused)
                 .chain(
                     old.references
@@ -124,12 +109,7 @@ impl OriginChange {
                 .copied()
                 .collect(),
             references: new.references.clone(),
-            tenants: new
-                .tenants
-                .iter()
-                .filter(|(id, tenant)| old.tenants.get(*id) != Some(tenant))
-                .map(|(id, tenant)| (*id, Arc::clone(tenant)))
-                .collect(),
+            tenants: changed(&old.tenants, &new.tenants),
         }
     }
 
@@ -146,9 +126,9 @@ impl OriginChange {
             room: 0,
             most,
             references: self.references,
-            of: BTreeMap::new(),
+            of: StepOf::default(),
         };
-        let mut goes: BTreeMap<CheckId, usize> = BTreeMap::new();
+        let mut goes = StepOf::default();
         let leaves = |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
         for name in self.names_removed {
             let had = leaves(&name);
@@ -207,6 +187,8 @@ impl OriginChange {
     }
 }
 
+type StepOf = HashMap<CheckId, usize, BuildHasherDefault<CheckHasher>>;
+
 /// Steps of a change while they are filled.
 struct Steps {
     steps: Vec<OriginChange>,
@@ -215,7 +197,7 @@ struct Steps {
     most: usize,
     references: BTreeSet<CheckId>,
     /// In which one a check of the new set is dealt with.
-    of: BTreeMap<CheckId, usize>,
+    of: StepOf,
 }
 
 impl Steps {
@@ -244,7 +226,31 @@ fn missing<'a, K: Ord, V, W>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, W>,
 ) -> impl Iterator<Item = &'a K> {
-    old.keys().filter(|key| !new.contains_key(key))
+    beside(old, new).filter_map(|(key, _, after)| after.is_none().then_some(key))
+}
+
+/// What is new, or not as it was.
+fn changed<K: Ord + Clone, V: PartialEq + Clone>(
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+) -> Vec<(K, V)> {
+    beside(new, old)
+        .filter(|&(_, value, before)| before != Some(value))
+        .map(|(key, value, _)| (key.clone(), value.clone()))
+        .collect()
+}
+
+/// Each entry of one map with what the other has under its key, in one walk through both.
+fn beside<'a, K: Ord, V, W>(
+    one: &'a BTreeMap<K, V>,
+    other: &'a BTreeMap<K, W>,
+) -> impl Iterator<Item = (&'a K, &'a V, Option<&'a W>)> {
+    let mut other = other.iter().peekable();
+    one.iter().map(move |(key, value)| {
+        while other.next_if(|&(there, _)| there < key).is_some() {}
+        let there = other.next_if(|&(there, _)| there == key);
+        (key, value, there.map(|(_, value)| value))
+    })
 }
 
 #[cfg(test)]

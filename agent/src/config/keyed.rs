@@ -12,17 +12,32 @@ use toml::{Spanned, Value};
 /// Keys and values in the order of the file. Its reader refuses a key that stands
 /// twice.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct KeyTable(Vec<(Spanned<String>, Spanned<Value>)>);
+pub(super) struct KeyTable {
+    entries: Vec<(Spanned<String>, Spanned<Value>)>,
+    /// The [`bit`] of each key: most that are asked for are not there.
+    bits: u64,
+}
+
+fn bit(key: &str) -> u64 {
+    let first = key.bytes().next().map_or(0, usize::from);
+    1 << ((first * 7 + key.len()) % 64)
+}
 
 impl KeyTable {
     /// A table without keys.
     pub(super) const fn new() -> Self {
-        Self(Vec::new())
+        Self {
+            entries: Vec::new(),
+            bits: 0,
+        }
     }
 
     /// The value of a key.
     pub(super) fn get(&self, key: &str) -> Option<&Spanned<Value>> {
-        let entry = self.0.iter().find(|(name, _)| name.get_ref() == key);
+        if self.bits & bit(key) == 0 {
+            return None;
+        }
+        let entry = self.entries.iter().find(|(name, _)| name.get_ref() == key);
         entry.map(|(_, value)| value)
     }
 
@@ -33,12 +48,13 @@ impl KeyTable {
 
     /// Adds a key that it does not have.
     pub(super) fn push(&mut self, key: Spanned<String>, value: Spanned<Value>) {
-        self.0.push((key, value));
+        self.bits |= bit(key.get_ref());
+        self.entries.push((key, value));
     }
 
     /// All keys, in the order of the file.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Spanned<String>> {
-        self.0.iter().map(|(name, _)| name)
+        self.entries.iter().map(|(name, _)| name)
     }
 }
 
@@ -46,9 +62,15 @@ impl KeyTable {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Taken(Vec<&'static str>);
 
+/// About so many are, of an HTTP check.
+const ASKED_FOR: usize = 60;
+
 impl Taken {
     /// Somebody asked for this key.
     pub(super) fn take(&mut self, key: &'static str) {
+        if self.0.is_empty() {
+            self.0.reserve(ASKED_FOR);
+        }
         self.0.push(key);
     }
 
@@ -80,10 +102,10 @@ impl<'de> Visitor<'de> for TableVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<KeyTable, A::Error> {
-        let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(32));
-        while let Some(entry) = map.next_entry()? {
-            entries.push(entry);
+        let mut table = KeyTable::new();
+        while let Some((key, value)) = map.next_entry()? {
+            table.push(key, value);
         }
-        Ok(KeyTable(entries))
+        Ok(table)
     }
 }

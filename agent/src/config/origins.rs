@@ -7,40 +7,31 @@
 mod accounts;
 mod checks;
 mod expand;
+mod file;
 mod spec;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde::Deserialize;
-use toml::Spanned;
-use watchfire_host::{OriginChecks, Origins, Refusal};
+use watchfire_host::{Origins, Refusal};
 use watchfire_probe::Ability;
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::engine::SocketMode;
-use watchfire_probe_core::keys::{self, KeyError};
 use watchfire_probe_core::policy::Policy;
 use watchfire_wire::{CheckId, Unmeasured};
 
 pub(crate) use super::keys::OriginDefaults;
-use super::keys::{Beside, Layers, NamedChecks, RawOrigin};
-use super::source::{ConfigError, Source, is_obeyed};
+use super::source::ConfigError;
 pub(crate) use expand::expand;
+use file::twice;
+pub(crate) use file::{FileOrigin, FileOrigins, parse};
 
 /// Origins that one agent may be given. More are refused at load.
 pub(crate) const ORIGINS: usize = 500_000;
-
-/// What the checks of one file hold in all, bytes: texts of keys, and of the files that
-/// they name. A few lines of defaults would otherwise fill the agent's memory.
-const HELD_BYTES: usize = 64 << 20;
-
-/// Longest origin name, bytes: the table's limit.
-pub(crate) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
 
 /// Every origin, and where it was read.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -144,53 +135,6 @@ impl OriginSet {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct File {
-    #[serde(default)]
-    defaults: OriginDefaults,
-    /// Checks that origins use by name.
-    #[serde(default)]
-    check: NamedChecks,
-    #[serde(default)]
-    origin: Vec<Spanned<RawOrigin>>,
-    /// Origins of nobody, that say whether the POP reaches the world.
-    #[serde(default)]
-    reference: Vec<Spanned<RawOrigin>>,
-}
-
-/// One file's origins, in its order.
-#[derive(Debug, PartialEq)]
-pub(crate) struct FileOrigins {
-    pub(crate) path: PathBuf,
-    pub(crate) origins: Vec<FileOrigin>,
-}
-
-/// One origin of a file.
-#[derive(Debug, PartialEq)]
-pub(crate) struct FileOrigin {
-    pub(crate) name: Arc<str>,
-    line: usize,
-    checks: OriginChecks,
-    /// The definition of each, in the same order.
-    specs: Box<[Arc<CheckSpec>]>,
-    is_reference: bool,
-    /// Who answers for it: the file, unless it says so.
-    pub(crate) tenant: Arc<str>,
-}
-
-impl FileOrigin {
-    /// What is checked and how.
-    pub(crate) const fn specs(&self) -> &[Arc<CheckSpec>] {
-        &self.specs
-    }
-
-    /// Where it stands in its file.
-    pub(crate) const fn line(&self) -> usize {
-        self.line
-    }
-}
-
 /// Two files that cannot both count.
 #[derive(Debug)]
 pub(crate) struct Conflict {
@@ -203,126 +147,6 @@ pub(crate) struct Conflict {
     pub(crate) errors: Box<[ConfigError; 2]>,
 }
 
-/// Reads one file's text. It stands for itself: no other file is looked at.
-///
-/// # Errors
-///
-/// Everything that is wrong with it, at most [`ERRORS`] of it; each origin is
-/// read whatever is wrong with another.
-pub(crate) fn parse(
-    source: &Source,
-    agent_defaults: &OriginDefaults,
-) -> Result<FileOrigins, Vec<ConfigError>> {
-    let file: File = source.parse().map_err(|error| vec![error])?;
-    let known = [file.defaults.check(source), file.check.check(source)];
-    let mut errors: Vec<_> = known.into_iter().filter_map(Result::err).collect();
-    let held = Cell::new(0);
-    let beside = Beside {
-        named: &file.check,
-        file: &file.defaults,
-        agent: agent_defaults,
-        held: &held,
-    };
-    let own: Arc<str> = source.path().display().to_string().into();
-    let mut lines: HashMap<Arc<str>, (usize, OriginChecks)> = HashMap::new();
-    let mut origins = Vec::new();
-    let references = file.reference.iter().map(|table| (table, true));
-    let all = file.origin.iter().map(|table| (table, false));
-    for (origin, is_reference) in all.chain(references) {
-        if errors.len() >= ERRORS {
-            break;
-        }
-        let mut read = || {
-            let name = super::keys::name(source, origin)?;
-            let line = source.line(name.span());
-            let text: Arc<str> = check_name(source, &name)?.into();
-            let mut layers = if is_reference {
-                Layers::of_reference(source, origin, &held)?
-            } else {
-                Layers::new(source, origin, None, beside)?
-            };
-            let tenant = tenant(&mut layers)?;
-            let (checks, specs) = checks::read(source, origin, beside, layers)?;
-            if held.get() > HELD_BYTES {
-                return Err(source.error(
-                    origin.span(),
-                    format!("the file's checks up to here hold more than {HELD_BYTES} bytes"),
-                    "each holds what is written once for all: send shorter bodies and trust \
-                     fewer certificates, or split the file",
-                ));
-            }
-            if let Some((first, known)) = lines.get(&text) {
-                if *known == checks {
-                    return Ok(None);
-                }
-                return Err(twice(source.path(), line, &text, source.path(), *first));
-            }
-            lines.insert(Arc::clone(&text), (line, checks.clone()));
-            Ok(Some(FileOrigin {
-                name: text,
-                line,
-                checks,
-                specs,
-                is_reference,
-                tenant: tenant.map_or_else(|| Arc::clone(&own), Arc::from),
-            }))
-        };
-        match read() {
-            // What came before is too much already.
-            Err(error) if held.get() > HELD_BYTES => return Err(vec![error]),
-            Ok(entry) => origins.extend(entry),
-            Err(error) => errors.push(error),
-        }
-    }
-    if !errors.is_empty() {
-        return Err(errors);
-    }
-    Ok(FileOrigins {
-        path: source.path().to_owned(),
-        origins,
-    })
-}
-
-/// The tenant that an origin or its file names.
-fn tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
-    let read = keys::text(layers, "tenant").and_then(|text| match text {
-        Some(_) if layers.file_says("tenant") && !layers.is_operators() => Err(KeyError::new(
-            "tenant",
-            "the file belongs to an account of its own, and is a tenant of its own",
-            "leave the key out; a file of root's or of the agent's user may name tenants",
-        )),
-        Some(text) if text.is_empty() || text.len() > ORIGIN_NAME_BYTES => Err(KeyError::new(
-            "tenant",
-            format!("a tenant's name has 1 to {ORIGIN_NAME_BYTES} bytes"),
-            "leave the key out, and the file is the tenant",
-        )),
-        Some(text) if text.chars().any(is_obeyed) => Err(KeyError::new(
-            "tenant",
-            "the tenant's name holds a control character",
-            "use characters that can be printed and typed",
-        )),
-        other => Ok(other),
-    });
-    read.map_err(|error| layers.error(&error))
-}
-
-/// Mistakes of one file that are shown. More are likely one mistake's doing.
-const ERRORS: usize = 20;
-
-fn twice(file: &Path, line: usize, name: &str, other: &Path, first: usize) -> ConfigError {
-    ConfigError {
-        line: Some(line),
-        ..ConfigError::of_file(
-            file,
-            format!(
-                "origin \"{name}\" is defined differently in {}:{first}",
-                other.display()
-            ),
-            "rename one of the two, or make their definitions the same",
-        )
-    }
-}
-
 /// Puts the origins of several files together.
 ///
 /// # Errors
@@ -333,15 +157,15 @@ pub(crate) fn merge(
     judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Result<OriginSet, Conflict> {
     let mut set = OriginSet::default();
-    let mut places = Places::new();
+    let mut places = Places::with_capacity(files.iter().map(|file| file.origins.len()).sum());
+    let mut all = Vec::with_capacity(places.capacity());
     for (index, file) in files.iter().enumerate() {
         for entry in &file.origins {
-            if let Some(known) = set.origins.names.get(&entry.name) {
-                if *known == entry.checks {
+            if let Some(&(other, known)) = places.get(&*entry.name) {
+                if known.checks == entry.checks {
                     continue;
                 }
-                let (other, first) = places[&entry.name];
-                let [here, there] = [(&file.path, entry.line), (&files[other].path, first)];
+                let [here, there] = [(&file.path, entry.line), (&files[other].path, known.line)];
                 return Err(Conflict {
                     files: [index, other],
                     errors: Box::new(
@@ -351,7 +175,7 @@ pub(crate) fn merge(
                     name: Some(Arc::clone(&entry.name)),
                 });
             }
-            if set.origins.names.len() >= ORIGINS {
+            if all.len() >= ORIGINS {
                 let error = ConfigError {
                     line: Some(entry.line),
                     ..ConfigError::of_file(
@@ -366,24 +190,15 @@ pub(crate) fn merge(
                     errors: Box::new([error.clone(), error]),
                 });
             }
-            for (id, spec) in entry.checks.ids().iter().zip(&entry.specs) {
-                let known = set.origins.checks.entry(*id);
-                known.or_insert_with(|| Arc::clone(spec));
-                let tenant = set.origins.tenants.entry(*id);
-                tenant.or_insert_with(|| Arc::clone(&entry.tenant));
-                if entry.is_reference {
-                    set.origins.references.insert(*id);
-                }
-            }
-            let checks = entry.checks.clone();
-            set.origins.names.insert(entry.name.clone(), checks);
-            places.insert(entry.name.clone(), (index, entry.line));
+            places.insert(&entry.name, (index, entry));
+            all.push(entry);
         }
         set.files.push(file.path.clone());
     }
+    set.origins = origins_of(&all);
     let places = |name: &Arc<str>| {
-        let (file, line) = places[name];
-        (files[file].path.clone(), line)
+        let (file, entry) = places[&**name];
+        (files[file].path.clone(), entry.line)
     };
     let checks = set.origins.checks.iter();
     let has_way =
@@ -392,6 +207,28 @@ pub(crate) fn merge(
     set.ways = ways.map(|(id, _)| *id).collect();
     deny(&mut set, judge, places);
     Ok(set)
+}
+
+/// Origins of different names. Maps that are built at once take half the time and room.
+fn origins_of(all: &[&FileOrigin]) -> Origins {
+    // Of equal keys a map keeps the last, and a check is its first origin's.
+    let checks = || {
+        all.iter().rev().flat_map(|&entry| {
+            let checks = entry.checks.ids().iter().zip(&entry.specs);
+            checks.map(move |(id, spec)| (*id, spec, entry))
+        })
+    };
+    let names = all.iter().map(|it| (it.name.clone(), it.checks.clone()));
+    let references = checks().filter(|(.., entry)| entry.is_reference);
+    Origins {
+        names: names.collect(),
+        checks: checks().map(|(id, spec, _)| (id, spec.clone())).collect(),
+        tenants: checks()
+            .map(|(id, _, it)| (id, it.tenant.clone()))
+            .collect(),
+        references: references.map(|(id, ..)| id).collect(),
+        ..Origins::default()
+    }
 }
 
 /// Why an agent that goes by this policy, on a server with these abilities,
@@ -444,35 +281,5 @@ fn deny(
     }
 }
 
-/// Where each name stands: its file's place in the list, and the line.
-type Places = HashMap<Arc<str>, (usize, usize)>;
-
-fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str, ConfigError> {
-    let text = name.get_ref().as_str();
-    if text.is_empty() {
-        return Err(source.error(
-            name.span(),
-            "the origin's name is empty",
-            "give it the name under which the proxy will look it up",
-        ));
-    }
-    if text.chars().any(is_obeyed) {
-        return Err(source.error(
-            name.span(),
-            "the origin's name holds a control character",
-            "use characters that can be printed and typed",
-        ));
-    }
-    if text.len() > ORIGIN_NAME_BYTES {
-        return Err(source.error(
-            name.span(),
-            format!(
-                "the origin's name has {} bytes; the table holds names of at most \
-                 {ORIGIN_NAME_BYTES}",
-                text.len()
-            ),
-            "shorten the name",
-        ));
-    }
-    Ok(text)
-}
+/// Where each name stands: its file's place in the list, and the origin there.
+type Places<'a> = HashMap<&'a str, (usize, &'a FileOrigin)>;

@@ -120,6 +120,11 @@ struct Used {
 }
 
 impl Quotas {
+    /// Nobody has one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn of(&self, tenant: &str) -> Quota {
         let own = self.0.get(tenant).or_else(|| self.0.get(DEFAULT));
         own.copied().unwrap_or_default()

@@ -79,16 +79,19 @@ fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> 
             .cloned()
             .collect()
     };
+    let lost: HashSet<_> = candidates.iter().flat_map(&lost_of).collect();
+    if lost.is_empty() {
+        return false;
+    }
     let all: HashSet<_> = candidates
         .iter()
         .filter_map(|one| one.old.as_ref())
         .flat_map(|old| old.origins.origins.iter().map(|entry| &entry.name))
         .collect();
-    let lost: HashSet<_> = candidates.iter().flat_map(&lost_of).collect();
     let all = all.len();
     let share_of = |all: usize| all * usize::from(agent.removals_max_percent) / 100;
     let is_empty = set.origins.names.is_empty();
-    let too_many = lost.len() > share_of(all) || !lost.is_empty() && is_empty;
+    let too_many = lost.len() > share_of(all) || is_empty;
     let hint = "if that is meant, `watchfire reload --allow-removals` says so";
     let mut held = false;
     for candidate in candidates {

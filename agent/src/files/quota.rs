@@ -8,6 +8,9 @@ use crate::config::{ConfigError, QuotaUsage, Quotas};
 
 /// Holds files whose new content is over a tenant's quota.
 pub(super) fn hold(candidates: &mut [Candidate], quotas: &Quotas) {
+    if quotas.is_empty() {
+        return;
+    }
     // All that counts now, by which each new content is judged: who asks for more
     // waits until there is room, and nobody who is within the quota waits for them.
     let mut usage = QuotaUsage::default();

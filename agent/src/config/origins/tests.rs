@@ -3,11 +3,14 @@
 mod several_checks;
 
 use std::collections::HashSet;
+use std::path::Path;
 use std::time::Duration;
 
+use watchfire_host::OriginChecks;
 use watchfire_probe_core::CheckSpec;
 
 use super::*;
+use crate::config::source::{Source, is_obeyed};
 
 fn put_together(sources: &[Source], policy: &Policy) -> Result<OriginSet, ConfigError> {
     let parse = |source| parse(source, &OriginDefaults::default());

@@ -1,0 +1,374 @@
+//! One origins file, from its text to its origins.
+//!
+//! What the parser makes of a text is thirty times as large as the text, and memory that is
+//! touched for the first time costs more than the parsing. So a long file is read in pieces, each
+//! of which uses the memory of the one before.
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::Deserialize;
+use toml::Spanned;
+use watchfire_host::OriginChecks;
+use watchfire_probe_core::CheckSpec;
+use watchfire_probe_core::keys::{self, KeyError};
+
+use super::checks;
+use crate::config::keys::{Beside, Layers, NamedChecks, OriginDefaults, RawOrigin};
+use crate::config::source::{ConfigError, Source, is_obeyed};
+
+/// What the checks of one file hold in all, bytes: texts of keys, and of the files that
+/// they name. A few lines of defaults would otherwise fill the agent's memory.
+const HELD_BYTES: usize = 64 << 20;
+
+/// Longest origin name, bytes: the table's limit.
+pub(crate) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
+
+/// A piece has so many bytes, and the rest of its last origin.
+const PIECE_BYTES: usize = 4 << 10;
+
+/// Where a piece may begin.
+const HEADER: &str = "\n[[origin]]";
+
+/// One file's origins, in its order.
+#[derive(Debug, PartialEq)]
+pub(crate) struct FileOrigins {
+    pub(crate) path: PathBuf,
+    pub(crate) origins: Vec<FileOrigin>,
+}
+
+/// One origin of a file.
+#[derive(Debug, PartialEq)]
+pub(crate) struct FileOrigin {
+    pub(crate) name: Arc<str>,
+    pub(super) line: usize,
+    pub(super) checks: OriginChecks,
+    /// The definition of each, in the same order.
+    pub(super) specs: Box<[Arc<CheckSpec>]>,
+    pub(super) is_reference: bool,
+    /// Who answers for it: the file, unless it says so.
+    pub(crate) tenant: Arc<str>,
+}
+
+impl FileOrigin {
+    /// What is checked and how.
+    pub(crate) const fn specs(&self) -> &[Arc<CheckSpec>] {
+        &self.specs
+    }
+
+    /// Where it stands in its file.
+    pub(crate) const fn line(&self) -> usize {
+        self.line
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    defaults: OriginDefaults,
+    /// Checks that origins use by name.
+    #[serde(default)]
+    check: NamedChecks,
+    #[serde(default)]
+    origin: Vec<Spanned<RawOrigin>>,
+    /// Origins of nobody, that say whether the POP reaches the world.
+    #[serde(default)]
+    reference: Vec<Spanned<RawOrigin>>,
+}
+
+/// A piece of a file behind the first.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Piece {
+    origin: Vec<Spanned<RawOrigin>>,
+    #[serde(default)]
+    reference: Vec<Spanned<RawOrigin>>,
+}
+
+/// Reads one file's text. It stands for itself: no other file is looked at.
+///
+/// # Errors
+///
+/// Everything that is wrong with it, at most [`ERRORS`] of it; each origin is
+/// read whatever is wrong with another.
+pub(crate) fn parse(
+    source: &Source,
+    agent_defaults: &OriginDefaults,
+) -> Result<FileOrigins, Vec<ConfigError>> {
+    in_pieces(source, agent_defaults, PIECE_BYTES).map_or_else(|| whole(source, agent_defaults), Ok)
+}
+
+fn whole(source: &Source, agent: &OriginDefaults) -> Result<FileOrigins, Vec<ConfigError>> {
+    let file: File = source.parse().map_err(|error| vec![error])?;
+    let mut reader = OriginReader::new(source, &file, agent);
+    reader.read(&file.origin, 0, false);
+    reader.read(&file.reference, 0, true);
+    reader.end()
+}
+
+/// Nothing if anything is wrong with a piece: it may be wrong for being one, as where it ends
+/// within a string of several lines or has defaults for the origins before it.
+fn in_pieces(source: &Source, agent: &OriginDefaults, bytes: usize) -> Option<FileOrigins> {
+    let text = source.text();
+    let end_of = |from: usize| {
+        let mut headers = text[from..].match_indices(HEADER).map(|(at, _)| at + 1);
+        headers
+            .find(|&at| at > bytes)
+            .map_or(text.len(), |at| from + at)
+    };
+    let mut at = end_of(text.find(HEADER)? + 1);
+    let file: File = toml::from_str(&text[..at]).ok()?;
+    let mut reader = OriginReader::new(source, &file, agent);
+    reader.read(&file.origin, 0, false);
+    let mut references = Vec::new();
+    while at < text.len() && reader.errors.is_empty() {
+        let end = end_of(at);
+        let piece: Piece = toml::from_str(&text[at..end]).ok()?;
+        // A list that was written in one go may not be added to.
+        if !file.reference.is_empty() && !piece.reference.is_empty() {
+            return None;
+        }
+        reader.read(&piece.origin, at, false);
+        references.push((at, piece.reference));
+        at = end;
+    }
+    reader.read(&file.reference, 0, true);
+    for (at, tables) in references {
+        reader.read(&tables, at, true);
+    }
+    reader.end().ok()
+}
+
+/// The origins of a file so far.
+struct OriginReader<'a> {
+    source: &'a Source,
+    file: &'a File,
+    agent: &'a OriginDefaults,
+    /// See [`HELD_BYTES`].
+    held: Cell<usize>,
+    /// The file as a tenant.
+    own: Arc<str>,
+    origins: Vec<FileOrigin>,
+    by_name: HashMap<Arc<str>, usize>,
+    errors: Vec<ConfigError>,
+}
+
+impl<'a> OriginReader<'a> {
+    fn new(source: &'a Source, file: &'a File, agent: &'a OriginDefaults) -> Self {
+        let known = [file.defaults.check(source), file.check.check(source)];
+        Self {
+            source,
+            file,
+            agent,
+            held: Cell::new(0),
+            own: source.path().display().to_string().into(),
+            origins: Vec::new(),
+            by_name: HashMap::new(),
+            errors: known.into_iter().filter_map(Result::err).collect(),
+        }
+    }
+
+    /// Reads tables whose places count from this byte of the file.
+    fn read(&mut self, tables: &[Spanned<RawOrigin>], offset: usize, are_references: bool) {
+        for table in tables {
+            if self.errors.len() >= ERRORS || self.holds_too_much() {
+                return;
+            }
+            let origin = self.origin(table, offset, are_references);
+            match origin.and_then(|origin| self.add(origin)) {
+                Ok(()) => {}
+                // What came before is too much already.
+                Err(error) if self.holds_too_much() => self.errors = vec![error],
+                Err(error) => self.errors.push(error),
+            }
+        }
+    }
+
+    fn origin(
+        &self,
+        table: &Spanned<RawOrigin>,
+        offset: usize,
+        is_reference: bool,
+    ) -> Result<FileOrigin, ConfigError> {
+        let source = self.source;
+        let beside = Beside {
+            named: &self.file.check,
+            file: &self.file.defaults,
+            agent: self.agent,
+            held: &self.held,
+        };
+        let written = crate::config::keys::name(source, table)?;
+        let name = check_name(source, &written)?.into();
+        let mut layers = if is_reference {
+            Layers::of_reference(source, table, &self.held)?
+        } else {
+            Layers::new(source, table, None, beside)?
+        };
+        let tenant = tenant(&mut layers)?;
+        let (checks, specs) = checks::read(source, table, beside, layers)?;
+        if self.holds_too_much() {
+            return Err(source.error(
+                table.span(),
+                format!("the file's checks up to here hold more than {HELD_BYTES} bytes"),
+                "each holds what is written once for all: send shorter bodies and trust \
+                 fewer certificates, or split the file",
+            ));
+        }
+        let at = offset + written.span().start;
+        Ok(FileOrigin {
+            name,
+            line: source.line(at..at),
+            checks,
+            specs,
+            is_reference,
+            tenant: tenant.map_or_else(|| Arc::clone(&self.own), Arc::from),
+        })
+    }
+
+    fn add(&mut self, origin: FileOrigin) -> Result<(), ConfigError> {
+        match self.by_name.entry(Arc::clone(&origin.name)) {
+            Entry::Vacant(place) => {
+                place.insert(self.origins.len());
+                self.origins.push(origin);
+            }
+            Entry::Occupied(place) => {
+                let (first, path) = (&self.origins[*place.get()], self.source.path());
+                if first.checks != origin.checks {
+                    return Err(twice(path, origin.line, &origin.name, path, first.line));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    const fn holds_too_much(&self) -> bool {
+        self.held.get() > HELD_BYTES
+    }
+
+    fn end(self) -> Result<FileOrigins, Vec<ConfigError>> {
+        if !self.errors.is_empty() {
+            return Err(self.errors);
+        }
+        Ok(FileOrigins {
+            path: self.source.path().to_owned(),
+            origins: self.origins,
+        })
+    }
+}
+
+/// The tenant that an origin or its file names.
+fn tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
+    let read = keys::text(layers, "tenant").and_then(|text| match text {
+        Some(_) if layers.file_says("tenant") && !layers.is_operators() => Err(KeyError::new(
+            "tenant",
+            "the file belongs to an account of its own, and is a tenant of its own",
+            "leave the key out; a file of root's or of the agent's user may name tenants",
+        )),
+        Some(text) if text.is_empty() || text.len() > ORIGIN_NAME_BYTES => Err(KeyError::new(
+            "tenant",
+            format!("a tenant's name has 1 to {ORIGIN_NAME_BYTES} bytes"),
+            "leave the key out, and the file is the tenant",
+        )),
+        Some(text) if text.chars().any(is_obeyed) => Err(KeyError::new(
+            "tenant",
+            "the tenant's name holds a control character",
+            "use characters that can be printed and typed",
+        )),
+        other => Ok(other),
+    });
+    read.map_err(|error| layers.error(&error))
+}
+
+/// Mistakes of one file that are shown. More are likely one mistake's doing.
+const ERRORS: usize = 20;
+
+pub(super) fn twice(
+    file: &Path,
+    line: usize,
+    name: &str,
+    other: &Path,
+    first: usize,
+) -> ConfigError {
+    ConfigError {
+        line: Some(line),
+        ..ConfigError::of_file(
+            file,
+            format!(
+                "origin \"{name}\" is defined differently in {}:{first}",
+                other.display()
+            ),
+            "rename one of the two, or make their definitions the same",
+        )
+    }
+}
+
+fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str, ConfigError> {
+    let text = name.get_ref().as_str();
+    if text.is_empty() {
+        return Err(source.error(
+            name.span(),
+            "the origin's name is empty",
+            "give it the name under which the proxy will look it up",
+        ));
+    }
+    if text.chars().any(is_obeyed) {
+        return Err(source.error(
+            name.span(),
+            "the origin's name holds a control character",
+            "use characters that can be printed and typed",
+        ));
+    }
+    if text.len() > ORIGIN_NAME_BYTES {
+        return Err(source.error(
+            name.span(),
+            format!(
+                "the origin's name has {} bytes; the table holds names of at most \
+                 {ORIGIN_NAME_BYTES}",
+                text.len()
+            ),
+            "shorten the name",
+        ));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_give_what_the_whole_gives_or_nothing() {
+        let origin = |name: &str, more: &str| {
+            format!("[[origin]]\nname = \"{name}\"\naddress = \"192.0.2.1:80\"\n{more}\n")
+        };
+        let blocks = [
+            origin("a", "kind = \"tcp\""),
+            origin("a", "kind = \"http\""),
+            origin("b", "use = \"web\""),
+            origin("c", "kind = \"tcp\"\nsend = \"\"\"\n[[origin]]\n\"\"\""),
+            origin("d", "[[origin.check]]\nkind = \"tcp\""),
+            origin("e", "kind = \"tcp\"").replace("origin", "reference"),
+            "reference = [{ name = \"f\", address = \"192.0.2.2:80\" }]\n".to_owned(),
+            "[defaults]\ninterval = \"7s\"\n".to_owned(),
+            "[check.web]\nkind = \"http\"\n".to_owned(),
+        ];
+        let (agent, many) = (OriginDefaults::default(), blocks.len());
+        let (mut pieced, mut whole_only) = (0, 0);
+        for number in 0..many.pow(4) {
+            let text = (0..4).map(|place| &*blocks[number / many.pow(place) % many]);
+            let source = Source::from_text(Path::new("o.toml"), text.collect()).unwrap();
+            let whole = whole(&source, &agent).ok();
+            if let Some(read) = in_pieces(&source, &agent, 1) {
+                assert_eq!(Some(read), whole, "{}", source.text());
+                pieced += 1;
+            } else {
+                whole_only += usize::from(whole.is_some());
+            }
+        }
+        assert!(pieced > 100 && whole_only > 100, "{pieced}, {whole_only}");
+    }
+}
