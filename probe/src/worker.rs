@@ -185,12 +185,16 @@ impl<'a, D: Driver> Worker<'a, D> {
     fn excuse(&mut self, report: Report) -> Report {
         let ReportKind::Measured {
             verdict: Verdict::Down,
+            reason,
             ..
         } = report.kind
         else {
             return report;
         };
-        let spec = self.engine.spec(report.check);
+        let spec = self
+            .engine
+            .spec(report.check)
+            .filter(|_| !reason.is_answer());
         if !spec.is_some_and(|spec| self.links.is_cut(clock::now(), spec)) {
             return report;
         }

@@ -46,10 +46,12 @@ impl<H: Home> Written<H> {
 
     /// Writes what a name shows, of which this was measured.
     pub(crate) fn show(&mut self, name: &Arc<str>, measured: Entry) {
-        let there = || self.table.get(name.as_bytes());
         if self.decisions.leaves_alone(name) {
             self.write(name, &measured);
-        } else if let Shown::Entry(entry) = self.decisions.show(name, measured, there()) {
+        } else if let Shown::Entry(entry) =
+            self.decisions
+                .show(name, measured, self.table.get(name.as_bytes()))
+        {
             self.write(name, &entry);
         }
     }

@@ -61,7 +61,7 @@ impl Executor {
                     let catalogue = shell.host.catalogue();
                     match shell.observer.published(now, wall_ms, check, what) {
                         Some(TableChange::Turned { from, what }) => {
-                            let origins = catalogue.names_of(check).to_vec();
+                            let origins = catalogue.names_of(check);
                             record(shell, wall_ms, check, origins, from, what);
                         }
                         Some(TableChange::TookOver) => {
@@ -73,7 +73,7 @@ impl Executor {
                 }
                 Effect::Turned(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.what);
-                    let origins = vec![turned.origin];
+                    let origins = &[turned.origin];
                     record(shell, clock::wall_ms(), check, origins, Some(from), what);
                 }
                 Effect::PersistEpoch(epoch) => {
@@ -179,7 +179,7 @@ fn record(
     shell: &Shell,
     at_ms: u64,
     check: CheckId,
-    origins: Vec<Arc<str>>,
+    origins: &[Arc<str>],
     from: Option<Verdict>,
     what: Published,
 ) {
@@ -187,20 +187,18 @@ fn record(
         return;
     }
     let node = shell.host.node();
-    shell
-        .recorder
-        .tell(Happening::Turned(Box::new(recorder::Turned {
-            at_ms,
-            check,
-            origins,
-            from,
-            to: what.verdict,
-            reason: what.reason,
-            since_ms: what.since_ms,
-            latency_us: what.latency_us,
-            owner: name_of(node, what.owner),
-            mine: what.owner == node.actor().node,
-        })));
+    shell.recorder.tell(Happening::Turned(recorder::Turned {
+        at_ms,
+        check,
+        origins: origins.into(),
+        from,
+        to: what.verdict,
+        reason: what.reason,
+        since_ms: what.since_ms,
+        latency_us: what.latency_us,
+        owner: name_of(node, what.owner),
+        mine: what.owner == node.actor().node,
+    }));
 }
 
 /// Hands what others said of a Down to the recorder.

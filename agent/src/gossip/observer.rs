@@ -2,10 +2,12 @@
 //! news took, and how long nobody was at a dead member's checks.
 
 use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
 use watchfire_core::io::{Event, Published};
+use watchfire_core::replica::CheckHasher;
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 /// Upper bounds of the histograms' buckets, seconds.
@@ -49,7 +51,7 @@ pub(super) struct Observer {
     me: NodeId,
     timings: Timings,
     /// By check that the POP holds something of: as many as are configured.
-    last: HashMap<CheckId, Last>,
+    last: HashMap<CheckId, Last, BuildHasherDefault<CheckHasher>>,
     /// Since when members have been suspected, until they are back: as many as
     /// membership remembers.
     suspected: HashMap<NodeId, Time>,
@@ -79,7 +81,7 @@ impl Observer {
         Self {
             me,
             timings,
-            last: HashMap::new(),
+            last: HashMap::default(),
             suspected: HashMap::new(),
         }
     }

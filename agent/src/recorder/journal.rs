@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use glob::Pattern;
 
+use watchfire_wire::Verdict;
+
 use super::packed::PackedRecord;
 use super::record::{Flapper, Record};
 use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
@@ -102,6 +104,11 @@ impl Journal {
     pub(crate) fn of(&self, origin: &str) -> impl DoubleEndedIterator<Item = Record> {
         let of_it = self.by_origin.get_key_value(origin).into_iter();
         of_it.flat_map(|(name, all)| all.iter().map(|kept| kept.record.unpack(name)))
+    }
+
+    /// What an origin last turned to.
+    pub(super) fn verdict_of(&self, origin: &str) -> Option<Verdict> {
+        Some(self.by_origin.get(origin)?.back()?.record.to)
     }
 
     /// What this agent has not sent of an origin since it last did, or since then, the

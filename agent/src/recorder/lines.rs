@@ -96,7 +96,7 @@ impl Lines {
                 None => self.open()?,
             };
             // As many as fit, in one go.
-            let mut text = String::new();
+            let mut text = String::with_capacity(self.waiting.iter().map(String::len).sum());
             let mut count = 0;
             for line in &self.waiting {
                 if count > 0 && self.bytes + text.len() as u64 >= self.max_bytes {

@@ -18,10 +18,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, Sender, after, bounded, never};
+use crossbeam::channel::{Receiver, Sender, at, bounded, never, unbounded};
 use crossbeam::select;
+use smallvec::SmallVec;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
@@ -42,7 +43,7 @@ const EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) enum Happening {
     /// What the POP holds of a check changed its verdict.
-    Turned(Box<Turned>),
+    Turned(Turned),
     /// This agent is at these origins' check now, for who was has died.
     TookOver(Vec<Arc<str>>),
     /// Events of these origins were delivered, at once or late.
@@ -58,7 +59,7 @@ pub(crate) enum Happening {
 pub(crate) struct Turned {
     pub(crate) at_ms: u64,
     pub(crate) check: CheckId,
-    pub(crate) origins: Vec<Arc<str>>,
+    pub(crate) origins: SmallVec<[Arc<str>; 1]>,
     /// What it was; nothing if this agent saw it for the first time since its start
     /// or the check's definition. Then, and where it was unknown, history may know more.
     pub(crate) from: Option<Verdict>,
@@ -117,7 +118,8 @@ impl Recorder {
         events: &EventsConfig,
     ) -> std::io::Result<(Self, Recording)> {
         let history = state_dir.join(format!("{node}.history"));
-        let (sender, receiver) = bounded(HAPPENINGS);
+        // Bounded by `tell`: one that is bounded by itself takes its 4 MB at once.
+        let (sender, receiver) = unbounded();
         let arrived = {
             let sender = sender.clone();
             // Nobody listens any more once the agent ends.
@@ -141,6 +143,7 @@ impl Recorder {
             }),
             node: node.to_owned(),
             told: LogLimiter::default(),
+            urgent: false,
             opinions: HashMap::new(),
         };
         let thread = std::thread::Builder::new()
@@ -159,7 +162,7 @@ impl Recorder {
 
     /// Takes what happened, or counts it as lost.
     pub(crate) fn tell(&self, happening: Happening) {
-        if self.sender.try_send(happening).is_err() {
+        if self.sender.len() >= HAPPENINGS || self.sender.send(happening).is_err() {
             self.shared.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -203,6 +206,9 @@ struct Thread {
     history: Lines,
     events: Option<(Lines, bool)>,
     told: LogLimiter,
+    /// Something is to be written at once. What others decided, and only history gets, waits a
+    /// moment: it is still on its way to other members.
+    urgent: bool,
     /// What was said of checks that have not turned since.
     opinions: HashMap<CheckId, Vec<Said>>,
 }
@@ -227,12 +233,13 @@ impl Thread {
     }
 
     fn run(&mut self, receiver: &Receiver<Happening>, quits: &Receiver<()>) {
+        let mut due: Option<Instant> = None;
         loop {
             // Nothing wakes an agent at which nothing happens.
             let again = if self.is_done() {
                 never()
             } else {
-                after(EVERY)
+                at(*due.get_or_insert_with(|| Instant::now() + EVERY))
             };
             let mut last = false;
             select! {
@@ -246,7 +253,10 @@ impl Thread {
             while let Ok(happening) = receiver.try_recv() {
                 self.take(happening);
             }
-            self.flush();
+            let is_due = due.take_if(|due| *due <= Instant::now()).is_some();
+            if std::mem::take(&mut self.urgent) || is_due || last {
+                self.flush();
+            }
             if last {
                 return;
             }
@@ -266,6 +276,8 @@ impl Thread {
     }
 
     fn take(&mut self, happening: Happening) {
+        let all = self.events.as_ref().is_some_and(|(_, all)| *all);
+        self.urgent |= all || !matches!(&happening, Happening::Turned(turned) if !turned.mine);
         match happening {
             Happening::Opinions(opinions) => {
                 let (check, said) = *opinions;
@@ -300,15 +312,13 @@ impl Thread {
             opinions.clear();
         }
         for origin in &turned.origins {
-            let known = self.shared.journal().of(origin).next_back();
-            let known = known.map(|it| it.to);
             let from = match turned.from {
-                Some(from) if from != Verdict::Unknown => from.as_str().to_owned(),
+                Some(from) if from != Verdict::Unknown => from,
                 // After a start, and under a new definition, it is measured anew: that it is
                 // still what it was is no news.
-                _ => known.unwrap_or_else(|| Verdict::Unknown.as_str().to_owned()),
+                _ => self.shared.journal().verdict_of(origin).unwrap_or_default(),
             };
-            if from == turned.to.as_str() {
+            if from == turned.to {
                 continue;
             }
             let record = Record {
@@ -316,7 +326,7 @@ impl Thread {
                 at_ms: turned.at_ms,
                 since_ms: turned.since_ms,
                 origin: origin.to_string(),
-                from,
+                from: from.as_str().to_owned(),
                 to: turned.to.as_str().to_owned(),
                 reason: turned.reason.key().to_owned(),
                 owner: turned.owner.clone(),
@@ -324,8 +334,7 @@ impl Thread {
                 opinions: opinions.clone(),
             };
             self.log(&record, turned);
-            let event = record.json();
-            let line = format!("{event}\n");
+            let line = record.json() + "\n";
             if let Some((events, all)) = &mut self.events
                 && (turned.mine || *all)
             {
@@ -334,7 +343,7 @@ impl Thread {
             if turned.mine {
                 self.send_missing(origin, lately());
                 for post in &self.shared.posts {
-                    post.push(event.clone());
+                    post.push(line.trim_end().to_owned());
                 }
             }
             self.history.push(line);

@@ -1,6 +1,7 @@
 //! A transition as it lies in memory: a fifth of what it takes to be shown.
 
 use std::collections::HashSet;
+use std::fmt::Write;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use watchfire_wire::{Cause, CheckId, Verdict};
@@ -18,7 +19,7 @@ pub(super) struct PackedRecord {
     opinions: Option<Box<[Said]>>,
     latency_us: u32,
     from: Verdict,
-    to: Verdict,
+    pub(super) to: Verdict,
     reason: Cause,
     /// This agent has sent it to where events go.
     pub(super) sent: bool,
@@ -66,16 +67,15 @@ impl PackedRecord {
 /// verdict was first decided. That goes on from word to word, whoever takes the check over
 /// and writes it again, which neither the writer nor its sequence number does.
 pub(super) fn id(check: CheckId, since_ms: u64, origin: &str) -> String {
-    format!("{check}-{since_ms}-{origin}")
+    let mut id = String::with_capacity(48 + origin.len());
+    write!(id, "{check}-{since_ms}-{origin}").expect("a string takes anything");
+    id
 }
 
 /// The check that an id begins with.
 fn check_of(id: &str) -> Option<CheckId> {
-    let mut check = [0; 16];
-    for (at, byte) in check.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(id.get(2 * at..2 * at + 2)?, 16).ok()?;
-    }
-    Some(CheckId(check))
+    let check = u128::from_str_radix(id.get(..32)?, 16).ok()?;
+    Some(CheckId(check.to_be_bytes()))
 }
 
 fn verdict(text: &str) -> Option<Verdict> {

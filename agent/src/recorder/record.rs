@@ -41,7 +41,10 @@ pub(crate) struct Said {
 impl Record {
     /// As it is sent: one line, without its end.
     pub(crate) fn json(&self) -> String {
-        serde_json::to_string(self).expect("a record is plain data")
+        // Room for most, which would otherwise be moved as they grow.
+        let mut line = Vec::with_capacity(256);
+        serde_json::to_writer(&mut line, self).expect("a record is plain data");
+        String::from_utf8(line).expect("JSON is text")
     }
 }
 
