@@ -50,7 +50,7 @@ pub(crate) struct BulkStreams {
     tokens: BTreeMap<u64, Token>,
     next_token: usize,
     next_accepted: u64,
-    /// Streams that used up their turn and have more to read.
+    /// Streams that are ready, or used up their turn and have more to read.
     unread: BTreeSet<Token>,
     /// A turn of accepting ended before the kernel had no more.
     unaccepted: bool,
@@ -194,8 +194,13 @@ impl BulkStreams {
         }
     }
 
-    /// Reads and writes what an event says is ready.
-    pub(crate) fn ready(&mut self, token: Token, registry: &Registry, out: &mut Vec<StreamEvent>) {
+    /// An event says that a stream is ready; [`resume`](Self::resume) sees to it.
+    pub(crate) fn note_ready(&mut self, token: Token) {
+        self.unread.insert(token);
+    }
+
+    /// Reads and writes what is ready.
+    fn ready(&mut self, token: Token, registry: &Registry, out: &mut Vec<StreamEvent>) {
         let Some(stream) = self.by_token.get_mut(&token) else {
             return;
         };
@@ -213,7 +218,7 @@ impl BulkStreams {
         }
     }
 
-    /// Goes on reading where the last turn stopped. While
+    /// Reads and writes what is ready, or was left by the last turn. While
     /// [`has_unread`](Self::has_unread) says so, the loop must not sleep: the
     /// kernel tells of readiness once.
     pub(crate) fn resume(&mut self, registry: &Registry, out: &mut Vec<StreamEvent>) {

@@ -1,6 +1,7 @@
 //! One turn of the gossip loop: sleep until something happens, feed the core,
 //! do what it wants done.
 
+use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
     let mut turn = Turn {
         commands,
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
-        arrivals: Vec::new(),
+        arrivals: VecDeque::new(),
         udp_unread: true,
         reports_unread: false,
         unflushed: false,
@@ -74,7 +75,7 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
                 WAKER => turn.reports_unread = true,
                 UDP => turn.udp_unread = true,
                 LISTENER => shell.accept(&registry),
-                token => shell.streams.ready(token, &registry, &mut turn.arrivals),
+                token => shell.streams.note_ready(token),
             }
         }
         // By so much the processor was taken away, or the turn before took long.
@@ -98,7 +99,8 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
 struct Turn {
     commands: Receiver<Command>,
     buffer: FrameBuf,
-    arrivals: Vec<StreamEvent>,
+    /// What was read of streams, and waits for its turn.
+    arrivals: VecDeque<StreamEvent>,
     /// Readiness is told once, so what was not read to its end is remembered.
     udp_unread: bool,
     reports_unread: bool,
@@ -113,6 +115,7 @@ impl Turn {
     fn sleep(&self, now: Time, shell: &Shell) -> Duration {
         let unread = self.udp_unread
             || self.reports_unread
+            || !self.arrivals.is_empty()
             || shell.streams.has_unread()
             || shell.streams.has_unaccepted();
         if unread || !self.commands.is_empty() {
@@ -211,11 +214,15 @@ impl Turn {
         if shell.streams.has_unaccepted() {
             shell.accept(registry);
         }
-        shell.streams.resume(registry, &mut self.arrivals);
-        shell
-            .streams
-            .expire(clock::now(), registry, &mut self.arrivals);
-        for arrival in std::mem::take(&mut self.arrivals) {
+        let began = clock::now();
+        // Until then more waits in the kernel, and slows its sender down.
+        if self.arrivals.is_empty() {
+            let mut read = Vec::new();
+            shell.streams.resume(registry, &mut read);
+            shell.streams.expire(began, registry, &mut read);
+            self.arrivals = read.into();
+        }
+        while let Some(arrival) = self.arrivals.pop_front() {
             let now = clock::now();
             match arrival {
                 // Its stream may be gone already: an answer and the end behind it
@@ -236,6 +243,9 @@ impl Turn {
                 }
             }
             act.effects(shell, registry)?;
+            if clock::now().since(began) >= TIME_PER_TURN {
+                break;
+            }
         }
         Ok(())
     }
