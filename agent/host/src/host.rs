@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{CheckMeta, Event, Input, Output, Report, ReportKind};
+use watchfire_core::io::{Carried, CheckMeta, Event, Input, Output, Report, ReportKind};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
 use watchfire_core::prefetch::BATCH;
@@ -288,14 +288,7 @@ impl<H: Home> Host<H> {
                         contrary: known.contrary,
                         passing: false,
                     }),
-                    // Nobody knows its count, but its origin shows a verdict: nothing is to
-                    // be assumed in that one's place.
-                    None if self.publisher.carries(check).is_some() => Some(Inherited {
-                        verdict: Verdict::Unknown,
-                        contrary: 0,
-                        passing: false,
-                    }),
-                    None => None,
+                    None => self.publisher.carries(check).map(after_carried),
                 },
                 first,
             }),
@@ -372,6 +365,18 @@ impl<H: Home> Host<H> {
     /// The time of day as the POP has it.
     fn wall_ms(&self, now: Time) -> u64 {
         self.node.overrides().clock().guess_ms(now)
+    }
+}
+
+/// What a check begins with whose origin shows a verdict from before. Nothing is assumed in that
+/// one's place; but what was Up has not fallen and need not rise, so one pass is enough. A second
+/// for each would double what origins see of a reload or a restart, and what members tell each other.
+fn after_carried(carried: Carried) -> Inherited {
+    let passing = carried.verdict == Verdict::Up;
+    Inherited {
+        verdict: Verdict::Unknown,
+        contrary: if passing { u8::MAX } else { 0 },
+        passing,
     }
 }
 
