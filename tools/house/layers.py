@@ -26,7 +26,7 @@ OPTIONAL = {("watchfire", "origin")}
 
 MODULES = {
     "agent/core/src/": [
-        "counters limits mutations node_map prefetch rate rng rtt",
+        "counters hasher limits mutations node_map prefetch rate rng rtt",
         "budget query replay",
         "gate holdings swim",
         # The node's outputs name decisions, and these travel as replication's news does.

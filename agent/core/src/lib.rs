@@ -71,6 +71,7 @@
 pub mod budget;
 pub mod counters;
 pub mod gate;
+mod hasher;
 pub mod holdings;
 pub mod io;
 pub mod limits;

@@ -62,8 +62,19 @@ pub const OVERTAKEN: usize = 4;
 /// unless it fits [`PARTS_LOW`] datagrams.
 pub const STREAM_TENTHS: u32 = 8;
 
-/// Pulls by stream that wait for their answer, of one node.
-pub const STREAM_PULLS: usize = 2;
+/// Where more heads are wanted at once, or less than [`STREAM_TENTHS`] may be sent, all logs are
+/// asked for together, in rounds.
+pub const MASS_HEADS: usize = 32;
+
+/// Such a round lasts so long for each doubling of the POP, for its claims are the more: 208 ms
+/// among 168 members.
+pub const ROUND_PER_DOUBLING: Duration = Duration::from_millis(26);
+
+/// And so long at least.
+pub const ROUND_LEAST: Duration = Duration::from_millis(80);
+
+/// For so long the next round waits for the answer to the last, which would otherwise come twice.
+pub const ROUND_PATIENCE: Duration = Duration::from_millis(500);
 
 /// See [`STREAM_TENTHS`].
 pub const PARTS_LOW: usize = 1;
@@ -203,6 +214,11 @@ pub const fn prefixes_per_part(datagram_bytes: usize) -> usize {
 /// out not to configure it.
 pub const RANKS_WITHOUT_EVIDENCE: usize = 3;
 const _: () = assert!(RANKS_WITHOUT_EVIDENCE < RANKS);
+
+/// So many members give a check up at their first probe that measures nothing. Then it is likely
+/// that nobody can, and each further one keeps it for a few: or it would run through all members
+/// within seconds, and leave a slot of each.
+pub const QUICK_DECLINES: usize = 6;
 
 /// Probes that a node may make as a backup without having earned them.
 pub const BACKUP_BURST: u64 = 2;
@@ -404,6 +420,12 @@ pub const REPLAY_LANES: usize = 4_096;
 /// A node that is answered, or is late itself, waits for its POP so many times as long
 /// as one that hears nothing, before it begins with what it knows.
 pub const JOIN_PATIENCE_TIMES: u32 = 5;
+
+/// One that is late waits so many times as long for a further member to come.
+pub const JOIN_CALM_TIMES: u32 = 3;
+
+/// But not for longer than this in all: where a whole POP starts nobody probes meanwhile.
+pub const JOIN_CALM_WITHIN: Duration = Duration::from_secs(10);
 
 /// From one word about an unknown key to the next: whoever makes them up does not
 /// fill the log.

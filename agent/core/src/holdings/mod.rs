@@ -16,12 +16,14 @@
 mod set;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::hash::BuildHasherDefault;
 
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::{CheckId, NodeId, Time};
 
 use self::set::{OwnSet, bucket};
+use crate::hasher::CheckHasher;
 use crate::limits::{
     SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_ASKED, SETS_OWN,
     SETS_PREFIXES,
@@ -79,8 +81,9 @@ pub struct Holdings {
     had: VecDeque<u64>,
     asked: BTreeMap<u64, Asked>,
     answers: Rate,
-    /// Checks whose order has changed by what became known.
-    moved: Vec<CheckId>,
+    /// Sets that somebody turned out to have: the order of the checks that they lack has changed.
+    /// Many members come to one set at a time, and those are looked at once for all of them.
+    moved: BTreeSet<u64>,
     all_moved: bool,
     out: Vec<(NodeId, Replica)>,
     counters: HoldingsCounters,
@@ -104,12 +107,13 @@ crate::counters::counters! {
 }
 
 /// How a set differs from this node's present one, by prefixes of ids.
-/// Ordered, so that one seed gives one history.
 #[derive(Clone, Debug, Default)]
 struct Difference {
-    lacks: BTreeSet<u64>,
-    extra: BTreeSet<u64>,
+    lacks: Prefixes,
+    extra: Prefixes,
 }
+
+type Prefixes = HashSet<u64, BuildHasherDefault<CheckHasher>>;
 
 impl Difference {
     fn len(&self) -> usize {
@@ -159,7 +163,7 @@ impl Holdings {
             had: VecDeque::new(),
             asked: BTreeMap::new(),
             answers: Rate::new(SET_ANSWERS_PER_S, SET_ANSWERS_BURST),
-            moved: Vec::new(),
+            moved: BTreeSet::new(),
             all_moved: false,
             out: Vec::new(),
             counters: HoldingsCounters::default(),
@@ -281,10 +285,8 @@ impl Holdings {
         // Who comes without anything takes no part yet; who loses all makes
         // room everywhere.
         self.all_moved |= hash == 0 && before.is_some();
-        if let Some(set) = self.known.get(&hash) {
-            let lacks = set.lacks.iter();
-            self.moved
-                .extend(lacks.filter_map(|&prefix| self.own.check(prefix)));
+        if self.known.contains_key(&hash) {
+            self.moved.insert(hash);
         } else {
             self.look_for_unknown(now);
         }
@@ -297,7 +299,13 @@ impl Holdings {
         if core::mem::take(&mut self.all_moved) {
             return None;
         }
-        Some(moved)
+        let sets = moved.iter().filter_map(|hash| self.known.get(hash));
+        let lacks = sets.flat_map(|set| &set.lacks);
+        let mut checks: Vec<CheckId> = lacks.filter_map(|&it| self.own.check(it)).collect();
+        // In order, so that one seed gives one history.
+        checks.sort_unstable();
+        checks.dedup();
+        Some(checks)
     }
 
     /// Since the last time this was asked all have come to configure the same.
@@ -465,9 +473,7 @@ impl Holdings {
             return;
         }
         if let Some(asked) = self.asked.remove(&set) {
-            let lacks = asked.found.lacks.iter();
-            self.moved
-                .extend(lacks.filter_map(|&prefix| self.own.check(prefix)));
+            self.moved.insert(set);
             self.known.insert(set, asked.found);
             self.counters.resolved += 1;
             self.bound_known();

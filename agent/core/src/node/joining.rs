@@ -4,13 +4,14 @@
 //! answers. Who begins alone probes everything, and writes a slot on each check, so
 //! nothing is worse for a POP that is short of time than nodes that take late
 //! answers for none: they would keep it short. So a node that somebody answers, or
-//! that is late itself, waits longer.
+//! that is late itself, waits longer. One that is late also waits for those who are still
+//! coming: each check that it began before would have to be handed over.
 
 use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use crate::limits::JOIN_PATIENCE_TIMES;
+use crate::limits::{JOIN_CALM_TIMES, JOIN_CALM_WITHIN, JOIN_PATIENCE_TIMES, LATE};
 
 /// A node on its way into the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub(super) struct Startup {
     begin_at: Time,
     /// It has had a turn, and so has asked to be let in.
     asked: bool,
+    /// It was late since its start: the machine is short of time, and others may be too.
+    was_late: bool,
 }
 
 /// What it knows of the POP.
@@ -32,7 +35,7 @@ pub(super) struct StartupFacts {
     /// It was let in, and has compared all claims with a member; or it is alone
     /// because that is how it is configured.
     pub(super) all: bool,
-    /// Somebody answered within its patience, or it was late itself since its start.
+    /// Somebody answered within its patience.
     pub(super) answer_expected: bool,
 }
 
@@ -44,6 +47,7 @@ impl Startup {
             next_sync: now,
             begin_at: now + patience,
             asked: false,
+            was_late: false,
         }
     }
 
@@ -53,9 +57,16 @@ impl Startup {
         if !self.asked {
             *self = Self {
                 asked: true,
+                was_late: self.was_late,
                 ..Self::new(now, patience)
             };
         }
+    }
+
+    /// Its own work was late by so much. Nobody was asked or heard meanwhile: taking in thousands
+    /// of checks, beside others that do the same, may outlast all patience.
+    pub(super) fn was_late(&mut self, by: Duration) {
+        self.was_late |= by >= LATE;
     }
 
     /// A further member came.
@@ -73,14 +84,20 @@ impl Startup {
         patience: Duration,
         again: Duration,
     ) -> bool {
-        if known.all && now.since(self.calm_since) >= calm {
+        if known.all && now.since(self.calm_since) >= self.calm(calm) {
             return true;
         }
         if now < self.begin_at {
             return false;
         }
-        let last = self.started + patience * JOIN_PATIENCE_TIMES;
-        if known.all || !known.answer_expected || now >= last {
+        let last = self.started
+            + if known.all {
+                JOIN_CALM_WITHIN
+            } else {
+                patience * JOIN_PATIENCE_TIMES
+            };
+        let waits = self.was_late || known.answer_expected && !known.all;
+        if !waits || now >= last {
             return true;
         }
         self.begin_at = (now + again).min(last);
@@ -90,11 +107,19 @@ impl Startup {
     /// When to ask again whether it is over.
     pub(super) fn next(&self, admitted: bool, all: bool, calm: Duration) -> Time {
         if all {
-            self.begin_at.min(self.calm_since + calm)
+            self.begin_at.min(self.calm_since + self.calm(calm))
         } else if admitted {
             self.begin_at.min(self.next_sync)
         } else {
             self.begin_at
+        }
+    }
+
+    fn calm(&self, usual: Duration) -> Duration {
+        if self.was_late {
+            usual * JOIN_CALM_TIMES
+        } else {
+            usual
         }
     }
 }
@@ -123,6 +148,18 @@ mod tests {
         joining.came(Time::from_millis(2_900));
         assert!(!is_over(&mut joining, 2_999, true, true));
         assert!(is_over(&mut joining, 3_000, true, true));
+    }
+
+    #[test]
+    fn who_was_late_does_not_begin_alone_and_waits_for_those_who_still_come() {
+        let mut joining = Startup::new(Time::ZERO, PATIENCE);
+        joining.was_late(Duration::from_secs(4));
+        assert!(!is_over(&mut joining, 4_000, false, false));
+        joining.came(Time::from_millis(6_000));
+        assert!(!is_over(&mut joining, 6_900, true, true));
+        assert!(is_over(&mut joining, 7_200, true, true));
+        joining.came(Time::from_millis(9_900));
+        assert!(is_over(&mut joining, 10_000, true, true));
     }
 
     #[test]

@@ -33,11 +33,15 @@ impl Node {
         };
         self.swim.set_epoch_max(epoch_max);
         let term_max = pop_ms.saturating_add(limits::TERM_AHEAD_MS);
+        self.replicator.set_pop_time(pop_ms);
         self.replicator.set_bounds(now, term_max, epoch_max);
     }
 
     /// This node's own work was late by so much.
     pub(super) fn note_lateness(&mut self, now: Time, by: Duration) {
+        if let Phase::Joining(joining) = &mut self.phase {
+            joining.was_late(by);
+        }
         if self.load.note(now, by) {
             self.swim.worsen();
         }
@@ -48,10 +52,14 @@ impl Node {
     pub(super) fn pass_time(&mut self, now: Time) {
         // A node that stood still knows it before it concludes anything from what did not
         // happen meanwhile. Of less its shell tells; and who is still being set up or let in
-        // concludes nothing.
+        // concludes nothing but that it is alone.
         let late = now.since(self.swim.next_timeout());
         if late >= self.config.swim.period && self.is_ready() {
             self.note_lateness(now, late);
+        } else if let Phase::Joining(joining) = &mut self.phase
+            && late >= self.config.join_patience / 3
+        {
+            joining.was_late(late);
         }
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.in_doubt_since(now)
@@ -112,7 +120,7 @@ impl Node {
             if self.ownership.next_timeout() <= now {
                 self.with_ownership(now, Ownership::take_members);
             }
-            let healthy = self.prober_healthy && !self.ownership.is_blind();
+            let healthy = self.ownership.is_fit(now, self.prober_healthy);
             let braked = self.ownership.brake().is_held();
             let checks = self.ownership.holdings_mut().to_tell(now);
             let said = &self.own.profile;
@@ -165,9 +173,7 @@ impl Node {
                 let patience = self.config.join_patience;
                 let known = StartupFacts {
                     all,
-                    // It has hardly lived: one late turn, and answers are late too.
-                    answer_expected: self.load.episodes() > 0
-                        || self.swim.was_answered_within(now, patience),
+                    answer_expected: self.swim.was_answered_within(now, patience),
                 };
                 let (calm, again) = (self.config.join_calm, self.config.swim.period);
                 if joining.is_over(now, known, calm, patience, again) {
@@ -220,7 +226,7 @@ impl Node {
         let mut profile = self.own.profile.clone();
         profile.capacity = self.config.capacity;
         profile.draining = self.draining;
-        profile.prober_healthy = self.prober_healthy && !self.ownership.is_blind();
+        profile.prober_healthy = self.ownership.is_fit(now, self.prober_healthy);
         profile.braked = self.ownership.brake().is_held();
         profile.checks = self.ownership.holdings_mut().to_tell(now);
         profile.keys = self.transport.gate.keys().ids();

@@ -72,6 +72,8 @@ pub(super) struct RoundResult {
 pub(super) struct RoundTerms<'a> {
     pub(super) now: Time,
     pub(super) config: &'a OwnershipConfig,
+    /// This node is late, and answers will be: to ask again soon only makes them later.
+    pub(super) late: bool,
     pub(super) peers: Peers<'a>,
 }
 
@@ -289,7 +291,12 @@ impl OpinionRounds {
     /// Asks further peers until there are enough. False if there is nobody; if
     /// this node has asked too much already the round waits.
     fn call(&mut self, terms: RoundTerms<'_>, round: &mut Round) -> bool {
-        let RoundTerms { now, config, peers } = terms;
+        let RoundTerms {
+            now,
+            config,
+            peers,
+            late,
+        } = terms;
         let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_split());
         let before = round.peers.len();
         let silent = round.count(Vote::Silent);
@@ -315,7 +322,8 @@ impl OpinionRounds {
         }
         let wait = round.subject.timeout + config.opinion_wait;
         round.ends = (now + wait).min(round.asked_at + config.opinion_bound);
-        round.due = (now + config.opinion_repeat).min(round.ends);
+        let times = if late { REPEAT_SLOWER } else { 1 };
+        round.due = (now + config.opinion_repeat * times).min(round.ends);
         self.question(now, round, before);
         true
     }
@@ -385,7 +393,12 @@ mod tests {
     }
 
     const fn terms<'a>(now: Time, config: &'a OwnershipConfig, peers: Peers<'a>) -> RoundTerms<'a> {
-        RoundTerms { now, config, peers }
+        RoundTerms {
+            now,
+            config,
+            late: false,
+            peers,
+        }
     }
 
     fn opinion(asking: &OpinionRounds, answer: Vote) -> Opinion {

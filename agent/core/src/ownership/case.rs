@@ -112,6 +112,16 @@ impl<'a> Case<'a> {
         self.roster.ranks().best(self.check.ix, could).is_some()
     }
 
+    /// How many that rank above this node have tried it, and given it up.
+    pub(super) fn tried_before(&self) -> usize {
+        let (ranks, me) = (self.roster.ranks(), self.roster.me());
+        let is_above = |node| !ranks.is_eligible(node) || ranks.is_above(node, me, self.check.id);
+        let declined = self.standing.declined.iter();
+        declined
+            .filter(|&&node| node != me && is_above(node) && self.may_hold(node))
+            .count()
+    }
+
     /// How this node is to begin.
     pub(super) fn beginning(&self, basis: Basis, overlap: bool) -> Beginning {
         let meta = &self.check.meta;
@@ -150,6 +160,9 @@ impl<'a> Case<'a> {
     /// How many that could probe the check rank above this node, and when more
     /// may be known of that.
     fn place(&self) -> (usize, Time) {
+        if self.now < self.roster.back_at() {
+            return (RANKS_WITHOUT_EVIDENCE, self.roster.back_at());
+        }
         let mut again = Time::NEVER;
         let news_at = self.news_at();
         if news_at > self.now && !self.roster.holdings().all_alike() {
@@ -203,9 +216,12 @@ impl<'a> Case<'a> {
     /// When the first of all may probe for the first time.
     fn lead(&self) -> Duration {
         let meta = &self.check.meta;
+        // In a POP that is short of time the first learns of a new check seconds later than
+        // this node may have, and its slot takes as long.
+        let behind = self.config.strained * u32::from(self.roster.is_strained(self.now));
         match &self.standing.winner {
-            None if meta.carried.is_some() => meta.interval,
-            None => self.first_within(),
+            None if meta.carried.is_some() => meta.interval + behind,
+            None => self.first_within() + behind,
             Some(authored) if self.goes_on_elsewhere(authored) => self.config.handover_news,
             Some(authored) if self.is_in_time(authored) => meta.interval,
             Some(_) => self.config.spread,

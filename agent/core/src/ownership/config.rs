@@ -76,6 +76,9 @@ pub struct OwnershipConfig {
     pub retry_late: Duration,
     /// The longest of these times.
     pub retry_max: Duration,
+    /// Once most members could not measure, none steps back for so long: each gives up single
+    /// checks.
+    pub common_trouble: Duration,
     /// A late node looks again after this whether it still is.
     pub late_retry: Duration,
     /// A late node holds a Down back for this long.
@@ -150,6 +153,7 @@ impl Default for OwnershipConfig {
             retry: Duration::from_secs(30),
             retry_late: Duration::from_secs(4),
             retry_max: Duration::from_secs(600),
+            common_trouble: Duration::from_secs(60),
             late_retry: Duration::from_millis(200),
             late_hold: Duration::from_secs(3),
             late_long: Duration::from_secs(30),

@@ -136,6 +136,12 @@ impl Doubt {
         }
     }
 
+    /// Somebody sees an origin that this node does not. Though that came too late for its round,
+    /// it is answered, and has no right to decide alone.
+    pub(super) const fn contradicted(&mut self) {
+        self.unanswered = None;
+    }
+
     /// This node has reason to doubt what it sees: it was overruled of late,
     /// most of the POP fell silent at once, or it has heard nobody at all for
     /// `deaf_after`, which are more likely to be its own network's doing than

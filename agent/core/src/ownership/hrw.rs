@@ -28,6 +28,12 @@ pub(super) fn score_from(least: u64, node: NodeId, capacity: u16, check: CheckId
     Some(weight(capacity) / neg_log2(hash)).filter(|&score| score >= least)
 }
 
+/// A score that about so many nodes reach, of many whose capacities have this sum: each does with
+/// a chance of its weight times ln 2 over the score.
+pub(super) const fn reached_by(nodes: u64, capacities: u64) -> u64 {
+    capacities * (weight(1) >> 32) * 7 / 10 / nodes
+}
+
 /// The weight fits above 47 bits, the logarithm below 39: their quotient keeps 24 significant
 /// bits or more where it matters, at the top.
 const fn weight(capacity: u16) -> u64 {

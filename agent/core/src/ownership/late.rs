@@ -39,6 +39,12 @@ impl Lateness {
         self.lasts(now) && self.may_give_up(now, late, config)
     }
 
+    /// Another has left a check to this node, and so fares no better. Where all are late nothing is
+    /// gained by handing checks round.
+    pub(super) fn inherits(&mut self, now: Time, config: &OwnershipConfig) {
+        self.lasting_at = self.lasting_at.map(|_| now + config.late_long);
+    }
+
     /// A late node gives up little at a time: its lateness excuses the probes
     /// that it hit.
     pub(super) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {

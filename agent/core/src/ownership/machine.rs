@@ -109,6 +109,12 @@ impl Ownership {
         self.opinions.is_blind()
     }
 
+    /// Whether this node is to be ranked, given whether its probe threads are well.
+    #[must_use]
+    pub fn is_fit(&self, now: Time, prober_healthy: bool) -> bool {
+        (prober_healthy || self.roster.members().is_trouble_common(now)) && !self.is_blind()
+    }
+
     /// When it holds new Downs back.
     #[must_use]
     pub const fn brake(&self) -> &Brake {

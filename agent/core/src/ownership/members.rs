@@ -82,6 +82,8 @@ pub(super) struct Candidates {
     came: usize,
     /// Nobody is left who could probe and does not drain.
     all_drain: bool,
+    /// See [`Candidates::is_trouble_common`].
+    common_until: Time,
 }
 
 /// What has become of the members.
@@ -109,6 +111,7 @@ impl Candidates {
             changed_at: None,
             came: 0,
             all_drain: true,
+            common_until: Time::ZERO,
         }
     }
 
@@ -167,6 +170,12 @@ impl Candidates {
         };
         let rolled_out = self.changed_at.map_or(Time::ZERO, |at| at + wait);
         self.settled_at.max(rolled_out)
+    }
+
+    /// Of late most members could not measure. Who steps back then leaves what it can measure to
+    /// others who fare no better, or to nobody.
+    pub(super) fn is_trouble_common(&self, now: Time) -> bool {
+        now < self.common_until
     }
 
     /// So many have come that what moves to them takes a while to be told.
@@ -257,6 +266,10 @@ impl Candidates {
             changes
                 .weights
                 .extend(others.map(|(node, view)| (node, view.weight(drains))));
+        }
+        let ailing = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
+        if ailing.count() > (self.living / 2).max(1) {
+            self.common_until = now + config.common_trouble;
         }
         Some(changes)
     }

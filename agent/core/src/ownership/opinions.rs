@@ -89,6 +89,9 @@ impl Opinions {
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
+        if opinion.answer == Vote::Pass {
+            self.doubt.contradicted();
+        }
         panel.with_terms(ctx, |terms| self.asking.answer(terms, from, opinion))
     }
 
@@ -205,6 +208,7 @@ impl Panel<'_> {
         act(RoundTerms {
             now: ctx.now,
             config: ctx.config,
+            late: ctx.load.late,
             peers: &peers,
         })
     }

@@ -19,6 +19,8 @@ pub struct Ranks {
     nodes: Vec<Node>,
     /// Where the eligible nodes are.
     places: NodeMap<u16>,
+    /// The sum of their capacities.
+    capacities: u64,
     free: Vec<u16>,
     checks: Vec<Top>,
     ids: Vec<CheckId>,
@@ -118,6 +120,7 @@ impl Ranks {
         for &(at, node) in &come {
             self.nodes[usize::from(at)] = node;
         }
+        self.capacities = self.nodes.iter().map(|it| u64::from(it.capacity)).sum();
         for at in 0..self.checks.len() {
             if self.checks[at].used && self.move_in(at, &gone, &come) {
                 moved(ix(at), self.remembered_first(at));
@@ -340,7 +343,17 @@ impl Ranks {
     }
 
     fn rank_anew(&mut self, at: usize) {
-        let check = self.ids[at];
+        // Only the few that reach a score which is guessed cost a logarithm and a division.
+        let guess = hrw::reached_by(2 * RANKS as u64, self.capacities);
+        let mut top = self.first_from(guess, self.ids[at]);
+        if usize::from(top.len) < RANKS.min(self.eligible()) {
+            top = self.first_from(0, self.ids[at]);
+        }
+        self.checks[at] = top;
+    }
+
+    /// The first ranks among those whose score is this or more.
+    fn first_from(&self, mut least: u64, check: CheckId) -> Top {
         let mut top = Top {
             used: true,
             ..UNUSED
@@ -349,7 +362,7 @@ impl Ranks {
             if node.capacity == 0 {
                 continue;
             }
-            let Some(score) = hrw::score_from(top.least(), node.id, node.capacity, check) else {
+            let Some(score) = hrw::score_from(least, node.id, node.capacity, check) else {
                 continue;
             };
             let len = usize::from(top.len);
@@ -368,8 +381,9 @@ impl Ranks {
             top.nodes[rank] = u16::try_from(place).expect("the limit on members is below 2^16");
             top.scores[rank] = score;
             top.len = u8::try_from(end).expect("RANKS is small");
+            least = least.max(top.least());
         }
-        self.checks[at] = top;
+        top
     }
 }
 

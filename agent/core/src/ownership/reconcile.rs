@@ -21,7 +21,7 @@ use super::standing::{Standing, reading};
 use super::timers::Timers;
 use super::write::{self, Stamp, WriteFacts, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
-use crate::limits::LATE;
+use crate::limits::{LATE, QUICK_DECLINES};
 use crate::mutations::Mutation;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -228,6 +228,12 @@ impl Reconciler<'_, '_> {
     fn start(&mut self, ix: CheckIx, standing: &Standing, basis: Basis, overlap: bool) {
         let case = self.case(ix, standing);
         let (beginning, deserted) = (case.beginning(basis, overlap), case.was_deserted());
+        if standing
+            .winner
+            .is_some_and(|it| it.slot.hold == Hold::Declined && it.actor.node != self.ctx.me())
+        {
+            self.lateness.inherits(self.ctx.now, self.ctx.config);
+        }
         let counters = &mut self.ctx.counters;
         counters.starts += 1;
         match basis {
@@ -489,11 +495,7 @@ impl Reconciler<'_, '_> {
     fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
-        let limit = if check.measured_before {
-            config.unmeasured_limit
-        } else {
-            1
-        };
+        let is_new_here = !check.measured_before;
         let Some(probing) = check.probing_mut() else {
             return;
         };
@@ -507,7 +509,9 @@ impl Reconciler<'_, '_> {
         let me = self.ctx.me();
         let standing = self.standing(ix);
         let elsewhere = standing.measured_by_other(me);
-        if in_a_row >= limit
+        let is_quick =
+            is_new_here && (elsewhere || self.case(ix, &standing).tried_before() < QUICK_DECLINES);
+        if (is_quick || in_a_row >= config.unmeasured_limit)
             && (elsewhere || self.case(ix, &standing).has_alternative())
             && (self.lateness).may_give_up(now, self.ctx.load.late, config)
         {
@@ -552,8 +556,17 @@ impl Reconciler<'_, '_> {
         } else {
             config.retry
         };
+        // Those who gave it up before take it back before, or each would as the first of all.
+        let before = u32::try_from(self.case(ix, standing).tried_before()).unwrap_or(u32::MAX);
         let check = &mut self.checks[ix];
-        check.backoff.begin(now, retry, config.retry_max, brief);
+        let turn = check
+            .meta
+            .interval
+            .saturating_mul(before)
+            .min(config.retry_max);
+        check
+            .backoff
+            .begin(now + turn, retry, config.retry_max, brief);
         let id = check.id;
         let priority = self.roster.ranks().score(self.ctx.me(), id);
         let value = write::given_up(reason, dissented, standing, self.stamp());

@@ -22,6 +22,8 @@ pub(super) struct Roster {
     holdings: Holdings,
     /// From when until when the POP counts as strained.
     strained: (Time, Time),
+    /// See [`Roster::back_at`].
+    back_at: Time,
 }
 
 /// What is to be seen to after members changed.
@@ -43,6 +45,7 @@ impl Roster {
             ranks: Ranks::default(),
             holdings: Holdings::new(HoldingsConfig::default(), me),
             strained: (Time::ZERO, Time::ZERO),
+            back_at: Time::ZERO,
         }
     }
 
@@ -94,7 +97,13 @@ impl Roster {
     pub(super) fn take_changes(&mut self, ctx: &mut Ctx<'_>, checks: &Checks) -> Option<Affected> {
         let changes = self.members.take_changes(ctx.now, ctx.config)?;
         let mut gone = Vec::new();
-        for &(node, _, view) in &changes.members {
+        for &(node, before, view) in &changes.members {
+            let recovers = before
+                .zip(view)
+                .is_some_and(|(was, is)| is.healthy && !was.healthy);
+            if node == self.me && recovers && self.members.is_trouble_common(ctx.now) {
+                self.back_at = ctx.now + ctx.config.standing;
+            }
             let living = view.filter(|view| view.living);
             let set = living.map(|view| view.checks);
             self.holdings.set_member(ctx.now, node, set);
@@ -221,6 +230,11 @@ impl Roster {
         }
     }
 
+    /// News takes longer than its time.
+    pub(super) fn is_strained(&self, now: Time) -> bool {
+        now < self.strained.1
+    }
+
     /// When the news of who configures what this node learnt then is here.
     pub(super) fn news_at(&self, now: Time, learnt_at: Time, config: &OwnershipConfig) -> Time {
         let (from, until) = self.strained;
@@ -236,6 +250,12 @@ impl Roster {
     /// When members will have neither come nor changed for a while.
     pub(super) fn settled_at(&self, config: &OwnershipConfig) -> Time {
         self.members.settled_at(self.holdings.all_alike(), config)
+    }
+
+    /// Before this it begins with no check. After a trouble that most had they all come back at
+    /// once, and until they hear of each other each is the first of all.
+    pub(super) const fn back_at(&self) -> Time {
+        self.back_at
     }
 
     /// This node suspects most of the others, and is on time itself.

@@ -2,7 +2,6 @@
 //! linked.
 
 use std::collections::VecDeque;
-use std::hash::Hasher;
 
 use watchfire_wire::message::replica::{Head, Hold, Slot, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
@@ -247,23 +246,4 @@ pub(super) fn put_actor(bytes: &mut Vec<u8>, actor: Actor) {
     bytes.extend_from_slice(&actor.node.0.to_le_bytes());
     bytes.extend_from_slice(&actor.epoch.to_le_bytes());
     bytes.extend_from_slice(&actor.boot.to_le_bytes());
-}
-
-/// Spreads check ids, which tenants can choose by trying: the whole id is
-/// hashed, not its first bits.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CheckHasher(u64);
-
-impl Hasher for CheckHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64(bytes);
-    }
-
-    // The length that precedes an array tells nothing: all ids are as long.
-    fn write_usize(&mut self, _length: usize) {}
 }

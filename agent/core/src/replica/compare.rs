@@ -103,6 +103,12 @@ impl Comparison {
         self.synced = true;
     }
 
+    /// A round was answered, which is as good as a comparison.
+    pub(super) const fn made_by_round(&mut self, now: Time) {
+        self.last = Some(now);
+        self.end();
+    }
+
     /// What a comparison that begins now gives way to. One that is overdue goes
     /// before all news, for news that was missed is told by nobody again.
     fn class(&self, ctx: &Ctx<'_>) -> Class {

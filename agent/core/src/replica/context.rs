@@ -5,6 +5,7 @@ use watchfire_wire::{NodeId, Time};
 use super::config::{ReplicaConfig, ReplicaCounters};
 use super::news::Notifier;
 use super::output::{Out, Peer};
+use super::rounds::PullRounds;
 use super::store::Store;
 use crate::budget::Spare;
 use crate::mutations::Mutations;
@@ -19,6 +20,7 @@ pub(super) struct Ctx<'a> {
     pub(super) peers: &'a [Peer],
     pub(super) store: &'a mut Store,
     pub(super) news: &'a mut Notifier,
+    pub(super) rounds: &'a mut PullRounds,
     pub(super) rng: &'a mut Rng,
     /// What may be sent at this moment.
     pub(super) spare: &'a mut Spare,
@@ -43,11 +45,12 @@ impl Ctx<'_> {
 
     /// Many logs grow at once.
     pub(super) fn is_busy(&self) -> bool {
-        self.news.is_busy(self.now, self.config)
+        self.news.is_busy(self.now, self.config) || self.rounds.is_mass(self.now)
     }
 
     /// Tells others what is due.
     pub(super) fn flush(&mut self) {
+        self.news.in_rounds = self.rounds.is_mass(self.now);
         let before = self.out.len();
         self.news.flush(
             self.now,

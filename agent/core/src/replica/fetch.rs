@@ -3,7 +3,6 @@
 //! It never asks for what it does not lack and never takes what it did not ask for.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use rkyv::rancor::Failure;
 use smallvec::SmallVec;
@@ -36,7 +35,7 @@ pub(super) struct Fetcher {
     /// Greatest floor that is plausible now.
     epoch_max: u64,
     /// Before this, in a mass event, nothing more is asked for.
-    next_round: Time,
+    gather_until: Time,
     /// Something waits for that.
     gathering: bool,
     last_conn: u64,
@@ -51,7 +50,7 @@ impl Fetcher {
             comparison: Comparison::default(),
             aside: Aside::default(),
             epoch_max: crate::swim::limits::EPOCH_MAX,
-            next_round: Time::ZERO,
+            gather_until: Time::ZERO,
             gathering: false,
             last_conn: 0,
             answer_time: RoundTrip::default(),
@@ -78,15 +77,15 @@ impl Fetcher {
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        let next_round = if self.gathering {
-            self.next_round
+        let gather_until = if self.gathering {
+            self.gather_until
         } else {
             Time::NEVER
         };
         self.pulls
             .next_timeout()
             .min(self.comparison.next_timeout())
-            .min(next_round)
+            .min(gather_until)
     }
 
     /// Nothing of this node is asked for from now on.
@@ -98,11 +97,18 @@ impl Fetcher {
     /// Time has passed.
     pub(super) fn tick(&mut self, ctx: &mut Ctx<'_>) {
         let open = self.pulls.open.iter();
-        let late = open.filter(|(_, pull)| pull.deadline <= ctx.now);
+        let late = open.filter(|(_, pull)| {
+            let is_orphan = pull.is_round && ctx.peer(pull.peer.actor.node) != Some(pull.peer);
+            pull.deadline <= ctx.now || is_orphan
+        });
         for id in late.map(|(&id, _)| id).collect::<Vec<u64>>() {
             self.timed_out(ctx, id);
         }
-        if self.gathering && self.next_round <= ctx.now {
+        if ctx.rounds.next_timeout() <= ctx.now {
+            self.round(ctx);
+            self.pump(ctx);
+        }
+        if self.gathering && self.gather_until <= ctx.now {
             self.pump(ctx);
         }
         if let Some(peer) = self.comparison.take_due(ctx) {
@@ -127,11 +133,16 @@ impl Fetcher {
 
     fn compare_from(&mut self, ctx: &mut Ctx<'_>, peer: Peer, first: Actor, class: Class) {
         let most = limits::claims_per_pull(ctx.config.datagram_bytes);
+        let (claims, cover) = self.claims_from(ctx, first, most);
+        let pull = self.ask(ctx, peer, claims, Some(cover), class);
+        self.comparison.asked(peer, pull);
+    }
+
+    fn claims_from(&self, ctx: &Ctx<'_>, first: Actor, most: usize) -> (Vec<Claim>, Cover) {
         let most = most.saturating_sub(self.aside.named());
         let (mut claims, cover) = ctx.store.claims_from(first, most);
         self.aside.name(&mut claims, cover);
-        let pull = self.ask(ctx, peer, claims, Some(cover), class);
-        self.comparison.asked(peer, pull);
+        (claims, cover)
     }
 
     /// Others say that some lives are gone for good.
@@ -214,22 +225,23 @@ impl Fetcher {
         if self.pulls.wanted.is_empty() {
             return;
         }
+        if self.pulls.wanted.len() > limits::MASS_HEADS
+            || ctx.spare.tenths() < limits::STREAM_TENTHS
+        {
+            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
+        }
+        if ctx.rounds.is_mass(ctx.now) {
+            return self.pulls.wanted.clear();
+        }
         // The less there is to send with, the more is asked for together.
         let missing = ctx.missing_tenths();
         let low = missing > 1;
         if low || ctx.is_busy() {
-            if ctx.now < self.next_round {
+            if ctx.now < self.gather_until {
                 self.gathering = true;
                 return;
             }
-            self.next_round = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
-        }
-        if !ctx.spare.has(Class::Pull) {
-            self.gathering = true;
-            return;
-        }
-        if ctx.spare.tenths() < limits::STREAM_TENTHS {
-            return self.ask_on_stream(ctx);
+            self.gather_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
         }
         let most_open = if low { 2 } else { limits::PULLS };
         while self.pulls.waiting() < most_open && ctx.spare.has(Class::Pull) {
@@ -247,43 +259,26 @@ impl Fetcher {
         }
     }
 
-    /// Asks one of those who have something that is wanted for all that it has,
-    /// on a stream: it takes no datagram there and none back.
-    fn ask_on_stream(&mut self, ctx: &mut Ctx<'_>) {
-        if self.pulls.waiting() >= limits::STREAM_PULLS {
+    /// Asks this round's member for all that it has, on a stream: it takes no datagram there and
+    /// none back.
+    fn round(&mut self, ctx: &mut Ctx<'_>) {
+        if self.pulls.hold_up_round(ctx.now) {
+            return ctx.rounds.put_off(ctx.now + ctx.config.mass_gathering);
+        }
+        let Some(peer) = ctx.rounds.take(ctx.now, ctx.store.me().node, ctx.peers) else {
             return;
-        }
-        let peers = self.pulls.free_sources(ctx);
-        if peers.is_empty() {
-            // Nobody lives who spoke of it: digests will bring it back.
-            self.pulls.wanted.retain(|_, want| {
-                want.asked.is_some() || want.sources.iter().any(|&node| ctx.peer(node).is_some())
-            });
-            return;
-        }
-        let peer = peers[ctx.rng.below(peers.len())];
-        // What this node tells of is named too: whoever lacks it learns it so.
-        let most = limits::claims_per_pull(limits::BULK_FRAME_BYTES);
-        let wanted = self.pulls.wanted.keys().copied();
-        let actors: BTreeSet<Actor> = wanted.chain(ctx.news.told()).collect();
-        let claims: Vec<Claim> = actors
-            .into_iter()
-            .take(most)
-            .map(|actor| ctx.store.claim_on(actor))
-            .collect();
-        let id = ctx.rng.u64();
-        for claim in &claims {
-            if let Some(want) = self.pulls.wanted.get_mut(&claim.actor)
-                && want.asked.is_none()
-                && want.sources.contains(&peer.actor.node)
-            {
-                want.asked = Some(id);
-            }
-        }
+        };
+        let (claims, cover) = self.claims_from(ctx, FIRST, limits::LOGS);
+        // However many logs there are, half of what may be sent is left for answers.
+        let bytes = size_of_val(claims.as_slice()) as u64;
+        let paid_in = Duration::from_millis(2_000 * bytes / limits::BULK_BYTES_PER_SECOND);
+        ctx.rounds.put_off(ctx.now + paid_in);
+        let (id, cover) = (ctx.rng.u64(), Some(cover));
         let conn = next_conn(&mut self.last_conn);
         let deadline = ctx.now + ctx.config.bulk_timeout;
-        let mut pull = Pull::new(peer, claims, None, Class::Pull, ctx.now, deadline);
+        let mut pull = Pull::new(peer, claims, cover, Class::Pull, ctx.now, deadline);
         pull.conn = Some(conn);
+        pull.is_round = true;
         ctx.counters.pulls += 1;
         ctx.out.push(Out::BulkConnect {
             conn,
@@ -291,7 +286,7 @@ impl Fetcher {
             hello: Replica::Pull {
                 pull: id,
                 claims: pull.claims.clone(),
-                cover: None,
+                cover,
                 floors: Vec::new(),
             },
         });
@@ -456,8 +451,15 @@ impl Fetcher {
         self.apply_floors(ctx, floors);
         let slots = deltas.iter().flat_map(|delta| &delta.slots);
         ctx.store.prefetch(slots.map(|slot| slot.check));
+        if pull.is_round {
+            self.comparison.made_by_round(ctx.now);
+        }
+        let before = ctx.counters.slots_taken;
         for delta in deltas {
-            self.take_in(ctx, delta);
+            self.take_in(ctx, delta, !pull.is_round && !ctx.rounds.is_mass(ctx.now));
+        }
+        if pull.is_round && deltas.len() > limits::TREE_HEADS && ctx.counters.slots_taken > before {
+            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
         }
         self.pulls.answered(id, ctx.store);
         if let Some(peer) = self.comparison.take(id) {
@@ -471,7 +473,7 @@ impl Fetcher {
         ctx.flush();
     }
 
-    fn take_in(&mut self, ctx: &mut Ctx<'_>, delta: &Delta) {
+    fn take_in(&mut self, ctx: &mut Ctx<'_>, delta: &Delta, tell_on: bool) {
         let (actor, hi) = (delta.actor, delta.hi);
         let before = ctx.store.claim(actor);
         match ctx.store.apply(delta) {
@@ -483,6 +485,7 @@ impl Fetcher {
                     ctx.out.push(Out::Repaired(actor));
                 }
                 let hops = match self.pulls.wanted.get(&actor) {
+                    _ if !tell_on => limits::HOPS,
                     Some(want) => want.hops,
                     // What the first comparison brings is old news.
                     None if !self.comparison.is_synced() => limits::HOPS,

@@ -21,13 +21,14 @@ mod news;
 pub(crate) mod output;
 mod pulls;
 mod replicator;
+mod rounds;
 mod serve;
 mod server;
 mod share;
 mod store;
 mod tables;
 
-pub use self::cells::{AuthoredSlot, CheckHasher};
+pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
 pub use self::delta::{FIRST, LAST, PullReply, after};
 pub use self::floors::Floors;
@@ -37,6 +38,7 @@ pub use self::output::{Out, Peer};
 pub use self::replicator::Replicator;
 pub use self::serve::Frame;
 pub use self::store::{Collect, Store};
+pub use crate::hasher::CheckHasher;
 
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,9 @@ pub(super) struct Notifier {
     held_until: Time,
     /// What may be sent at this moment.
     pub(super) spare: Spare,
+    /// [Rounds](super::rounds) carry everything. One peer is told once all the same, in case this
+    /// node is the only one that has them.
+    pub(super) in_rounds: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +80,7 @@ impl Notifier {
             activity: 0,
             held_until: Time::ZERO,
             spare: Spare::FULL,
+            in_rounds: false,
         }
     }
 
@@ -103,11 +107,6 @@ impl Notifier {
     /// Many logs grow at once.
     pub(super) fn is_busy(&self, now: Time, config: &ReplicaConfig) -> bool {
         self.faded(now, config) > limits::TREE_HEADS
-    }
-
-    /// Whose logs are being told of.
-    pub(super) fn told(&self) -> impl Iterator<Item = Actor> + '_ {
-        self.told.keys().copied()
     }
 
     /// Nothing is being told.
@@ -141,7 +140,7 @@ impl Notifier {
     /// Many logs grow at once, or there is too little to send with for a tree
     /// of each.
     fn is_mass(&self) -> bool {
-        self.activity > limits::TREE_HEADS || self.spare.tenths() < TREE_TENTHS
+        self.in_rounds || self.activity > limits::TREE_HEADS || self.spare.tenths() < TREE_TENTHS
     }
 
     fn faded(&self, now: Time, config: &ReplicaConfig) -> usize {
@@ -187,7 +186,12 @@ impl Notifier {
         });
         let mut by_peer = if self.is_mass() {
             let class = if fresh > 0 { Class::News } else { Class::Echo };
-            tell_some(heads, class, peers, rng)
+            let some = if self.in_rounds {
+                1
+            } else {
+                limits::MASS_PEERS
+            };
+            tell_some(heads, class, some, peers, rng)
         } else {
             tell_along_trees(heads, me.node, peers, rng)
         };
@@ -225,7 +229,11 @@ impl Notifier {
             .filter(|(_, telling)| telling.due <= now)
             .map(|(&actor, &telling)| (actor, telling))
             .collect();
-        let rounds = if self.is_mass() { MASS_ROUNDS } else { ROUNDS };
+        let rounds = match (self.in_rounds, self.is_mass()) {
+            (true, _) => 1,
+            (false, true) => MASS_ROUNDS,
+            (false, false) => ROUNDS,
+        };
         for &(actor, telling) in &due {
             if telling.round + 1 < rounds {
                 let wait = config.echo_spacing * (1 << telling.round);
@@ -249,6 +257,7 @@ impl Notifier {
 fn tell_some(
     heads: impl Iterator<Item = (Head, Telling)>,
     class: Class,
+    some: usize,
     peers: &[Peer],
     rng: &mut Rng,
 ) -> BTreeMap<usize, Told> {
@@ -257,7 +266,7 @@ fn tell_some(
         (heads, telling.hops.max(hops))
     });
     let mut by_peer = BTreeMap::new();
-    for _ in 0..limits::MASS_PEERS {
+    for _ in 0..some {
         let peer = rng.below(peers.len());
         let heads = heads.clone();
         by_peer.insert(peer, Told { class, hops, heads });

@@ -58,6 +58,8 @@ pub(super) struct Pull {
     pub(super) deadline: Time,
     pub(super) tries: u8,
     pub(super) conn: Option<ConnId>,
+    /// It is that of a [round](super::rounds).
+    pub(super) is_round: bool,
     /// Nobody waits for it any more; a late answer still counts.
     pub(super) lapsed: bool,
     /// Whose log is too much to be honest: nothing more of it is kept.
@@ -114,6 +116,7 @@ impl Pull {
             deadline,
             tries: 1,
             conn: None,
+            is_round: false,
             lapsed: false,
             refused: BTreeSet::new(),
             stage: Stage::default(),
@@ -273,14 +276,13 @@ impl Pulls {
         Some((chosen?, actors))
     }
 
-    /// Of each log that nobody is asked for the last one who spoke of it, if it is asked for
-    /// nothing else.
-    pub(super) fn free_sources(&self, ctx: &Ctx<'_>) -> Vec<Peer> {
-        let unasked = self.wanted.values().filter(|want| want.asked.is_none());
-        unasked
-            .filter_map(|want| want.living(ctx).next())
-            .filter(|peer| self.with_peer(peer.actor.node) == 0)
-            .collect()
+    /// A round has to wait for the pulls that are open.
+    pub(super) fn hold_up_round(&self, now: Time) -> bool {
+        let rounds = || self.open.values().filter(|pull| pull.is_round);
+        // Whoever has begun to answer lives, and sends what the next would send again.
+        let is_coming =
+            |pull: &Pull| now.since(pull.sent) < limits::ROUND_PATIENCE || pull.stage.slots > 0;
+        rounds().any(is_coming) || rounds().count() >= limits::PULLS
     }
 
     /// The whole answer to a pull was taken in.

@@ -3,6 +3,7 @@
 //! It holds the [`Store`] and speaks [`Replica`](watchfire_wire::message::replica::Replica)
 //! bodies; what to write, and when, is decided elsewhere.
 
+use rkyv::Archived;
 use rkyv::rancor::Failure;
 use watchfire_wire::message::replica::{ArchivedReplica, Claim, Cover, Floor, Head};
 use watchfire_wire::{Actor, NodeId, Time};
@@ -12,6 +13,7 @@ use super::context::Ctx;
 use super::fetch::Fetcher;
 use super::news::Notifier;
 use super::output::{Out, Peer};
+use super::rounds::PullRounds;
 use super::serve::{Frame, WaitingPull};
 use super::server::{PullServer, refuse_stream};
 use super::store::Store;
@@ -32,6 +34,7 @@ pub struct Replicator {
     /// What may be sent at this moment.
     spare: Spare,
     news: Notifier,
+    rounds: PullRounds,
     fetcher: Fetcher,
     server: PullServer,
     counters: ReplicaCounters,
@@ -49,6 +52,7 @@ impl Replicator {
             peers: Vec::new(),
             spare: Spare::FULL,
             news: Notifier::new(),
+            rounds: PullRounds::new(),
             fetcher: Fetcher::new(),
             server: PullServer::default(),
             counters: ReplicaCounters::default(),
@@ -59,6 +63,11 @@ impl Replicator {
     pub fn set_bounds(&mut self, now: Time, term_max: u64, epoch_max: u64) {
         self.store.set_term_max(term_max);
         self.fetcher.set_epoch_max(now, epoch_max);
+    }
+
+    /// POP time, milliseconds, until this is said again.
+    pub const fn set_pop_time(&mut self, pop_ms: u64) {
+        self.rounds.pop_ms = pop_ms;
     }
 
     /// This actor was set aside at some time, and may be again.
@@ -129,7 +138,10 @@ impl Replicator {
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let news = self.news.next_timeout(&self.config);
-        self.fetcher.next_timeout().min(news)
+        self.fetcher
+            .next_timeout()
+            .min(news)
+            .min(self.rounds.next_timeout())
     }
 
     /// When [`serve_asked`](Self::serve_asked) is due: at the end of the turn in
@@ -213,9 +225,6 @@ impl Replicator {
                 let Ok(claims) = rkyv::deserialize::<Vec<Claim>, Failure>(claims) else {
                     return;
                 };
-                let cover = cover
-                    .as_ref()
-                    .and_then(|cover| rkyv::deserialize::<Cover, Failure>(cover).ok());
                 let floors = rkyv::deserialize::<Vec<Floor>, Failure>(floors).unwrap_or_default();
                 if !are_in_order(&claims) {
                     ctx.counters.refused += 1;
@@ -227,7 +236,7 @@ impl Replicator {
                     from,
                     pull: pull.to_native(),
                     claims,
-                    cover,
+                    cover: cover_of(cover),
                 };
                 server.note(ctx, asked);
             }
@@ -272,18 +281,30 @@ impl Replicator {
             ArchivedReplica::BulkHello { pull, token } => {
                 server.redeem(ctx, conn, from, pull.to_native(), token.to_native())
             }
-            ArchivedReplica::Pull { pull, claims, .. } => {
+            ArchivedReplica::Pull {
+                pull,
+                claims,
+                cover,
+                ..
+            } => {
                 let claims = rkyv::deserialize::<Vec<Claim>, Failure>(claims);
                 let Some(claims) = claims.ok().filter(|claims| are_in_order(claims)) else {
                     return refuse_stream(ctx.counters, conn, ctx.out);
                 };
                 ctx.counters.answers += 1;
-                server.serve_stream(ctx, conn, from, pull.to_native(), (&claims, None))
+                server.serve_stream(
+                    ctx,
+                    conn,
+                    from,
+                    pull.to_native(),
+                    (&claims, cover_of(cover)),
+                )
             }
             _ => return refuse_stream(ctx.counters, conn, ctx.out),
         };
         if let Some(shown) = shown {
             fetcher.learn(ctx, shown);
+            fetcher.pump(ctx);
         }
     }
 
@@ -312,6 +333,7 @@ impl Replicator {
             peers: self.peers.as_slice(),
             store: &mut self.store,
             news: &mut self.news,
+            rounds: &mut self.rounds,
             rng: &mut self.rng,
             spare: &mut self.spare,
             counters: &mut self.counters,
@@ -319,6 +341,10 @@ impl Replicator {
         };
         (ctx, &mut self.fetcher, &mut self.server)
     }
+}
+
+fn cover_of(cover: &Archived<Option<Cover>>) -> Option<Cover> {
+    rkyv::deserialize::<Option<Cover>, Failure>(cover).ok()?
 }
 
 fn are_in_order(claims: &[Claim]) -> bool {

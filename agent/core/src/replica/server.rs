@@ -34,6 +34,23 @@ pub(super) struct PeerHeads {
     pub(super) repairs: Vec<Head>,
 }
 
+impl PeerHeads {
+    fn of(ctx: &mut Ctx<'_>, by: Peer, answer: &mut PullReply) -> Self {
+        if answer.beyond_own {
+            ctx.need_epoch();
+        }
+        let repairs = answer.unequal.drain(..).map(|actor| {
+            let (seq, _) = ctx.store.claim(actor).unwrap_or_default();
+            Head { actor, seq }
+        });
+        Self {
+            by: by.actor.node,
+            repairs: repairs.collect(),
+            heads: core::mem::take(&mut answer.behind),
+        }
+    }
+}
+
 impl PullServer {
     /// When the next pull is to be answered: at the end of the turn in which it came.
     pub(super) fn next_answer(&self) -> Time {
@@ -84,20 +101,8 @@ impl PullServer {
         } else {
             request.heads()
         };
-        let unequal = core::mem::take(&mut answer.unequal).into_iter();
-        let repairs = unequal.map(|actor| {
-            let (seq, _) = store.claim(actor).unwrap_or_default();
-            Head { actor, seq }
-        });
-        let shown = PeerHeads {
-            by: asked.from.actor.node,
-            heads: core::mem::take(&mut answer.behind),
-            repairs: repairs.collect(),
-        };
+        let shown = PeerHeads::of(ctx, asked.from, &mut answer);
         ctx.counters.answers += 1;
-        if answer.beyond_own {
-            ctx.need_epoch();
-        }
         if !fits || !send_parts(ctx, &asked, answer) {
             self.offer(ctx, asked);
         }
@@ -155,11 +160,7 @@ impl PullServer {
             return None;
         }
         let mut answer = ctx.store.answer(to.actor, claims, cover);
-        let shown = PeerHeads {
-            by: to.actor.node,
-            heads: core::mem::take(&mut answer.behind),
-            repairs: Vec::new(),
-        };
+        let shown = PeerHeads::of(ctx, to, &mut answer);
         ctx.store.note_fetched(answer.reaches(ctx.store.me()));
         let parts = serve::parts(
             pull,

@@ -7,7 +7,8 @@ use std::hash::BuildHasherDefault;
 
 use watchfire_wire::{Actor, CheckId, NodeId};
 
-use super::cells::{Cell, CheckCell, CheckHasher, Log, NIL};
+use super::cells::{Cell, CheckCell, Log, NIL};
+use crate::hasher::CheckHasher;
 use crate::node_map::NodeMap;
 
 /// The logs of all actors.

@@ -357,7 +357,7 @@ impl Router {
     /// The next member is pinged until the round after this one.
     fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
         let (me, period) = (self.own.node(), self.shared.config.period);
-        let window = self.detector.window(&self.shared.config);
+        let window = self.detector.window(&self.shared.config, self.shared.late);
         let turn = self.detector.rounds.plan_next(now, me, period, window);
         let target = self.members.next_target(me, turn, &mut self.shared.rng);
         let member = target.and_then(|target| self.members.get(target));

@@ -66,9 +66,13 @@ impl Detector {
         self.rtt.timeout(config.ping_timeout, config.period)
     }
 
-    /// How long a round has to last for its answer to come.
-    pub(crate) fn window(&self, config: &SwimConfig) -> Duration {
-        let window = self.health.stretch(config.period);
+    /// How long a round has to last for its answer to come. Who is late is seldom so alone, and
+    /// waits a period more for each degree of it.
+    pub(crate) fn window(&self, config: &SwimConfig, late: u32) -> Duration {
+        let window = self
+            .health
+            .stretch(config.period)
+            .max(config.period * (1 + late));
         window.max((self.rtt.expected() * 2).min(WINDOW_MAX))
     }
 
