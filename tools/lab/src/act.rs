@@ -165,6 +165,8 @@ const fn once() -> usize {
 pub(crate) enum Until {
     /// Every running agent has seen every running agent join.
     Joined,
+    /// Every running agent has read its configuration since it was told to.
+    Reloaded,
     /// Joined, nobody suspects anybody, and each check has one prober for an
     /// interval.
     Calm,

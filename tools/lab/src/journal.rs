@@ -75,6 +75,8 @@ pub(crate) struct AgentView {
     pub(crate) suspects: BTreeSet<usize>,
     /// When that last changed.
     pub(crate) changed: Us,
+    /// When it last read its configuration again.
+    pub(crate) reloaded: Us,
     /// Lines from before its last start do not count.
     pub(crate) from: Us,
 }
@@ -244,6 +246,7 @@ fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Logged>) {
                     what,
                 });
             }
+            Some(LogLine::Reloaded { at }) => record.views[agent].reloaded = at,
             Some(LogLine::Down { origins }) => record.downs_told += origins,
             None => {}
         }

@@ -56,6 +56,21 @@ pub fn many(
     threads: usize,
     done: &(dyn Fn(&SeedResult) -> bool + Sync),
 ) -> Vec<SeedResult> {
+    side_by_side(
+        seeds,
+        threads,
+        &|seed| one(options, seed, History::default()).0,
+        done,
+    )
+}
+
+/// The same for any kind of run.
+pub fn side_by_side<T: Send>(
+    seeds: std::ops::Range<u64>,
+    threads: usize,
+    run: &(dyn Fn(u64) -> T + Sync),
+    done: &(dyn Fn(&T) -> bool + Sync),
+) -> Vec<T> {
     let next = AtomicU64::new(seeds.start);
     let verdicts = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -66,14 +81,14 @@ pub fn many(
                     if seed >= seeds.end {
                         return;
                     }
-                    let (verdict, _) = one(options, seed, History::default());
+                    let verdict = run(seed);
                     if !done(&verdict) {
                         next.store(seeds.end, Ordering::Relaxed);
                     }
                     verdicts
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
-                        .push(verdict);
+                        .push((seed, verdict));
                 }
             });
         }
@@ -81,8 +96,8 @@ pub fn many(
     let mut verdicts = verdicts
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner);
-    verdicts.sort_by_key(|verdict| verdict.seed);
-    verdicts
+    verdicts.sort_by_key(|&(seed, _)| seed);
+    verdicts.into_iter().map(|(_, verdict)| verdict).collect()
 }
 
 /// As many threads as there are processors.

@@ -6,6 +6,7 @@
 //! early: a storm is to be seen.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use serde::Serialize;
@@ -15,10 +16,11 @@ use watchfire_testkit::SeededRng;
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::course;
+use crate::cpu::Cores;
 use crate::faults::Fault;
 use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
 use crate::options::{CpuOptions, Options};
-use crate::oracle::Violation;
+use crate::oracle::{self, Violation};
 use crate::trace::History;
 use crate::world::origin::OriginHealth;
 
@@ -78,6 +80,17 @@ impl Trial {
         matches!(self, Self::Reload | Self::PullsLost)
     }
 
+    /// For how long it is watched, seconds: until calm is due, and a little more.
+    const fn watched_s(self) -> u64 {
+        match self {
+            Self::Start | Self::ColdStart | Self::SlowNetwork => 5,
+            Self::SlowAll | Self::SlowHalf | Self::SlowOne | Self::Reload | Self::KillThird => 20,
+            Self::Hogs | Self::RestartAll | Self::HalfDown | Self::PullsLost => 35,
+            // What was given up is taken back after half a minute or a whole one.
+            Self::NoPorts => 100,
+        }
+    }
+
     /// Its name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -135,6 +148,46 @@ pub struct Storm {
     pub until_s: u64,
 }
 
+impl Storm {
+    /// The storm of a seed, in a POP of one of these sizes: 26 seeds in a row are every trial
+    /// on cores of their own and on two that all share. Each doubling of the size is as likely
+    /// as any other.
+    #[must_use]
+    pub fn drawn(seed: u64, nodes: RangeInclusive<usize>, checks_each: usize) -> Self {
+        let mut rng = SeededRng::new(seed).fork(3);
+        let (least, most) = (*nodes.start(), *nodes.end());
+        let nodes = loop {
+            let nodes = least + rng.index(most - least + 1);
+            if rng.index(nodes) < least {
+                break nodes;
+            }
+        };
+        let scenario = Trial::ALL[(seed % Trial::ALL.len() as u64) as usize];
+        let cores = [Cores::Own, Cores::Shared(2)][(seed % 2) as usize];
+        let start_within_us = START_APART_US * nodes as u64;
+        let at_s = start_within_us.div_ceil(SECOND_US) + FORMING_S;
+        Self {
+            scenario,
+            options: Options {
+                nodes,
+                checks: nodes * checks_each,
+                interval_us: 5 * SECOND_US,
+                timeout_us: Some(SECOND_US / 2),
+                fast_us: Some(SECOND_US),
+                ..Options::default()
+            },
+            cpu: CpuOptions::of(cores),
+            start_within_us,
+            at_s,
+            until_s: at_s + scenario.watched_s(),
+        }
+    }
+}
+
+/// From one start of an agent to the next, as a script takes.
+pub const START_APART_US: u64 = 50_000;
+/// From the last start to a drawn trial, seconds.
+const FORMING_S: u64 = 20;
 /// How many times slower the slow are, and for how long.
 const SLOW_TIMES: f64 = 10.0;
 const SLOW_US: u64 = 5 * SECOND_US;
@@ -182,6 +235,30 @@ impl StormResult {
     pub fn is_well(&self) -> bool {
         self.broken.is_empty() && self.violations.is_empty() && self.calm_since_s.is_some()
     }
+
+    /// What is not well, a line each.
+    #[must_use]
+    pub fn complaints(&self) -> Vec<String> {
+        let bounds = self.broken.iter().map(|it| {
+            format!(
+                "bound broken: {} ({} times, first at {:.1} s, worst {:.1})",
+                it.bound, it.times, it.first_s, it.worst
+            )
+        });
+        let invariants = self.violations.iter().map(|(invariant, times)| {
+            let first = self
+                .first_violations
+                .iter()
+                .find(|it| it.invariant == invariant);
+            let words = first.map_or("", |first| first.words.as_str());
+            format!("invariant broken: {invariant} ({times} times): {words}")
+        });
+        let restless = self
+            .calm_since_s
+            .is_none()
+            .then(|| "not calm at the end".to_owned());
+        bounds.chain(invariants).chain(restless).collect()
+    }
 }
 
 /// Runs one.
@@ -203,6 +280,7 @@ pub fn run(storm: &Storm, seed: u64, trace: History) -> (StormResult, History) {
     let mut world = World::new(options, seed, trace);
     world.oracles.goes_on = true;
     course::run(&mut world, plan);
+    oracle::judge_rest(&mut world);
     weathered(world, storm)
 }
 

@@ -16,6 +16,8 @@ pub(crate) enum LogLine {
         of: usize,
         what: MemberEvent,
     },
+    /// It has read its configuration again.
+    Reloaded { at: Us },
     /// So many origins are Down now.
     Down { origins: u64 },
 }
@@ -66,6 +68,9 @@ pub(crate) fn agent(line: &str) -> Option<LogLine> {
     if message.starts_with("verdict changed ") && message.contains("to=down") {
         let origins = quoted(message, "origins=\"")?.split(", ").count() as u64;
         return Some(LogLine::Down { origins });
+    }
+    if message.starts_with("configuration read ") {
+        return timestamp(stamp).map(|at| LogLine::Reloaded { at });
     }
     let words = [
         ("joined ", MemberEvent::Joined),

@@ -19,6 +19,7 @@ pub(super) fn wait(lab: &mut Lab, name: &str, until: Until, within: Length) -> R
     let since = lab.wait(within.0, |lab| {
         let since = match until {
             Until::Joined => joined(lab),
+            Until::Reloaded => reloaded(lab),
             Until::Calm => calm(lab),
             Until::Tables => tables(lab),
         };
@@ -103,6 +104,16 @@ pub(super) fn joined(lab: &Lab) -> Option<Us> {
         }
     }
     Some(since)
+}
+
+/// Since when every running agent has read its configuration again.
+fn reloaded(lab: &Lab) -> Option<Us> {
+    let record = lab.journal.record();
+    let mut running = lab.agents.running().into_iter();
+    running.try_fold(lab.acted, |since, agent| {
+        let at = record.views[agent].reloaded;
+        (at >= lab.acted).then_some(since.max(at))
+    })
 }
 
 /// Since when everybody has joined, nobody suspects anybody, and each check has

@@ -155,10 +155,10 @@ pub(super) fn reload(lab: &mut Lab, pick: &Pick) -> Result<()> {
     let running = lab.agents.running();
     let mut agents = lab.pick_agents(pick);
     agents.retain(|agent| running.contains(agent));
+    lab.acted = clock::now();
     for &agent in &agents {
         lab.agents.signal(agent, Signal::SIGHUP)?;
     }
-    lab.acted = clock::now();
     lab.log(format!(
         "{} agents read their configuration again",
         agents.len()

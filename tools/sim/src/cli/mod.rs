@@ -10,6 +10,7 @@ mod progress;
 mod report;
 mod run;
 mod storm;
+mod storms;
 
 use clap::{Parser, Subcommand};
 
@@ -49,6 +50,8 @@ enum Command {
     Mutations(mutations::MutationsVerb),
     /// Try a POP on processors that cost time.
     Storm(storm::StormVerb),
+    /// Try many, of sizes and in ways drawn from seeds.
+    Storms(storms::StormsVerb),
     /// Measure what work costs, for `storm`.
     Costs(costs::CostsOf),
     /// Walk every schedule of a small world.
@@ -68,6 +71,7 @@ impl Cli {
             Command::Run(run) => run.run(),
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),
+            Command::Storms(storms) => storms.run(),
             Command::Costs(costs) => costs.run(),
             Command::Exhaustive(exhaustive) => exhaustive.run(),
             Command::Endure(endure) => endure.run(),

@@ -25,7 +25,8 @@ use watchfire_sim::trace::History;
 #[derive(Debug, Args)]
 pub(crate) struct StormVerb {
     /// How the POP is tried: start, cold-start, slow-all, slow-half, slow-one,
-    /// hogs, restart-all, reload, kill-third or half-down.
+    /// hogs, restart-all, reload, kill-third, half-down, pulls-lost, no-ports or
+    /// slow-network.
     #[arg(long, default_value = "start")]
     scenario: Trial,
     /// Nodes of the POP.
@@ -103,7 +104,11 @@ impl StormVerb {
                     TurnOrder::default()
                 },
             },
-            start_within_us: self.start_within_ms.unwrap_or(50 * u64::from(self.nodes)) * 1_000,
+            start_within_us: self
+                .start_within_ms
+                .map_or(storm::START_APART_US * u64::from(self.nodes), |ms| {
+                    ms * 1_000
+                }),
             at_s: self.at_s,
             until_s: self.until_s,
         };
@@ -190,19 +195,8 @@ fn show(weathered: &StormResult) {
     if let Some(ended_s) = weathered.trial_ended_s {
         println!("the trial ended: at {ended_s:.1} s");
     }
-    for broken in &weathered.broken {
-        println!(
-            "bound broken: {} ({} times, first at {:.1} s, worst {:.1})",
-            broken.bound, broken.times, broken.first_s, broken.worst
-        );
-    }
-    for (invariant, times) in &weathered.violations {
-        let first = weathered
-            .first_violations
-            .iter()
-            .find(|first| first.invariant == invariant);
-        let words = first.map_or("", |first| first.words.as_str());
-        println!("invariant broken: {invariant} ({times} times): {words}");
+    for complaint in weathered.complaints() {
+        println!("{complaint}");
     }
     println!(
         "{}",

@@ -5,12 +5,12 @@ use watchfire_core::io::Input;
 use crate::action::Action;
 use crate::agent::keys;
 use crate::course::probing::is_unmeasurable;
-use crate::course::{command, feed, lying, operators, phases, probing, process};
+use crate::course::{command, feed, lying, operators, phases, process};
 use crate::cpu::{ProcessCommand, gossip_of, probes_of};
 use crate::faults::Fault;
 use crate::oracle::{lies, uplink};
 use crate::world::World;
-use crate::world::event::{DueProbe, WorldEvent};
+use crate::world::event::WorldEvent;
 use crate::world::liar::Liar;
 use crate::world::origin::OriginHealth;
 use crate::world::places::Party;
@@ -285,7 +285,7 @@ fn probing_from(world: &World, host: usize, such: impl Fn(u32) -> bool) -> usize
     next.find(|&it| {
         let it = &world.hosts[it];
         let runs = it.stalled_until_us.max(it.held_until_us) <= world.now_us;
-        runs && !it.sick && it.prober.checks().any(&such)
+        runs && !it.sick && it.probed.iter().copied().any(&such)
     })
     .unwrap_or_else(|| world.living_from(host))
 }
@@ -301,11 +301,8 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     it.clock.leap(by_us);
     // All timers are due earlier now.
     it.tick_due_us = u64::MAX;
-    if world.has_cpu() {
-        world.wake(gossip_of(host));
-        world.wake(probes_of(host));
-        return;
-    }
+    world.wake(gossip_of(host));
+    world.wake(probes_of(host));
     // An agent looks at its wall clock now and then.
     if world.hosts[host].stalled_until_us <= world.now_us {
         let at_zero_ms = world.hosts[host].clock.wall_at_zero_ms(world.now_us);
@@ -314,21 +311,6 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
             synchronised: true,
         };
         feed::input(world, host, Input::Wall(wall));
-    }
-    let it = &mut world.hosts[host];
-    let mut checks: Vec<u32> = it.prober.checks().collect();
-    checks.sort_unstable();
-    for check in checks {
-        let target = world.hosts[host]
-            .prober
-            .target(check)
-            .expect("it is probed");
-        let due = DueProbe {
-            check,
-            generation: target.generation,
-            at: target.due,
-        };
-        probing::schedule(world, host, due);
     }
     feed::arm(world, host);
 }

@@ -11,7 +11,7 @@ use crate::cpu::ProbeCommand;
 use crate::faults::Fault;
 use crate::oracle::{events, truth, writes};
 use crate::world::World;
-use crate::world::event::{DueProbe, WorldEvent};
+use crate::world::event::WorldEvent;
 use crate::world::places::Party;
 
 /// Bytes of IP and UDP headers per datagram.
@@ -73,25 +73,24 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             let check = world.catalog.number(check);
             world.log(host, || format!("stops probing check {check}"));
             world.oracles.reasons_to_write += 1;
-            world.hosts[host].prober.stop(check);
+            world.hosts[host].probed.remove(&check);
             probing::command(world, host, ProbeCommand::Stop(check));
         }
         ProbeEffect::Attend(check) => {
             let check = world.catalog.number(check);
-            world.hosts[host].prober.attend(check);
             probing::command(world, host, ProbeCommand::Attend(check));
         }
         ProbeEffect::Hurry(hurry) => {
-            world.hosts[host].prober.hurry = hurry;
-            if let Some(threads) = &mut world.hosts[host].threads {
-                threads.probes.set_hurry(hurry);
+            if let Some(probes) = &mut world.hosts[host].probes {
+                probes.set_hurry(hurry);
             }
         }
         ProbeEffect::Ask {
             check, spec, ask, ..
         } => {
-            probing::note_address(world, host, world.catalog.number(check), &spec);
-            probing::ask(world, host, check, ask);
+            let check = world.catalog.number(check);
+            probing::note_address(world, host, check, &spec);
+            probing::command(world, host, ProbeCommand::Ask { check, ask });
         }
     }
 }
@@ -106,35 +105,21 @@ fn start_probing(
 ) {
     let check = world.catalog.number(id);
     world.oracles.reasons_to_write += 1;
-    let now = world.local(host);
-    let interval = std::time::Duration::from_micros(world.options.interval_us);
-    let due = world.hosts[host].schedule.begin(id, interval, first, now);
     world.log(host, || {
         format!("starts probing check {check}, inherits {inherit:?}")
     });
-    if world.hosts[host].prober.target(check).is_some() {
+    if !world.hosts[host].probed.insert(check) {
         world.violate(Some(host), "contract", || {
             format!("starts check {check}, which it probes already")
         });
     }
-    let prober = &mut world.hosts[host].prober;
-    prober.start(check, generation, inherit, due);
-    if world.has_cpu() {
-        let command = ProbeCommand::Start {
-            check,
-            generation,
-            inherit,
-            first,
-        };
-        probing::command(world, host, command);
-    } else {
-        let due = DueProbe {
-            check,
-            generation,
-            at: due,
-        };
-        probing::schedule(world, host, due);
-    }
+    let command = ProbeCommand::Start {
+        check,
+        generation,
+        inherit,
+        first,
+    };
+    probing::command(world, host, command);
 }
 
 fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>) {

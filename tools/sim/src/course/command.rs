@@ -11,7 +11,7 @@ use watchfire_wire::Time;
 
 use crate::agent::{Agent, Boot};
 use crate::course::{feed, names};
-use crate::cpu::{ProbeThread, ProcessCommand, Threads, gossip_of, probes_of};
+use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_of, probes_of};
 use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
@@ -44,7 +44,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     it.boots += 1;
     it.started_us = world.now_us;
     let wall_at_zero_ms = it.clock.wall_at_zero_ms(world.now_us);
-    it.schedule = Schedule::new(Time::ZERO, wall_at_zero_ms * 1_000);
+    let schedule = Schedule::new(Time::ZERO, wall_at_zero_ms * 1_000);
     it.tick_due_us = u64::MAX;
     it.stalled_until_us = 0;
     it.table.verdicts.fill(None);
@@ -67,13 +67,13 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     };
     let now = it.clock.local(world.now_us);
     it.agent = Some(Agent::start(&boot, now));
+    it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
     world.load.booted(host);
     if let Some(cpu) = &world.options.cpu {
-        let probes = ProbeThread::new(it.schedule, now);
-        it.threads = Some(Box::new(Threads::new(cpu, probes, world.now_us)));
+        it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us)));
         world.wake(gossip_of(host));
-        world.wake(probes_of(host));
     }
+    world.wake(probes_of(host));
     if world.options.faults.has(Fault::ClockRate) {
         world.fired.count(Fault::ClockRate);
     }
@@ -120,9 +120,9 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
 /// Asks something of a process: at once where processors are free,
 /// otherwise when its gossip thread comes to it.
 pub(crate) fn give(world: &mut World, host: usize, command: ProcessCommand) {
-    match &mut world.hosts[host].threads {
-        Some(threads) => {
-            threads.commands.push_back(command);
+    match &mut world.hosts[host].gossip {
+        Some(gossip) => {
+            gossip.commands.push_back(command);
             world.wake(gossip_of(host));
         }
         None => obey(world, host, command),

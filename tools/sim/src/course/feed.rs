@@ -1,10 +1,9 @@
 //! Telling nodes what happens, and carrying out what they want then.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use rkyv::util::AlignedVec;
-use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input, Report, ReportKind};
+use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input};
 use watchfire_core::prefetch::prefetch;
 use watchfire_host::Effect;
 use watchfire_probe_core::engine;
@@ -67,7 +66,7 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
 pub(crate) fn arm(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     // A thread looks for itself before it sleeps.
-    let Some(agent) = it.agent.as_ref().filter(|_| it.threads.is_none()) else {
+    let Some(agent) = it.agent.as_ref().filter(|_| it.gossip.is_none()) else {
         return;
     };
     let due_us = it.clock.when_us(agent.next_timeout()).max(world.now_us);
@@ -133,47 +132,24 @@ fn aligned(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
     buffer
 }
 
-/// Gives a report of the prober to its node.
-pub(crate) fn report(
-    world: &mut World,
-    host: usize,
-    check: u32,
-    generation: u32,
-    kind: ReportKind,
-) {
-    let is_opinion = matches!(kind, ReportKind::Opinion { .. });
-    note_report(world, host, check, is_opinion, &kind);
-    let report = Report {
-        check: world.catalog.id(check),
-        generation,
-        kind,
-    };
-    input(world, host, Input::Report(report));
-}
-
-/// Gives a report of the production engine to its host.
-pub(crate) fn engine_report(world: &mut World, host: usize, report: engine::Report) {
-    let check = world.catalog.number(report.check);
-    let is_opinion = matches!(report.kind, engine::ReportKind::Opinion { .. });
-    note_report(world, host, check, is_opinion, &report.kind);
-    with(world, host, |agent, now| agent.report(now, report));
-}
-
-fn note_report(world: &mut World, host: usize, check: u32, is_opinion: bool, kind: &dyn Debug) {
-    if !is_opinion {
+/// Gives a report of the probe thread to its host.
+pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
+    let (check, kind) = (world.catalog.number(report.check), &report.kind);
+    if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::note_outcome(world, host, check);
     }
     world
         .trace
         .mix(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.log(host, || format!("reports of check {check}: {kind:?}"));
+    with(world, host, |agent, now| agent.report(now, report));
 }
 
 /// Charges the input itself, and what shows in the node's counters only.
 fn charge_input(world: &mut World, host: usize) {
     let costs = world.cpu.gossip_costs();
     let it = &mut world.hosts[host];
-    let (Some(threads), Some(agent)) = (&mut it.threads, &it.agent) else {
+    let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
         return;
     };
     let counted = agent.node().replica_counters();
@@ -181,7 +157,7 @@ fn charge_input(world: &mut World, host: usize) {
         answers: counted.answers,
         slots: counted.slots_taken,
     };
-    let charged = std::mem::replace(&mut threads.charged, now);
+    let charged = std::mem::replace(&mut gossip.charged, now);
     let us = costs.handle_us
         + (now.answers - charged.answers) as f64 * costs.pull_answered_us
         + (now.slots - charged.slots) as f64 * costs.slot_taken_us;

@@ -24,40 +24,40 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let machines = world.cpu.machines.as_ref();
     let used = machines.map_or(0, |it| it.used(gossip_of(host)));
     let now_us = world.now_us;
-    let Some(threads) = &mut world.hosts[host].threads else {
+    let Some(gossip) = &mut world.hosts[host].gossip else {
         return false;
     };
-    if threads.start_us > 0.0 {
-        let start_us = std::mem::take(&mut threads.start_us);
+    if gossip.start_us > 0.0 {
+        let start_us = std::mem::take(&mut gossip.start_us);
         world.cpu.spend(start_us);
         return true;
     }
-    let work = threads.turn.next(ready);
+    let work = gossip.turn.next(ready);
     let mut late_us = 0;
     if matches!(work, Some(Work::Look) | None) {
-        let (began_us, used_then) = threads.turn_began;
+        let (began_us, used_then) = gossip.turn_began;
         if used > used_then {
             let (wall_us, cpu_us) = (now_us - began_us, (used - used_then) / 1_000);
-            let longest = &mut threads.longest_turn_us;
+            let longest = &mut gossip.longest_turn_us;
             *longest = (longest.0.max(wall_us), longest.1.max(cpu_us));
             late_us = wall_us;
         }
-        threads.turn_began = (now_us, used);
+        gossip.turn_began = (now_us, used);
     }
-    let slept = std::mem::replace(&mut threads.slept, work.is_none());
+    let slept = std::mem::replace(&mut gossip.slept, work.is_none());
     if slept && work.is_some() {
-        late_us = late_us.max(now_us.saturating_sub(threads.wanted_us));
+        late_us = late_us.max(now_us.saturating_sub(gossip.wanted_us));
     }
     // As the loop tells it: the turn before took long, or it was woken late.
     if late_us >= LATE.as_micros() as u64 {
         feed::input(world, host, Input::Late(Duration::from_micros(late_us)));
     }
-    let Some(threads) = &mut world.hosts[host].threads else {
+    let Some(gossip) = &mut world.hosts[host].gossip else {
         return false;
     };
     let Some(work) = work else {
         if world.cpu.spent > 0 {
-            threads.slept = false;
+            gossip.slept = false;
             return true;
         }
         sleep(world, host);
@@ -71,16 +71,16 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
 fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
     let costs = world.cpu.gossip_costs();
     let now_us = world.now_us;
-    let Some(threads) = &mut world.hosts[host].threads else {
+    let Some(gossip) = &mut world.hosts[host].gossip else {
         return;
     };
     match work {
         Work::Look if slept => world.cpu.spend(costs.turn_us + costs.wake_us),
         Work::Look => world.cpu.spend(costs.turn_us),
         Work::Datagram => {
-            if let Some(datagram) = threads.socket.pop() {
+            if let Some(datagram) = gossip.socket.pop() {
                 let age_us = now_us - datagram.at_us;
-                threads.oldest_us = threads.oldest_us.max(age_us);
+                gossip.oldest_us = gossip.oldest_us.max(age_us);
                 bounds::judge_wait(world, host, age_us);
                 world.cpu.spend(costs.receive_us + costs.open_us);
                 let age = Duration::from_micros(age_us);
@@ -88,7 +88,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             }
         }
         Work::Stream => {
-            if let Some((conn, frame)) = threads.streams.pop_front() {
+            if let Some((conn, frame)) = gossip.streams.pop_front() {
                 let bytes = frame.as_ref().map_or(0, Vec::len);
                 world.cpu.spend(costs.stream_frame_us);
                 world
@@ -98,18 +98,18 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             }
         }
         Work::Report => {
-            if let Some(report) = threads.reports.pop_front() {
-                feed::engine_report(world, host, report);
+            if let Some(report) = gossip.reports.pop_front() {
+                feed::report(world, host, report);
             }
         }
         Work::Command => {
-            if let Some(command) = threads.commands.pop_front() {
+            if let Some(command) = gossip.commands.pop_front() {
                 command::obey(world, host, command);
             }
         }
         Work::Tick => feed::input(world, host, Input::Tick),
         Work::Heartbeat => {
-            threads.last_heartbeat_us = now_us;
+            gossip.last_heartbeat_us = now_us;
             world.cpu.spend(costs.heartbeat_us);
             feed::with(world, host, |agent, now| agent.heartbeat(now));
             watch_prober(world, host);
@@ -119,16 +119,16 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
 
 fn ready(world: &World, host: usize) -> Ready {
     let it = &world.hosts[host];
-    let (Some(threads), Some(agent)) = (&it.threads, &it.agent) else {
+    let (Some(gossip), Some(agent)) = (&it.gossip, &it.agent) else {
         return Ready::default();
     };
     Ready {
-        datagrams: threads.socket.len(),
-        streams: threads.streams.len(),
-        reports: threads.reports.len(),
-        commands: threads.commands.len(),
+        datagrams: gossip.socket.len(),
+        streams: gossip.streams.len(),
+        reports: gossip.reports.len(),
+        commands: gossip.commands.len(),
         tick: agent.next_timeout() <= it.clock.local(world.now_us),
-        heartbeat: threads.last_heartbeat_us + HEARTBEAT_US <= world.now_us,
+        heartbeat: gossip.last_heartbeat_us + HEARTBEAT_US <= world.now_us,
         now_us: world.now_us,
     }
 }
@@ -136,14 +136,14 @@ fn ready(world: &World, host: usize) -> Ready {
 /// The thread sleeps until the node or the heartbeat wants it.
 fn sleep(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
-    let (Some(threads), Some(agent)) = (&mut it.threads, &it.agent) else {
+    let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
         return;
     };
     let node_us = it.clock.when_us(agent.next_timeout());
     let due_us = node_us
-        .min(threads.last_heartbeat_us + HEARTBEAT_LATEST_US)
+        .min(gossip.last_heartbeat_us + HEARTBEAT_LATEST_US)
         .max(world.now_us);
-    threads.wanted_us = due_us;
+    gossip.wanted_us = due_us;
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
         world.queue.push(due_us, WorldEvent::Tick { host });
@@ -154,11 +154,11 @@ fn sleep(world: &mut World, host: usize) {
 fn watch_prober(world: &mut World, host: usize) {
     let now = world.local(host);
     let it = &mut world.hosts[host];
-    let Some(threads) = &mut it.threads else {
+    let Some(probes) = &mut it.probes else {
         return;
     };
-    let late = threads.probes.take_lateness();
-    let healthy = threads.probes.is_healthy(now) && !it.sick;
+    let late = probes.take_lateness();
+    let healthy = probes.is_healthy(now) && !it.sick;
     let mut is_news = false;
     feed::with(world, host, |agent, now| {
         is_news = agent.prober_healthy(now, healthy)

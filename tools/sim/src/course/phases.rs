@@ -109,10 +109,10 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
         return;
     }
     let mut orphans = std::collections::BTreeMap::new();
-    for check in world.hosts[victim].prober.checks() {
+    for &check in &world.hosts[victim].probed {
         let shared = world
             .living()
-            .any(|other| other != victim && world.hosts[other].prober.target(check).is_some());
+            .any(|other| other != victim && world.hosts[other].probed.contains(&check));
         let last = world.oracles.coverage.last_probe(check, 0);
         if let Some(last_us) = last.filter(|_| !shared) {
             orphans.insert(check, last_us);

@@ -1,8 +1,7 @@
-//! Probes in virtual time: when they are due, what they find, and what they
-//! are said to have found.
+//! Probes in virtual time: what they find, and what origins note of them.
 
 use watchfire_probe_core::CheckSpec;
-use watchfire_wire::{CheckId, Reason, Unmeasured};
+use watchfire_wire::{Reason, Unmeasured};
 
 use crate::action::Phase;
 use crate::clock::SECOND_US;
@@ -10,10 +9,8 @@ use crate::cpu::{ProbeCommand, probes_of};
 use crate::faults::Fault;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::event::{DueProbe, Probed, ProcessEvent};
 use crate::world::origin::OriginHealth;
 use crate::world::places::has_ipv6;
-use crate::world::prober::SimOutcome;
 
 /// What a probe of a good origin takes at least and at most, microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
@@ -30,74 +27,21 @@ pub(crate) fn is_unmeasurable(check: u32) -> bool {
     check.is_multiple_of(2)
 }
 
-/// Has a probe begin when it is due.
-pub(crate) fn schedule(world: &mut World, host: usize, due: DueProbe) {
-    let at_us = world.hosts[host].clock.when_us(due.at).max(world.now_us);
-    world.later(host, at_us, ProcessEvent::Probe(due));
+/// What one probe found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SimOutcome {
+    /// The origin answered as it should.
+    Pass,
+    /// It did not.
+    Fail(Reason),
+    /// Nothing was measured.
+    NotMeasured(Unmeasured),
 }
 
-/// A probe is due, if its check is still probed as it was then.
-pub(crate) fn fall_due(world: &mut World, host: usize, due: DueProbe) {
-    let check = due.check;
-    let now = world.local(host);
-    let interval = std::time::Duration::from_micros(world.options.interval_us);
-    let it = &mut world.hosts[host];
-    let Some(target) = it.prober.target_mut(check) else {
-        return;
-    };
-    if target.generation != due.generation || target.due != due.at {
-        return;
-    }
-    let next = it
-        .schedule
-        .next(world.catalog.id(check), due.at, interval, true, now);
-    target.due = next.due;
-    schedule(
-        world,
-        host,
-        DueProbe {
-            at: next.due,
-            ..due
-        },
-    );
-    if next.skipped > 0 {
-        // Overrun is skipped, never made up for.
-        return;
-    }
-    let (outcome, took_us) = probe(world, host, check);
-    if !matches!(outcome, SimOutcome::NotMeasured(_)) {
-        note(world, host, check);
-    }
-    if world.hosts[host].prober.matters(check, outcome) {
-        let probed = Probed {
-            check,
-            generation: due.generation,
-            outcome,
-            took_us: took_us as u32,
-        };
-        world.later(host, world.now_us + took_us, ProcessEvent::Probed(probed));
-    }
-}
-
-/// A probe for somebody's second opinion, beside any schedule.
-pub(crate) fn ask(world: &mut World, host: usize, id: CheckId, ask: u64) {
-    let check = world.catalog.number(id);
-    if world.has_cpu() {
-        return command(world, host, ProbeCommand::Ask { check, ask });
-    }
-    let (outcome, took_us) = probe(world, host, check);
-    let asked = ProcessEvent::Asked {
-        check,
-        ask,
-        outcome,
-    };
-    world.later(host, world.now_us + took_us, asked);
-}
-
-/// Asks something of a host's probe thread, if processors cost time.
+/// Asks something of a host's probe thread.
 pub(crate) fn command(world: &mut World, host: usize, command: ProbeCommand) {
-    if let Some(threads) = &mut world.hosts[host].threads {
-        threads.probes.tell(command);
+    if let Some(probes) = &mut world.hosts[host].probes {
+        probes.tell(command);
         world.wake(probes_of(host));
     }
 }

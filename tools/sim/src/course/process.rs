@@ -14,14 +14,17 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     it.boots += 1;
     it.tick_due_us = u64::MAX;
     it.stalled_until_us = 0;
-    for check in it.prober.checks() {
+    for &check in &it.probed {
         world.oracles.coverage.excuse(check, world.now_us);
     }
-    it.prober.clear();
+    it.probed.clear();
     end_threads(world, host);
     let it = &mut world.hosts[host];
     it.writes.clear();
     it.table.verdicts.fill(None);
+    if world.living().next().is_none() {
+        world.load.began_us = world.now_us;
+    }
     bulk::close_all(world, host);
     for watch in world.oracles.spreading.values_mut() {
         watch.seen_by(host);
@@ -30,7 +33,8 @@ pub(crate) fn kill(world: &mut World, host: usize) {
 
 /// Gives back the threads of a process that has ended.
 fn end_threads(world: &mut World, host: usize) {
-    world.hosts[host].threads = None;
+    world.hosts[host].gossip = None;
+    world.hosts[host].probes = None;
     if let Some(machines) = &mut world.cpu.machines {
         machines.forget(gossip_of(host));
         machines.forget(probes_of(host));

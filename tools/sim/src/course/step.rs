@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use watchfire_core::io::{ConnId, Input, ReportKind};
+use watchfire_core::io::{ConnId, Input};
 
 use crate::course::cores;
-use crate::course::{feed, names, probing};
-use crate::cpu::{gossip_of, probes_of};
+use crate::course::{feed, names, worker};
+use crate::cpu::{Task, gossip_of, probes_of};
 use crate::limits;
 use crate::world::World;
-use crate::world::event::{Probed, ProcessEvent, WorldEvent};
+use crate::world::event::{ProcessEvent, WorldEvent};
 
 /// Lets the next event happen, now or when its host can act on it.
 pub(crate) fn step(world: &mut World, event: WorldEvent) {
@@ -17,7 +17,7 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
         let it = &world.hosts[host];
         // Where there are threads, the threads stop and their events wait.
         let is_stalled = it.stalled_until_us > world.now_us && !world.has_cpu();
-        if is_stalled && !matches!(event, WorldEvent::Resume { .. }) {
+        if is_stalled && needs_the_process(&event) {
             return wait_for_resume(world, host, event);
         }
         if it.held_until_us > world.now_us && comes_by_network(&event) {
@@ -26,9 +26,9 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
     }
     match event {
         WorldEvent::Tick { host } => tick(world, host),
-        WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].threads {
-            Some(threads) => {
-                threads.socket.push(world.now_us, from, bytes);
+        WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].gossip {
+            Some(gossip) => {
+                gossip.socket.push(world.now_us, from, bytes);
                 world.wake(gossip_of(host));
             }
             None => feed::receive(world, host, from, &bytes, Duration::ZERO),
@@ -42,9 +42,27 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
         WorldEvent::Core { core } => cores::go_on(world, core),
         WorldEvent::Wake { task, boots } => {
             if world.hosts.get(task / 2).is_none_or(|it| it.boots == boots) {
-                world.wake(task);
+                wake(world, task);
             }
         }
+    }
+}
+
+/// A thread works when it has a core; where processors are free, now.
+fn wake(world: &mut World, task: Task) {
+    if world.has_cpu() {
+        return world.wake(task);
+    }
+    let host = task / 2;
+    while world.hosts[host].stalled_until_us <= world.now_us && worker::work(world, host) {}
+}
+
+/// What happens to a socket is the kernel's doing, and waits in the ring.
+const fn needs_the_process(event: &WorldEvent) -> bool {
+    match event {
+        WorldEvent::Resume { .. } => false,
+        WorldEvent::Process { what, .. } => !matches!(what, ProcessEvent::Socket { .. }),
+        _ => true,
     }
 }
 
@@ -57,10 +75,10 @@ const fn comes_by_network(event: &WorldEvent) -> bool {
 }
 
 /// The kernel holds for a stopped process what it can.
-fn wait_for_resume(world: &mut World, host: usize, mut event: WorldEvent) {
+fn wait_for_resume(world: &mut World, host: usize, event: WorldEvent) {
     let it = &mut world.hosts[host];
     let resume_us = it.stalled_until_us;
-    match &mut event {
+    match &event {
         WorldEvent::Datagram { .. } => {
             it.waiting_datagrams += 1;
             if it.waiting_datagrams > limits::SOCKET_DATAGRAMS {
@@ -73,12 +91,6 @@ fn wait_for_resume(world: &mut World, host: usize, mut event: WorldEvent) {
             }
             it.tick_due_us = resume_us;
         }
-        // A completion waits in the ring; that nothing came in time is
-        // seen late, and proves nothing.
-        WorldEvent::Process {
-            what: ProcessEvent::Probed(Probed { outcome, .. }) | ProcessEvent::Asked { outcome, .. },
-            ..
-        } => *outcome = outcome.seen_late(),
         _ => {}
     }
     world.queue.push(resume_us, event);
@@ -111,24 +123,6 @@ fn resume(world: &mut World, host: usize) {
 fn happen(world: &mut World, host: usize, what: ProcessEvent) {
     match what {
         ProcessEvent::Stream { conn, frame } => hear_stream(world, host, conn, frame),
-        ProcessEvent::Probe(due) => probing::fall_due(world, host, due),
-        ProcessEvent::Probed(it) => {
-            if let Some(kind) =
-                world.hosts[host]
-                    .prober
-                    .observe(it.check, it.generation, it.outcome, it.took_us)
-            {
-                feed::report(world, host, it.check, it.generation, kind);
-            }
-        }
-        ProcessEvent::Asked {
-            check,
-            ask,
-            outcome,
-        } => {
-            let answer = outcome.answer();
-            feed::report(world, host, check, 0, ReportKind::Opinion { ask, answer });
-        }
         ProcessEvent::Names => names::ask(world, host),
         ProcessEvent::Resolved(name) => names::resolved(world, host, &name),
         ProcessEvent::Socket {
@@ -136,10 +130,10 @@ fn happen(world: &mut World, host: usize, what: ProcessEvent) {
             operation,
             how,
         } => {
-            if let Some(threads) = &mut world.hosts[host].threads
-                && threads.probes.end(slot, operation, how)
+            if let Some(probes) = &mut world.hosts[host].probes
+                && probes.end(slot, operation, how)
             {
-                world.wake(probes_of(host));
+                wake(world, probes_of(host));
             }
         }
     }
@@ -150,9 +144,9 @@ fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u
         return;
     }
     world.trace.mix(3, world.now_us ^ (host as u64) << 48);
-    match &mut world.hosts[host].threads {
-        Some(threads) => {
-            threads.streams.push_back((conn, frame));
+    match &mut world.hosts[host].gossip {
+        Some(gossip) => {
+            gossip.streams.push_back((conn, frame));
             world.wake(gossip_of(host));
         }
         None => feed::stream(world, host, conn, frame),

@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
-use crate::cpu::probes::ProbeStage;
 use watchfire_probe_core::engine::{Completion, During, Slot, SocketAction};
 use watchfire_wire::{Reason, Time, Unmeasured};
 
-use crate::course::probing;
+use crate::course::feed;
+use crate::course::probing::{self, SimOutcome};
+use crate::cpu::probes::{ProbeStage, ProbeThread};
 use crate::cpu::{SocketEvent, gossip_of, probes_of};
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
+use crate::world::host::SimHost;
 use crate::world::places::check_at;
-use crate::world::prober::SimOutcome;
 
 const EMFILE: i32 = 24;
 
@@ -27,10 +28,9 @@ const ECANCELED: i32 = 125;
 pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let now = world.local(host);
     let it = &mut world.hosts[host];
-    let Some(threads) = &mut it.threads else {
+    let Some(probes) = &mut it.probes else {
         return false;
     };
-    let probes = &mut threads.probes;
     if let ProbeStage::Busy { looked } = probes.phase {
         let timeout = probes.timeout(now);
         let ready = now;
@@ -64,21 +64,18 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let overslept = now.since(ready).saturating_sub(timeout);
     let late = ready.since(looked) + overslept;
     if slept {
-        world
-            .cpu
-            .spend(world.options.cpu.map_or(0.0, |cpu| cpu.costs.probe.wake_us));
+        world.cpu.spend(world.cpu.probe_costs().wake_us);
     }
     turn(world, host, now, late);
     true
 }
 
 fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
-    let costs = world.options.cpu.expect("there are threads").costs.probe;
+    let costs = world.cpu.probe_costs();
     world.cpu.spend(costs.turn_us);
     let mut actions = Vec::new();
     {
-        let threads = world.hosts[host].threads.as_mut();
-        let probes = &mut threads.expect("it was there before").probes;
+        let probes = at_work(&mut world.hosts[host]);
         std::mem::swap(&mut actions, &mut probes.actions);
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         probes.late = probes.late.max(late);
@@ -108,12 +105,11 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
     for action in actions.drain(..) {
         carry_out(world, host, action, costs.start_us);
     }
-    hand_over_reports(world, host);
-    let threads = world.hosts[host].threads.as_mut();
-    let probes = &mut threads.expect("nothing ended it").probes;
+    let probes = at_work(&mut world.hosts[host]);
     probes.actions = actions;
     probes.publish(now);
     probes.phase = ProbeStage::Busy { looked: now };
+    hand_over_reports(world, host);
 }
 
 fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64) {
@@ -133,8 +129,7 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
         world.cpu.spend(start_us);
         open(world, host, slot)
     });
-    let threads = world.hosts[host].threads.as_mut();
-    let operation = threads.expect("it asked for this").probes.begin(slot);
+    let operation = at_work(&mut world.hosts[host]).begin(slot);
     if let Some((after_us, how)) = ends {
         let at_us = world.sent_us(host) + after_us;
         let what = ProcessEvent::Socket {
@@ -148,8 +143,7 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
 
 /// Connects to an origin: when that ends and how; nothing if it hangs.
 fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
-    let threads = world.hosts[host].threads.as_mut();
-    let probes = &mut threads.expect("it asked for this").probes;
+    let probes = at_work(&mut world.hosts[host]);
     let check = check_at(probes.engine.target(slot).addr, &world.options);
     let asked = match probes.asking.get_mut(&check) {
         Some(left) => {
@@ -183,14 +177,19 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
 }
 
 fn hand_over_reports(world: &mut World, host: usize) {
-    let mut any = false;
-    let threads = world.hosts[host].threads.as_mut();
-    let threads = threads.expect("it is at work");
-    while let Some(report) = threads.probes.engine.poll_report() {
-        any = true;
-        threads.reports.push_back(report);
+    // A report may be the last thing that a process hears.
+    while let Some(probes) = &mut world.hosts[host].probes
+        && let Some(report) = probes.engine.poll_report()
+    {
+        if let Some(gossip) = &mut world.hosts[host].gossip {
+            gossip.reports.push_back(report);
+            world.wake(gossip_of(host));
+        } else {
+            feed::report(world, host, report);
+        }
     }
-    if any {
-        world.wake(gossip_of(host));
-    }
+}
+
+fn at_work(host: &mut SimHost) -> &mut ProbeThread {
+    host.probes.as_mut().expect("no process ends within a turn")
 }

@@ -46,7 +46,7 @@ pub struct GossipCosts {
 }
 
 /// Of the probe thread.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the file that is read explains each value")]
 pub struct ProbeCosts {

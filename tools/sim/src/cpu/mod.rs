@@ -20,4 +20,4 @@ pub use machine::Cores;
 pub(crate) use machine::{Task, gossip_of, probes_of};
 pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};
 pub(crate) use processors::Processors;
-pub(crate) use threads::{ProcessCommand, Threads};
+pub(crate) use threads::{GossipThread, ProcessCommand};

@@ -11,7 +11,6 @@ use watchfire_probe_core::engine::{
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_probe_core::sickness::Sickness;
-use watchfire_probe_core::stats::Stats;
 use watchfire_wire::{CheckId, First, Time};
 
 /// Longest wait of a thread, longest time without a turn that is no fault, and
@@ -45,7 +44,6 @@ pub(crate) struct ProbeThread {
     pub(crate) sick: bool,
     pub(crate) beat: Time,
     pub(crate) late: Duration,
-    pub(crate) scratch: Stats,
     pub(crate) unmeasured: u64,
 }
 
@@ -115,7 +113,6 @@ impl ProbeThread {
             sick: false,
             beat: now,
             late: Duration::ZERO,
-            scratch: Stats::new(),
             unmeasured: 0,
         }
     }
@@ -216,10 +213,8 @@ impl ProbeThread {
         }
         self.publish_at = now + PUBLISH_EVERY;
         let (ours, outcomes) = self.engine.take_trouble();
-        let stats = self.engine.stats();
         self.sick = self.sickness.observe(now, ours, outcomes);
         self.unmeasured += ours;
-        stats.move_into(&mut self.scratch);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The processors of a run, and what the thread at work spends.
 
-use super::costs::{GossipCosts, Nanos, nanos};
+use super::costs::{GossipCosts, Nanos, ProbeCosts, nanos};
 use super::machine::{Cores, Machines};
 use crate::options::{CpuOptions, Options};
 
@@ -38,6 +38,11 @@ impl Processors {
     pub(crate) fn gossip_costs(&self) -> GossipCosts {
         self.options
             .map_or(GossipCosts::FREE, |cpu| cpu.costs.gossip)
+    }
+
+    /// What work of a probe thread costs.
+    pub(crate) fn probe_costs(&self) -> ProbeCosts {
+        self.options.map(|cpu| cpu.costs.probe).unwrap_or_default()
     }
 
     /// How many times longer than alone work takes, of a host that is so many times slower.

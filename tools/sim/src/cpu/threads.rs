@@ -1,9 +1,8 @@
-//! The threads of a process, and what waits for them.
+//! The gossip thread of a process, and what waits for it.
 
 use std::collections::VecDeque;
 
 use super::costs::Nanos;
-use super::probes::ProbeThread;
 use super::socket::Socket;
 use super::turn::GossipTurn;
 use watchfire_core::io::ConnId;
@@ -12,9 +11,9 @@ use watchfire_probe_core::engine::Report;
 use crate::options::CpuOptions;
 use crate::world::places::Party;
 
-/// The threads of one process, and what waits for them.
+/// The gossip thread of one process, and what waits for it.
 #[derive(Debug)]
-pub(crate) struct Threads {
+pub(crate) struct GossipThread {
     pub(crate) socket: Socket<Party>,
     pub(crate) streams: VecDeque<(ConnId, Option<Vec<u8>>)>,
     pub(crate) reports: VecDeque<Report>,
@@ -22,7 +21,6 @@ pub(crate) struct Threads {
     pub(crate) turn: GossipTurn,
     /// The table's last heartbeat.
     pub(crate) last_heartbeat_us: u64,
-    pub(crate) probes: ProbeThread,
     /// The oldest datagram that was read, microseconds.
     pub(crate) oldest_us: u64,
     pub(crate) slept: bool,
@@ -69,8 +67,8 @@ pub(crate) struct Charged {
     pub(crate) slots: u64,
 }
 
-impl Threads {
-    pub(crate) fn new(options: &CpuOptions, probes: ProbeThread, now_us: u64) -> Self {
+impl GossipThread {
+    pub(crate) fn new(options: &CpuOptions, now_us: u64) -> Self {
         let machine = options.costs.machine;
         Self {
             socket: Socket::new(machine.socket_bytes, machine.datagram_overhead_bytes),
@@ -79,7 +77,6 @@ impl Threads {
             commands: VecDeque::new(),
             turn: GossipTurn::new(options.order),
             last_heartbeat_us: now_us,
-            probes,
             oldest_us: 0,
             slept: true,
             wanted_us: u64::MAX,

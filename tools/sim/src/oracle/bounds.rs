@@ -95,7 +95,7 @@ fn judge_crowds(world: &mut World) {
     for host in world.living() {
         let it = &world.hosts[host];
         if it.stalled_until_us <= now_us {
-            for check in it.prober.checks() {
+            for &check in &it.probed {
                 probers[check as usize] += 1;
             }
         }
@@ -122,12 +122,12 @@ fn judge_crowds(world: &mut World) {
     world.load.unprobed = uneven.iter().filter(|&&check| probers[check] == 0).count();
 }
 
-/// Formed: everybody knows everybody. Calm: nobody is suspected, and each
+/// Formed: everybody knows who lives. Calm: nobody is suspected, and each
 /// check has one prober.
 fn judge_calm(world: &mut World) {
     let nodes = world.living().count();
-    let all_run = nodes == world.hosts.len();
-    let formed = all_run
+    let all_came = nodes > 0 && world.hosts.iter().all(|it| it.boots > 0);
+    let formed = all_came
         && world
             .agents()
             .all(|agent| agent.node().is_ready() && agent.living_members() == nodes);
@@ -163,9 +163,9 @@ fn close_window(world: &mut World) {
     let mut turn_us = (0, 0);
     let mut oldest_us = 0;
     for it in &mut world.hosts {
-        if let Some(threads) = &mut it.threads {
-            let longest = std::mem::take(&mut threads.longest_turn_us);
-            oldest_us = oldest_us.max(std::mem::take(&mut threads.oldest_us));
+        if let Some(gossip) = &mut it.gossip {
+            let longest = std::mem::take(&mut gossip.longest_turn_us);
+            oldest_us = oldest_us.max(std::mem::take(&mut gossip.oldest_us));
             turn_us = (turn_us.0.max(longest.0), turn_us.1.max(longest.1));
         }
     }
@@ -241,9 +241,9 @@ fn totals(world: &World) -> Totals {
             totals.gossip_ns += machines.used(2 * host);
             totals.probe_ns += machines.used(2 * host + 1);
         }
-        if let Some(threads) = &it.threads {
-            totals.unmeasured += threads.probes.unmeasured();
-            totals.dropped += threads.socket.dropped;
+        if let (Some(gossip), Some(probes)) = (&it.gossip, &it.probes) {
+            totals.unmeasured += probes.unmeasured();
+            totals.dropped += gossip.socket.dropped;
         }
     }
     totals

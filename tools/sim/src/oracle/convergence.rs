@@ -13,7 +13,7 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::prober::SmallHasher;
+use crate::world::hasher::SmallHasher;
 
 /// Invariant 3, its first half: who claims the same of an actor holds the
 /// same of it.
@@ -107,7 +107,7 @@ pub(crate) fn judge_releases(world: &mut World) {
     let beaten = ids.filter_map(|(&id, check)| {
         let (winner, live) = beaten_by_release(agent.node(), id)?;
         let successor = world.host_of(live.node)?;
-        let probes = world.hosts[successor].prober.target(check).is_some();
+        let probes = world.hosts[successor].probed.contains(&check);
         (probes && world.is_current(successor, live)).then_some((check, winner, successor))
     });
     if forms {
@@ -177,7 +177,10 @@ pub(crate) fn judge_agreement(world: &mut World) {
     }
     judge_held(world, first, others);
     for check in 0..world.options.checks {
-        let says = |host: usize| world.hosts[host].table.verdicts[check];
+        let says = |host: usize| {
+            let it = &world.hosts[host];
+            it.table.verdicts[check].filter(|_| it.config[check])
+        };
         if let Some(&other) = others.iter().find(|&&other| says(other) != says(first)) {
             let (here, there) = (says(first), says(other));
             world.violate(Some(other), "tables", || {

@@ -55,7 +55,7 @@ pub(crate) fn judge_single_prober(world: &mut World) {
     let mut probers = vec![0_u16; world.options.checks];
     for check in world
         .living()
-        .flat_map(|host| world.hosts[host].prober.checks())
+        .flat_map(|host| world.hosts[host].probed.iter().copied())
     {
         probers[check as usize] += 1;
     }

@@ -46,11 +46,7 @@ pub(crate) fn sweep(world: &mut World) {
 pub(crate) fn final_judgement(world: &mut World) {
     coverage::judge_budget(world);
     writes::judge_writes(world);
-    coverage::judge_single_prober(world);
-    convergence::judge_equal_claims(world);
-    convergence::judge_agreement(world);
-    truth::judge_truth(world);
-    truth::judge_shown(world);
+    judge_rest(world);
     overrides::judge_overrides(world);
     bounds::judge_bounds(world);
     let silent = world.fired.silent(world.options.faults);
@@ -59,4 +55,14 @@ pub(crate) fn final_judgement(world: &mut World) {
             format!("asked for and never happened: {silent}")
         });
     }
+}
+
+/// What must hold of a POP at rest: one prober for each check, and tables that agree and are
+/// right.
+pub(crate) fn judge_rest(world: &mut World) {
+    coverage::judge_single_prober(world);
+    convergence::judge_equal_claims(world);
+    convergence::judge_agreement(world);
+    truth::judge_truth(world);
+    truth::judge_shown(world);
 }

@@ -3,11 +3,9 @@
 use watchfire_core::io::ConnId;
 use watchfire_probe_core::HostName;
 use watchfire_probe_core::engine::Slot;
-use watchfire_wire::Time;
 
 use crate::cpu::{SocketEvent, Task};
 use crate::world::places::Party;
-use crate::world::prober::SimOutcome;
 
 /// What happens next.
 #[derive(Debug)]
@@ -42,16 +40,6 @@ pub(crate) enum ProcessEvent {
         conn: ConnId,
         frame: Option<Vec<u8>>,
     },
-    /// A probe is due.
-    Probe(DueProbe),
-    /// Its outcome is known.
-    Probed(Probed),
-    /// The outcome of a probe for a second opinion is known.
-    Asked {
-        check: u32,
-        ask: u64,
-        outcome: SimOutcome,
-    },
     /// A name may be due to be asked for.
     Names,
     /// A question for a name comes to an end.
@@ -62,23 +50,6 @@ pub(crate) enum ProcessEvent {
         operation: u32,
         how: SocketEvent,
     },
-}
-
-/// A probe that is to begin.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DueProbe {
-    pub(crate) check: u32,
-    pub(crate) generation: u32,
-    pub(crate) at: Time,
-}
-
-/// A probe that has come to its end.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Probed {
-    pub(crate) check: u32,
-    pub(crate) generation: u32,
-    pub(crate) outcome: SimOutcome,
-    pub(crate) took_us: u32,
 }
 
 impl WorldEvent {

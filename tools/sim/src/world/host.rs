@@ -1,24 +1,21 @@
 //! A server of the POP: its clocks, its process while there is one, and what
 //! the oracles remember of it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::Published;
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_probe_core::schedule::Schedule;
 use watchfire_table::HeapHome;
 use watchfire_testkit::SeededRng;
-use watchfire_wire::Time;
 
 use crate::agent::Agent;
 use crate::clock::Clock;
-use crate::cpu::Threads;
+use crate::cpu::{GossipThread, ProbeThread};
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::world::dns::Resolving;
-use crate::world::prober::SimProber;
 
 /// The weight of a node unless it changes.
 pub(crate) const CAPACITY: u16 = 100;
@@ -35,15 +32,16 @@ pub(crate) struct SimHost {
     /// next.
     pub(crate) boots: u32,
     pub(crate) started_us: u64,
-    /// When checks are due, as the process worked it out at its start.
-    pub(crate) schedule: Schedule,
     /// Stopped until then.
     pub(crate) stalled_until_us: u64,
     /// Its network holds everything back until then.
     pub(crate) held_until_us: u64,
     pub(crate) waiting_datagrams: usize,
     pub(crate) tick_due_us: u64,
-    pub(crate) prober: SimProber,
+    /// The probe thread of the process.
+    pub(crate) probes: Option<Box<ProbeThread>>,
+    /// The checks that it was told to probe.
+    pub(crate) probed: BTreeSet<u32>,
     pub(crate) disk_epoch: u64,
     pub(crate) disk_overrides: Arc<KeptOverrides>,
     pub(crate) capacity: u16,
@@ -60,8 +58,8 @@ pub(crate) struct SimHost {
     pub(crate) sick: bool,
     pub(crate) bytes_sent: u64,
     pub(crate) packets_sent: u64,
-    /// The threads of the process, where processors cost time.
-    pub(crate) threads: Option<Box<Threads>>,
+    /// Its gossip thread, where processors cost time.
+    pub(crate) gossip: Option<Box<GossipThread>>,
     /// Where its table is, from one process to the next.
     pub(crate) shown: HeapHome,
     /// The life that was given its first set of origins.
@@ -109,12 +107,12 @@ impl SimHost {
             agent: None,
             boots: 0,
             started_us: 0,
-            schedule: Schedule::new(Time::ZERO, 0),
             stalled_until_us: 0,
             held_until_us: 0,
             waiting_datagrams: 0,
             tick_due_us: u64::MAX,
-            prober: SimProber::default(),
+            probes: None,
+            probed: BTreeSet::new(),
             disk_epoch: 0,
             disk_overrides: Arc::default(),
             capacity: CAPACITY,
@@ -130,7 +128,7 @@ impl SimHost {
             sick: false,
             bytes_sent: 0,
             packets_sent: 0,
-            threads: None,
+            gossip: None,
             shown: HeapHome::new(),
             configured_boot: 0,
             slowness: 1.0,

@@ -7,12 +7,12 @@
 pub(crate) mod catalog;
 pub(crate) mod dns;
 pub(crate) mod event;
+pub(crate) mod hasher;
 pub(crate) mod host;
 pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
 pub(crate) mod places;
-pub(crate) mod prober;
 pub(crate) mod streams;
 
 use std::collections::HashMap;
@@ -25,7 +25,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::action::Phase;
 use crate::agent::Agent;
-use crate::cpu::{Processors, Task};
+use crate::cpu::{Processors, Task, probes_of};
 use crate::faults::{Fault, Fired};
 use crate::load::LoadWatch;
 use crate::measure::Measures;
@@ -36,12 +36,12 @@ use crate::uplink::Uplink;
 use crate::world::catalog::Catalog;
 use crate::world::dns::Dns;
 use crate::world::event::{ProcessEvent, WorldEvent};
+use crate::world::hasher::SmallHasher;
 use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::SimOrigins;
 use crate::world::places::host_addr;
-use crate::world::prober::SmallHasher;
 use crate::world::streams::Streams;
 
 /// One run.
@@ -145,7 +145,7 @@ impl World {
     /// The nodes that probe a check.
     pub(crate) fn probing(&self, check: u32) -> impl Iterator<Item = usize> + '_ {
         self.living()
-            .filter(move |&host| self.hosts[host].prober.target(check).is_some())
+            .filter(move |&host| self.hosts[host].probed.contains(&check))
     }
 
     /// The host that bears this name.
@@ -178,7 +178,7 @@ impl World {
 
     /// What a host probes may go unprobed for the time of a takeover.
     pub(crate) fn excuse_host(&mut self, host: usize) {
-        for check in self.hosts[host].prober.checks() {
+        for &check in &self.hosts[host].probed {
             self.oracles.coverage.excuse(check, self.now_us);
         }
     }
@@ -219,10 +219,15 @@ impl World {
 
     /// A thread has something to do.
     pub(crate) fn wake(&mut self, task: Task) {
-        if let Some(machines) = &mut self.cpu.machines
-            && let Some(core) = machines.wake(task)
-        {
-            self.queue.push(self.now_us, WorldEvent::Core { core });
+        if let Some(machines) = &mut self.cpu.machines {
+            if let Some(core) = machines.wake(task) {
+                self.queue.push(self.now_us, WorldEvent::Core { core });
+            }
+        } else if task == probes_of(task / 2) {
+            // Where processors are free the node is told directly, and this is the only thread.
+            let boots = self.hosts[task / 2].boots;
+            self.queue
+                .push(self.now_us, WorldEvent::Wake { task, boots });
         }
     }
 

@@ -1,0 +1,130 @@
+//! `storms`: many storms, each drawn from its seed.
+
+use clap::Args;
+use serde_json::json;
+use watchfire_sim::run;
+use watchfire_sim::storm::{self, Storm, StormResult, Trial};
+use watchfire_sim::trace::History;
+
+use super::progress;
+
+/// Runs one storm for each seed, which draws the trial, the size of the POP, and whether its
+/// nodes have cores of their own or share two.
+///
+/// Ends well if each of them does. Of one that does not it prints the command that replays it.
+#[derive(Debug, Args)]
+pub(crate) struct StormsVerb {
+    /// How many; 26 in a row are every trial on both kinds of cores.
+    #[arg(long, default_value_t = 26)]
+    seeds: u64,
+    /// The first one.
+    #[arg(long, default_value_t = 0)]
+    first_seed: u64,
+    /// Nodes of the smallest POP.
+    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(2..=1_024))]
+    least_nodes: u16,
+    /// Nodes of the largest.
+    #[arg(long, default_value_t = 168, value_parser = clap::value_parser!(u16).range(2..=1_024))]
+    most_nodes: u16,
+    /// Checks for each node.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=900))]
+    checks_each: u16,
+    /// Storms at a time; one for each processor unless said.
+    #[arg(long)]
+    threads: Option<usize>,
+    /// Print one JSON object as the last line.
+    #[arg(long)]
+    json: bool,
+}
+
+struct Played {
+    seed: u64,
+    storm: Storm,
+    result: StormResult,
+}
+
+impl StormsVerb {
+    pub(crate) fn run(self) -> anyhow::Result<bool> {
+        let nodes = usize::from(self.least_nodes)..=usize::from(self.most_nodes);
+        anyhow::ensure!(
+            !nodes.is_empty(),
+            "--least-nodes is above --most-nodes: lower it"
+        );
+        let play = |seed| {
+            let storm = Storm::drawn(seed, nodes.clone(), self.checks_each.into());
+            let (result, _) = storm::run(&storm, seed, History::default());
+            Played {
+                seed,
+                storm,
+                result,
+            }
+        };
+        let bar = progress::bar(self.seeds, "storms");
+        let done = |played: &Played| {
+            bar.inc(1);
+            if !played.result.is_well() {
+                let complaints = played.result.complaints().join("\n  ");
+                bar.suspend(|| eprintln!("{}\n  {complaints}", played.replay()));
+            }
+            true
+        };
+        let seeds = self.first_seed..self.first_seed.saturating_add(self.seeds);
+        let threads = self.threads.unwrap_or_else(run::all_threads);
+        let all = run::side_by_side(seeds, threads, &play, &done);
+        bar.finish_and_clear();
+        let failed = all.iter().filter(|it| !it.result.is_well());
+        let failed: Vec<String> = failed.map(Played::replay).collect();
+        if self.json {
+            println!("{}", json!({ "seeds": all.len(), "failed": failed }));
+        } else {
+            show(&all);
+        }
+        Ok(failed.is_empty())
+    }
+}
+
+impl Played {
+    fn replay(&self) -> String {
+        let Storm {
+            scenario,
+            options,
+            cpu,
+            at_s,
+            until_s,
+            ..
+        } = self.storm;
+        format!(
+            "watchfire-sim storm --scenario {scenario} --nodes {} --checks {} --cores {} \
+             --at-s {at_s} --until-s {until_s} --seed {}",
+            options.nodes, options.checks, cpu.cores, self.seed
+        )
+    }
+
+    /// From the end of the trial, or from when all had joined, to the calm that lasted.
+    fn calm_after_s(&self) -> Option<f64> {
+        let since_s = self.result.trial_ended_s.or(self.result.formed_s)?;
+        Some(self.result.calm_since_s? - since_s)
+    }
+}
+
+/// A table in Markdown.
+fn show(all: &[Played]) {
+    println!("| trial        | storms | not well |      nodes | calm after, at most |");
+    println!("| ------------ | -----: | -------: | ---------: | ------------------: |");
+    for trial in Trial::ALL {
+        let played = || all.iter().filter(|it| it.storm.scenario == trial);
+        let nodes = || played().map(|it| it.storm.options.nodes);
+        let (Some(least), Some(most)) = (nodes().min(), nodes().max()) else {
+            continue;
+        };
+        println!(
+            "| {:<12} | {:>6} | {:>8} | {least:>3} to {most:>3} | {:>17.1} s |",
+            trial.as_str(),
+            played().count(),
+            played().filter(|it| !it.result.is_well()).count(),
+            played()
+                .filter_map(Played::calm_after_s)
+                .fold(0.0, f64::max),
+        );
+    }
+}
