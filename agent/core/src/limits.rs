@@ -424,9 +424,6 @@ pub const JOIN_PATIENCE_TIMES: u32 = 5;
 /// One that is late waits so many times as long for a further member to come.
 pub const JOIN_CALM_TIMES: u32 = 3;
 
-/// But not for longer than this in all: where a whole POP starts nobody probes meanwhile.
-pub const JOIN_CALM_WITHIN: Duration = Duration::from_secs(10);
-
 /// From one word about an unknown key to the next: whoever makes them up does not
 /// fill the log.
 pub const KEY_NAMED_EVERY: Duration = Duration::from_secs(10);

@@ -84,6 +84,10 @@ pub(crate) struct Status {
     pub(crate) evicted: Option<OverrideStatus>,
     /// Digest of the replicated state: equal on all members when calm.
     pub(crate) digest: String,
+    /// Records in that state: one for each check, and those of earlier probers until they are
+    /// collected.
+    #[serde(default)]
+    pub(crate) slots: usize,
     /// Places that probes hold, connections kept open among them.
     pub(crate) places_used: u64,
     /// Checks that are due and wait for a place.
@@ -165,6 +169,7 @@ impl Status {
             evictions: overrides::evictions(host),
             evicted: overrides::own_eviction(host),
             digest: format!("{:016x}", node.digest()),
+            slots: node.store().len(),
             places_used: stats.slots,
             places_waiting: stats.waiting,
             backend: shell.prober.backend().to_string(),

@@ -39,6 +39,7 @@ pub(crate) fn scenario(agents: usize, checks: usize) -> Result<Scenario> {
          step = []\n\
          [pop]\nagents = {agents}\nchecks = {checks}\ninterval = \"2s\"\n\
          [expect]\n\"soak.rounds\" = \"1..\"\n\"soak.not_calm\" = 0\n\"soak.heap_growth\" = \"..1.15\"\n\
+         \"soak.slots_growth\" = \"..1.5\"\n\
          \"soak.files_growth\" = \"..1.1\"\n\"soak.names_growth\" = \"..1.1\"\n\"run.false_downs\" = 0\n\"run.exits\" = 0\n"
     );
     Scenario::parse(&text, "soak.toml".as_ref())
@@ -47,6 +48,7 @@ pub(crate) fn scenario(agents: usize, checks: usize) -> Result<Scenario> {
 /// Plays faults for so long.
 pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
     let (mut heap, mut files, mut names) = (Vec::new(), Vec::new(), Vec::new());
+    let mut slots = Vec::new();
     let (mut rounds, mut not_calm) = (0, 0);
     let end = clock::now() + clock::us(length);
     steps::play(
@@ -75,6 +77,12 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
         names.push(table_names(lab));
         heap.push(largest(|usage| usage.heap_bytes as f64 / 1e6));
         files.push(largest(|usage| usage.files as f64));
+        slots.push(slots_held(lab)?);
+        let [heap_mb, open, held] = [&heap, &files, &slots].map(|all| all[all.len() - 1]);
+        lab.log(format!(
+            "witnesses hold {heap_mb:.1} MB, {open} files, {held} slots"
+        ));
+        lab.sample("soak", "slots", &slots);
         lab.journal.record().forget_before(clock::now() - MEMORY);
         lab.metric("soak", "rounds", rounds as f64);
         lab.metric("soak", "not_calm", not_calm as f64);
@@ -85,6 +93,7 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
             ("heap_growth", &heap),
             ("files_growth", &files),
             ("names_growth", &names),
+            ("slots_growth", &slots),
         ];
         for (what, sample) in growing {
             if let Some(growth) = growth(sample) {
@@ -93,6 +102,12 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Slots that the first witness holds; after calm the others hold the same.
+fn slots_held(lab: &Lab) -> Result<f64> {
+    let status = lab.agents.ask(0, "status")?;
+    Ok(status["slots"].as_f64().unwrap_or(f64::NAN))
 }
 
 /// Most names that a witness's table has room taken for, removed ones included.

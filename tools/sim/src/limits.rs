@@ -124,8 +124,8 @@ pub const PROBE_GRACE_S: u64 = 10;
 /// each other.
 pub const PROBERS: usize = 3;
 
-/// That time, microseconds.
-pub const PROBERS_NOTICE_US: u64 = 1_000_000;
+/// That time, microseconds: in a mass event a slot takes nine rounds through 168 members.
+pub const PROBERS_NOTICE_US: u64 = 2_000_000;
 
 /// After the end of a load everything is calm at the latest after this,
 /// microseconds.

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use crate::limits::{JOIN_CALM_TIMES, JOIN_CALM_WITHIN, JOIN_PATIENCE_TIMES, LATE};
+use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, LATE};
 
 /// A node on its way into the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,12 +90,7 @@ impl Startup {
         if now < self.begin_at {
             return false;
         }
-        let last = self.started
-            + if known.all {
-                JOIN_CALM_WITHIN
-            } else {
-                patience * JOIN_PATIENCE_TIMES
-            };
+        let last = self.started + patience * JOIN_PATIENCE_TIMES;
         let waits = self.was_late || known.answer_expected && !known.all;
         if !waits || now >= last {
             return true;
@@ -158,8 +153,8 @@ mod tests {
         joining.came(Time::from_millis(6_000));
         assert!(!is_over(&mut joining, 6_900, true, true));
         assert!(is_over(&mut joining, 7_200, true, true));
-        joining.came(Time::from_millis(9_900));
-        assert!(is_over(&mut joining, 10_000, true, true));
+        joining.came(Time::from_millis(14_900));
+        assert!(is_over(&mut joining, 15_000, true, true));
     }
 
     #[test]

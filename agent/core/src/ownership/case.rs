@@ -12,6 +12,7 @@ use super::checks::Checks;
 use super::config::OwnershipConfig;
 use super::context::Ctx;
 use super::decide::{Evidence, Facts};
+use super::hrw;
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::Standing;
@@ -112,13 +113,24 @@ impl<'a> Case<'a> {
         self.roster.ranks().best(self.check.ix, could).is_some()
     }
 
-    /// How many that rank above this node have tried it, and given it up.
+    /// How many have tried it, and given it up.
     pub(super) fn tried_before(&self) -> usize {
-        let (ranks, me) = (self.roster.ranks(), self.roster.me());
-        let is_above = |node| !ranks.is_eligible(node) || ranks.is_above(node, me, self.check.id);
         let declined = self.standing.declined.iter();
-        declined
-            .filter(|&&node| node != me && is_above(node) && self.may_hold(node))
+        declined.filter(|&&node| self.may_hold(node)).count()
+    }
+
+    /// How many would rank above this node if all were well. That is the same order for
+    /// everybody, whatever news is on its way.
+    pub(super) fn place_among_all(&self) -> usize {
+        let members = self.roster.members();
+        let score = |node| {
+            let view = members.get(node).filter(|it| it.living && !it.draining)?;
+            Some(hrw::score(node, view.capacity, self.check.id))
+        };
+        let own = score(self.roster.me());
+        members
+            .ids()
+            .filter(|&node| score(node) > own && self.may_hold(node))
             .count()
     }
 
@@ -129,6 +141,10 @@ impl<'a> Case<'a> {
             (_, Basis::Backup | Basis::Shadow) => Beginning::CatchUp,
             (None, Basis::Owner) if meta.carried.is_some() => Beginning::AtPhase,
             (None, Basis::Owner) => Beginning::Within(self.first_within()),
+            // Others may take it back too, and none knows of the next before that has written.
+            (Some(_), Basis::Owner) if self.standing.declined.contains(&self.roster.me()) => {
+                Beginning::CatchUp
+            }
             (Some(_), Basis::Owner) if overlap && !self.standing.is_weak() => Beginning::Aside {
                 after: self.roster.members().many_came(),
             },

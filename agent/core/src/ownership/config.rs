@@ -19,6 +19,8 @@ pub struct OwnershipConfig {
     pub first_within: Duration,
     /// Changes of members are looked at together, so long after the first.
     pub gather: Duration,
+    /// The same before this node takes part.
+    pub gather_joining: Duration,
     /// Whoever does not say that it configures a check may do so for this long
     /// after this node learnt of it: the news of a reload takes its time.
     pub news_grace: Duration,
@@ -133,6 +135,7 @@ impl Default for OwnershipConfig {
             catch_up_within: Duration::from_millis(500),
             first_within: Duration::from_secs(5),
             gather: Duration::from_millis(150),
+            gather_joining: Duration::from_secs(5),
             news_grace: Duration::from_secs(3),
             news_grace_strained: Duration::from_secs(30),
             strained: Duration::from_secs(10),

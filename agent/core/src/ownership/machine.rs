@@ -264,7 +264,13 @@ impl Ownership {
     /// [`take_members`](Self::take_members) is called at the time that
     /// [`next_timeout`](Self::next_timeout) names.
     pub fn set_member(&mut self, ctx: &mut Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
-        self.roster.note(ctx, node, view);
+        // Each look costs a pass over all checks, and nothing is decided by it yet.
+        let gather = if self.ready {
+            ctx.config.gather
+        } else {
+            ctx.config.gather_joining
+        };
+        self.roster.note(ctx.now, node, view, gather);
         if node == self.roster.me() {
             self.roster.hurry(ctx.now);
             self.take_members(ctx);

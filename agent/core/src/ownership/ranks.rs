@@ -300,7 +300,7 @@ impl Ranks {
             moved = true;
         }
         let others = self.places.len() - come.len();
-        if usize::from(top.len) < others.min(ENOUGH) {
+        if usize::from(top.len) < others.min(ENOUGH) || come.len() > others.max(2 * RANKS) {
             self.rank_anew(at);
             return true;
         }

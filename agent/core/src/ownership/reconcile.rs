@@ -556,8 +556,8 @@ impl Reconciler<'_, '_> {
         } else {
             config.retry
         };
-        // Those who gave it up before take it back before, or each would as the first of all.
-        let before = u32::try_from(self.case(ix, standing).tried_before()).unwrap_or(u32::MAX);
+        // It is taken back in the order of ranks, or all would at once, each as the first.
+        let before = u32::try_from(self.case(ix, standing).place_among_all()).unwrap_or(u32::MAX);
         let check = &mut self.checks[ix];
         let turn = check
             .meta

@@ -1,6 +1,8 @@
 //! Who is there: the members, how they rank for each check, and what each of them
 //! configures. What changes of that says which checks are to be decided anew.
 
+use core::time::Duration;
+
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Actor, CheckId, NodeId, Time};
 
@@ -84,8 +86,14 @@ impl Roster {
     }
 
     /// Something of a member changed, see [`take_changes`](Self::take_changes).
-    pub(super) fn note(&mut self, ctx: &Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
-        self.members.note(ctx.now, node, view, ctx.config.gather);
+    pub(super) fn note(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        view: Option<Candidacy>,
+        gather: Duration,
+    ) {
+        self.members.note(now, node, view, gather);
     }
 
     /// All that changed counts now, without waiting for more.

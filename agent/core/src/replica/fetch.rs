@@ -124,8 +124,19 @@ impl Fetcher {
         }
     }
 
+    /// A node that joins compares, and takes no part before. Where many join, members have no
+    /// datagram left for an answer, and a stream needs none.
+    pub(super) fn compare_first(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
+        let is_unanswered =
+            |pull: &Pull| pull.conn.is_none() && ctx.now.since(pull.sent) >= limits::ROUND_PATIENCE;
+        if self.pulls.open.values().any(is_unanswered) {
+            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
+        }
+        self.compare(ctx, peer);
+    }
+
     /// Compares all claims with a peer now, unless a comparison is under way.
-    pub(super) fn compare(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
+    fn compare(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
         if let Some(class) = self.comparison.begin(ctx) {
             self.compare_from(ctx, peer, FIRST, class);
         }

@@ -193,7 +193,7 @@ impl Replicator {
     /// Compares all claims with a peer now, unless a comparison is under way.
     pub fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<Out>) {
         let (mut ctx, fetcher, _) = self.begin(now, out);
-        fetcher.compare(&mut ctx, peer);
+        fetcher.compare_first(&mut ctx, peer);
     }
 
     /// Answers what was asked, as far as there is room and somebody still waits.

@@ -297,6 +297,8 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     }
     world.fired.count(Fault::ClockJump);
     world.excuse_host(host);
+    // By its own clock it has sent nothing for that long.
+    world.load.refill(host);
     let it = &mut world.hosts[host];
     it.clock.leap(by_us);
     // All timers are due earlier now.

@@ -68,7 +68,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     let now = it.clock.local(world.now_us);
     it.agent = Some(Agent::start(&boot, now));
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
-    world.load.booted(host);
+    world.load.refill(host);
     if let Some(cpu) = &world.options.cpu {
         it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us)));
         world.wake(gossip_of(host));

@@ -10,7 +10,7 @@ use watchfire_probe_core::engine;
 use watchfire_wire::Time;
 
 use crate::agent::Agent;
-use crate::course::{carry, lying};
+use crate::course::{bulk, carry, lying};
 use crate::cpu::threads::Charged;
 use crate::limits;
 use crate::oracle::writes;
@@ -104,6 +104,8 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Party, bytes: &[u8],
 /// Gives it a frame of a bulk stream, or the end of one.
 pub(crate) fn stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
     match frame {
+        // Its process would learn of a log that it knows nothing of, and begin another life.
+        Some(_) if world.is_liar(host) => bulk::close(world, host, conn),
         Some(bytes) => {
             let mut buffer = aligned(world, &bytes);
             let event = BulkEvent::Frame(&mut buffer);

@@ -96,7 +96,7 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
         probes.beat = now;
         while let Some(command) = probes.commands.pop_front() {
             let id = world.catalog.id(command.check());
-            probes.take_command(&world.catalog.specs, id, command, now);
+            probes.take_command(&world.catalog.probed, id, command, now);
         }
         probes.engine.advance(now);
         probes.engine.take_actions(&mut actions);

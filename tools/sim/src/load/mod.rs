@@ -212,8 +212,8 @@ impl LoadWatch {
         self.break_bound(now_us, "datagram bytes", over_bytes);
     }
 
-    /// A process begins: what the one before it had sent is not its own.
-    pub(crate) fn booted(&mut self, host: usize) {
+    /// What a host has sent counts no more, as when another process begins.
+    pub(crate) fn refill(&mut self, host: usize) {
         let it = &mut self.hosts[host];
         it.datagrams.fill();
         it.bytes.fill();

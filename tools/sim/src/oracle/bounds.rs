@@ -69,6 +69,12 @@ fn wanted(world: &World) -> u64 {
         .sum()
 }
 
+/// Into how many parts the POP may have fallen within the window, each of which probes everything.
+fn components(world: &World) -> u64 {
+    let lately = |at_us: u64| at_us > 0 && world.now_us < at_us + limits::CONVERGENCE_BOUND_US;
+    1 + u64::from(!world.net.is_whole() || lately(world.healed_us))
+}
+
 fn judge_probes(world: &mut World) {
     // What had been begun by the end of each of the last seconds.
     world.load.seconds.push_back(world.load.probes);
@@ -81,7 +87,7 @@ fn judge_probes(world: &mut World) {
         return;
     }
     let probes = world.load.probes - before;
-    let ratio = probes as f64 / wanted(world).max(1) as f64;
+    let ratio = probes as f64 / (wanted(world).max(1) * components(world)) as f64;
     let over = (ratio > limits::PROBE_RATIO).then_some(ratio);
     world.load.break_bound(world.now_us, "probes", over);
 }

@@ -20,6 +20,9 @@ pub(crate) struct Catalog {
     numbers: HashMap<CheckId, u32, BuildHasherDefault<CheckHasher>>,
     /// What each one is.
     pub(crate) specs: Vec<Arc<CheckSpec>>,
+    /// The same as engines have them: by an address that says which one it is, also where it has
+    /// a name. Where that leads at a time is the host's to remember.
+    pub(crate) probed: Vec<Arc<CheckSpec>>,
     /// What origins are called: fewer, perhaps, than there are checks.
     names: Vec<Arc<str>>,
 }
@@ -34,6 +37,10 @@ impl Catalog {
             numbers: ids.iter().copied().zip(0..).collect(),
             ids,
             specs: specs(options),
+            probed: specs(&Options {
+                by_name: false,
+                ..*options
+            }),
             names: (0..options.names()).map(|i| origin(i).into()).collect(),
         }
     }

@@ -56,7 +56,8 @@ impl Admission {
     /// A stranger asks to join: it gets a token at the address it spoke from.
     pub(crate) fn give_token(&self, outbox: &mut Outbox<'_>, from: SocketAddr, nonce: u64) {
         let token = self.token(from, nonce, window(outbox.ctx.now));
-        outbox.send_bare(Class::Vital, from, Body::JoinToken { nonce, token });
+        // Of many who ask at once, those who have their token are welcomed first.
+        outbox.send_bare(Class::View, from, Body::JoinToken { nonce, token });
     }
 
     /// A stranger has proved its address, and introduces itself. It hears why if it may not
@@ -145,7 +146,7 @@ impl Newcomer<'_> {
         let shared = &mut *outbox.ctx.shared;
         shared.rng.shuffle(&mut rumors);
         rumors.insert(0, outbox.own.introduction());
-        let share = shared.spare.count(Class::Vital) / WELCOME_SHARE;
+        let share = shared.spare.count(Class::News) / WELCOME_SHARE;
         let most = share.clamp(1, WELCOME_DATAGRAMS);
         for rumors in pack(rumors, shared.room()).into_iter().take(most) {
             shared.spare.spend();

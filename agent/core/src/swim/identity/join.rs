@@ -107,7 +107,15 @@ impl Joining {
             self.wait = (self.wait * 2).min(JOIN_WAIT_MAX);
             let mut seeds = self.seeds.clone();
             shared.rng.shuffle(&mut seeds);
-            seeds.truncate(JOIN_SEEDS);
+            // Seeds that answer and let nobody in are short of datagrams: one is enough to ask.
+            let are_there = self
+                .answered
+                .is_some_and(|at| now.since(at) < JOIN_WAIT_MAX * 2);
+            seeds.truncate(if are_there && self.wait == JOIN_WAIT_MAX {
+                1
+            } else {
+                JOIN_SEEDS
+            });
             seeds
         };
         if asked.is_empty() {
