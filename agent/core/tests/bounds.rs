@@ -7,6 +7,7 @@ mod pop;
 use std::time::Duration;
 
 use pop::{Pop, check, checks};
+use watchfire_core::io::Input;
 use watchfire_core::mutations::Mutations;
 use watchfire_wire::{CheckId, Time, Verdict};
 
@@ -400,4 +401,51 @@ fn the_last_who_knows_a_check_probes_it_whoever_ranks_above() {
     for &check in &of_few {
         assert_eq!(pop.probers(check), [HOSTS / 2], "{check:?}");
     }
+}
+
+#[test]
+fn who_takes_long_over_its_first_checks_does_not_begin_alone() {
+    let (mut pop, all) = (Pop::settled(HOSTS, 120, 46), checks(120));
+    pop.kill(5);
+    pop.run(secs(10));
+    // What it asks goes out only when it is done.
+    pop.loss_percent = 100;
+    pop.start(5, &all);
+    pop.loss_percent = 0;
+    pop.stand_still(secs(4));
+    pop.run(secs(30));
+    let mut counters = pop.node(5).counters().into_iter();
+    let (_, started) = counters.find(|it| it.0 == "probing_started").unwrap();
+    assert!((1..40).contains(&started), "it began with {started} of 120");
+    pop.assert_settled();
+}
+
+#[test]
+fn where_all_fall_ill_at_once_what_can_be_measured_is() {
+    let (mut pop, all) = (Pop::settled(HOSTS, 48, 47), checks(48));
+    let from = pop.now;
+    for host in 0..HOSTS {
+        pop.feed(host, Input::ProberHealthy(false));
+    }
+    // For longer than the POP remembers it.
+    let most = pop.most_probers(secs(70), &all);
+    assert!(most <= 3, "{most} probe one at once");
+    pop.assert_gaps_within(&all, from, secs(4));
+}
+
+#[test]
+fn a_mass_event_ends_and_with_it_all_rounds() {
+    let mut pop = Pop::settled(40, 1_200, 48);
+    pop.down = checks(600).into_iter().collect();
+    let before = pop.bulk_bytes;
+    let has_all = |host: &pop::Host| {
+        let down = host.table.values().filter(|it| it.verdict == Verdict::Down);
+        down.count() == 600
+    };
+    let took = pop.run_until(secs(6), |pop| pop.hosts.iter().all(has_all));
+    assert!(took.is_some() && pop.bulk_bytes > before);
+    pop.run(secs(5));
+    let after = pop.bulk_bytes;
+    pop.run(secs(5));
+    assert_eq!(pop.bulk_bytes, after);
 }

@@ -33,15 +33,10 @@ fn a_small_pop_rides_out_every_trial() {
     for scenario in Trial::ALL {
         for cores in [Cores::Own, Cores::Shared(2)] {
             let weathered = run(&storm(scenario, cores));
-            assert!(weathered.formed_s.is_some(), "{scenario}");
-            let calm_again = scenario == Trial::KillThird || weathered.calm_since_s.is_some();
-            assert!(calm_again, "{scenario} on {cores}: {weathered:#?}");
-            assert_eq!(
-                weathered
-                    .violations
-                    .iter()
-                    .find(|it| it.0 == "truthfulness"),
-                None
+            let complaints = weathered.complaints();
+            assert!(
+                complaints.is_empty(),
+                "{scenario} on {cores}: {complaints:#?}"
             );
         }
     }

@@ -112,7 +112,7 @@ impl Assignments {
             return;
         };
         let before = core::mem::replace(&mut probing.basis, basis);
-        if basis != Basis::Shadow {
+        if before == Basis::Shadow && basis != Basis::Shadow {
             probing.silent_until = None;
         }
         if pays {

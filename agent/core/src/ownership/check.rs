@@ -64,7 +64,7 @@ pub(super) struct Probing {
     pub(super) basis: Basis,
     /// Backups and shadows: the next probe after this must be afforded.
     pub(super) paid_until: Time,
-    /// A shadow says nothing until then unless the verdict changes.
+    /// A shadow, or a late node without a verdict, says nothing until then unless the verdict changes.
     pub(super) silent_until: Option<Time>,
     /// The prober should have told of an outcome by then.
     pub(super) outcome_due: Time,

@@ -47,6 +47,9 @@ pub struct OwnershipConfig {
     pub shadow_after: Duration,
     /// How long a shadow says nothing unless the verdict changes.
     pub shadow_silence: Duration,
+    /// The same for a late node that has no verdict yet: one is likely to follow, and each slot
+    /// costs every member.
+    pub undecided_silence: Duration,
     /// First probes of new checks take at least this long each, if that is more
     /// than [`first_within`](Self::first_within) for all: then each has its first one at
     /// its phase, and an agent that starts sends no more than one that has run for days.
@@ -145,6 +148,7 @@ impl Default for OwnershipConfig {
             standing_max: Duration::from_secs(60),
             shadow_after: Duration::from_millis(40),
             shadow_silence: Duration::from_millis(400),
+            undecided_silence: Duration::from_millis(1_500),
             pace: Duration::from_millis(20),
             budget_retry: Duration::from_secs(1),
             aside: Duration::from_millis(400),

@@ -101,6 +101,9 @@ impl Reconciler<'_, '_> {
                 if probing.path.see(now, good, reason, took) {
                     self.brake.failed(now, &self.ctx.config.brake);
                 }
+                if verdict == Verdict::Unknown && probing.measured.is_none() && self.ctx.load.late {
+                    probing.silent_until = Some(now + self.ctx.config.undecided_silence);
+                }
                 probing.take_outcome(Measured {
                     verdict,
                     reason,
@@ -495,7 +498,9 @@ impl Reconciler<'_, '_> {
     fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
-        let is_new_here = !check.measured_before;
+        // A probe that this node's lateness hit says nothing of its way to the origin.
+        let is_excused = self.ctx.load.late && reason == Unmeasured::Late.cause();
+        let is_new_here = !check.measured_before && !is_excused;
         let Some(probing) = check.probing_mut() else {
             return;
         };
