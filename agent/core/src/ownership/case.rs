@@ -272,8 +272,12 @@ impl<'a> Case<'a> {
         self.hands_over(authored)
             && match authored.slot.hold {
                 Hold::Live => self.check.meta.interval < self.config.handover_bound / 2,
-                // Another's release took its time to come here.
-                Hold::Released => authored.actor.node == self.roster.me(),
+                // Another's release took its time to come here; and when all stepped back, nobody
+                // went on.
+                Hold::Released => {
+                    authored.actor.node == self.roster.me()
+                        && !self.roster.members().is_trouble_common(self.now)
+                }
                 Hold::Declined => false,
             }
     }

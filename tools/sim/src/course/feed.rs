@@ -7,7 +7,7 @@ use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input};
 use watchfire_core::prefetch::prefetch;
 use watchfire_host::Effect;
 use watchfire_probe_core::engine;
-use watchfire_wire::Time;
+use watchfire_wire::{Time, Verdict};
 
 use crate::agent::Agent;
 use crate::course::{bulk, carry, lying};
@@ -139,6 +139,10 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
     let (check, kind) = (world.catalog.number(report.check), &report.kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::note_outcome(world, host, check);
+    }
+    if matches!(kind, engine::ReportKind::Measured { verdict, .. } if *verdict == Verdict::Unknown)
+    {
+        world.load.undecided_us[check as usize] = world.now_us;
     }
     world
         .trace

@@ -34,6 +34,8 @@ pub(crate) struct LoadWatch {
     pub(crate) died: u64,
     /// Downs written of origins that are good.
     pub(crate) false_downs: u64,
+    /// When a probe of each check last left it without a verdict.
+    pub(crate) undecided_us: Vec<u64>,
     /// Who probed each check first in this window, and who else did.
     first: Vec<u32>,
     second: Vec<bool>,
@@ -180,6 +182,7 @@ impl LoadWatch {
             suspected: 0,
             died: 0,
             false_downs: 0,
+            undecided_us: vec![0; options.checks],
             first: vec![0; options.checks],
             second: vec![false; options.checks],
             by_two: 0,

@@ -64,7 +64,8 @@ fn wanted(world: &World) -> u64 {
             } else {
                 world.options.interval_us
             };
-            window_us.div_ceil(step_us)
+            // One without a verdict wants a second probe soon.
+            window_us.div_ceil(step_us) + u64::from(world.load.undecided_us[check] > since_us)
         })
         .sum()
 }
