@@ -76,6 +76,12 @@ pub const ROUND_LEAST: Duration = Duration::from_millis(80);
 /// For so long the next round waits for the answer to the last, which would otherwise come twice.
 pub const ROUND_PATIENCE: Duration = Duration::from_millis(500);
 
+/// And so much longer for each slot of it that has come.
+pub const ROUND_PATIENCE_PER_SLOT: Duration = Duration::from_millis(1);
+
+/// With more rounds in a row unanswered, single logs are asked for by datagram beside them.
+pub const ROUNDS_UNANSWERED: u32 = 3;
+
 /// See [`STREAM_TENTHS`].
 pub const PARTS_LOW: usize = 1;
 

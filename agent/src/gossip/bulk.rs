@@ -194,8 +194,13 @@ impl BulkStreams {
         }
     }
 
-    /// An event says that a stream is ready; [`resume`](Self::resume) sees to it.
+    /// An event says that a stream is ready; [`resume`](Self::resume) sees to it. Only a hello goes
+    /// out at once, for the peer does not wait long for it.
     pub(crate) fn note_ready(&mut self, token: Token) {
+        if let Some(stream) = self.by_token.get_mut(&token).filter(|it| !it.is_accepted()) {
+            // A stream that has failed fails again when it is seen to.
+            let _ = stream.write();
+        }
         self.unread.insert(token);
     }
 

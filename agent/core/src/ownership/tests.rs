@@ -306,11 +306,10 @@ fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
     let probes = |bench: &Bench| bench.ownership.checks().is_probed(check(mine));
     bench.late = true;
     let reason = Unmeasured::Late.cause();
-    let kind = ReportKind::Unmeasured {
-        reason,
-        in_a_row: 1,
-    };
-    bench.tell(mine, kind);
+    for in_a_row in 1..=3 {
+        assert!(probes(&bench), "lateness excuses the probes that it hit");
+        bench.tell(mine, ReportKind::Unmeasured { reason, in_a_row });
+    }
     assert!(!probes(&bench));
     bench.pass(Duration::from_secs(8));
     assert!(!probes(&bench), "it is late still");

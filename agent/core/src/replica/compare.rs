@@ -103,10 +103,11 @@ impl Comparison {
         self.synced = true;
     }
 
-    /// A round was answered, which is as good as a comparison.
-    pub(super) const fn made_by_round(&mut self, now: Time) {
+    /// A round was answered, which is as good as a comparison. It is as good as the first only if
+    /// it brought logs that were not named: an older agent answers for the named ones alone.
+    pub(super) const fn made_by_round(&mut self, now: Time, brought_others: bool) {
         self.last = Some(now);
-        self.end();
+        self.synced |= brought_others;
     }
 
     /// What a comparison that begins now gives way to. One that is overdue goes

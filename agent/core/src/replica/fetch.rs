@@ -254,6 +254,7 @@ impl Fetcher {
             }
             self.gather_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
         }
+        self.gathering = !ctx.spare.has(Class::Pull);
         let most_open = if low { 2 } else { limits::PULLS };
         while self.pulls.waiting() < most_open && ctx.spare.has(Class::Pull) {
             let Some((peer, actors)) = self.pulls.choose(ctx) else {
@@ -463,7 +464,9 @@ impl Fetcher {
         let slots = deltas.iter().flat_map(|delta| &delta.slots);
         ctx.store.prefetch(slots.map(|slot| slot.check));
         if pull.is_round {
-            self.comparison.made_by_round(ctx.now);
+            ctx.rounds.answered();
+            let others = deltas.iter().any(|delta| !pull.names(delta.actor));
+            self.comparison.made_by_round(ctx.now, others);
         }
         let before = ctx.counters.slots_taken;
         for delta in deltas {

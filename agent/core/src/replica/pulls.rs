@@ -123,11 +123,20 @@ impl Pull {
         }
     }
 
-    /// Was this actor asked about?
-    pub(super) fn concerns(&self, actor: Actor) -> bool {
+    /// It counts among those that may be open at once. Rounds have places of their own.
+    const fn takes_a_place(&self) -> bool {
+        !self.lapsed && !self.is_round
+    }
+
+    pub(super) fn names(&self, actor: Actor) -> bool {
         self.claims
             .binary_search_by_key(&actor, |claim| claim.actor)
             .is_ok()
+    }
+
+    /// Was this actor asked about?
+    pub(super) fn concerns(&self, actor: Actor) -> bool {
+        self.names(actor)
             || self
                 .cover
                 .is_some_and(|cover| (cover.first..=cover.last).contains(&actor))
@@ -235,13 +244,16 @@ impl Pulls {
     pub(super) fn with_peer(&self, node: NodeId) -> usize {
         self.open
             .values()
-            .filter(|pull| pull.peer.actor.node == node && !pull.lapsed)
+            .filter(|pull| pull.peer.actor.node == node && pull.takes_a_place())
             .count()
     }
 
     /// Pulls whose answer is waited for.
     pub(super) fn waiting(&self) -> usize {
-        self.open.values().filter(|pull| !pull.lapsed).count()
+        self.open
+            .values()
+            .filter(|pull| pull.takes_a_place())
+            .count()
     }
 
     /// Whom to ask next in a datagram, and about whose logs.
@@ -279,9 +291,11 @@ impl Pulls {
     /// A round has to wait for the pulls that are open.
     pub(super) fn hold_up_round(&self, now: Time) -> bool {
         let rounds = || self.open.values().filter(|pull| pull.is_round);
-        // Whoever has begun to answer lives, and sends what the next would send again.
-        let is_coming =
-            |pull: &Pull| now.since(pull.sent) < limits::ROUND_PATIENCE || pull.stage.slots > 0;
+        // Whoever goes on answering sends what the next would send again.
+        let is_coming = |pull: &Pull| {
+            let slots = u32::try_from(pull.stage.slots).unwrap_or(u32::MAX);
+            now.since(pull.sent) < limits::ROUND_PATIENCE + limits::ROUND_PATIENCE_PER_SLOT * slots
+        };
         rounds().any(is_coming) || rounds().count() >= limits::PULLS
     }
 

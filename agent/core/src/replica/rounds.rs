@@ -12,7 +12,7 @@ use core::time::Duration;
 use watchfire_wire::{NodeId, Time};
 
 use super::output::Peer;
-use crate::limits::{ROUND_LEAST, ROUND_PER_DOUBLING};
+use crate::limits::{ROUND_LEAST, ROUND_PER_DOUBLING, ROUNDS_UNANSWERED};
 
 /// For so many rounds after its last sign a mass event counts as going on.
 const MASS_LASTS: u32 = 2;
@@ -26,6 +26,8 @@ pub(super) struct PullRounds {
     /// Rounds go on until all that was written in the mass event has come here.
     until: Time,
     next: Time,
+    /// Rounds since the last answer.
+    unanswered: u32,
 }
 
 impl PullRounds {
@@ -35,6 +37,7 @@ impl PullRounds {
             mass_until: Time::ZERO,
             until: Time::ZERO,
             next: Time::NEVER,
+            unanswered: 0,
         }
     }
 
@@ -49,15 +52,20 @@ impl PullRounds {
 
     /// Rounds carry everything: nothing is asked for or told on beside them.
     pub(super) fn is_mass(&self, now: Time) -> bool {
-        now < self.mass_until
+        now < self.mass_until && self.unanswered <= ROUNDS_UNANSWERED
+    }
+
+    pub(super) const fn answered(&mut self) {
+        self.unanswered = 0;
     }
 
     pub(super) const fn next_timeout(&self) -> Time {
         self.next
     }
 
-    /// The next round is not before this.
+    /// The next round is not before this, and none is lost by it.
     pub(super) fn put_off(&mut self, until: Time) {
+        self.until += until.since(self.next);
         self.next = self.next.max(until);
     }
 
@@ -67,6 +75,7 @@ impl PullRounds {
             self.next = Time::NEVER;
             return None;
         }
+        self.unanswered = self.unanswered.saturating_add(1);
         let length_ms = u64::try_from(length(peers.len()).as_millis()).unwrap_or(u64::MAX);
         // Not all at one moment, and each early enough to be answered within the round.
         let own_ms = self.pop_ms.saturating_sub(me.0 % (length_ms * 3 / 4));
@@ -94,16 +103,19 @@ mod tests {
 
     use super::*;
 
-    /// Whom a node asks in the rounds after one sign of a mass event, by the number of the round.
-    fn asked_by(me: u64, members: u64, begin_ms: u64) -> Vec<usize> {
-        let peer = |node| Peer {
+    fn peer(node: u64) -> Peer {
+        Peer {
             actor: Actor {
                 node: NodeId(node),
                 epoch: 1,
                 boot: 1,
             },
             addr: ([192, 0, 2, 1], 1).into(),
-        };
+        }
+    }
+
+    /// Whom a node asks in the rounds after one sign of a mass event, by the number of the round.
+    fn asked_by(me: u64, members: u64, begin_ms: u64) -> Vec<usize> {
         let peers: Vec<Peer> = (0..members).filter(|&it| it != me).map(peer).collect();
         let mut rounds = PullRounds::new();
         rounds.note_mass(Time(begin_ms * 1_000), peers.len());
@@ -113,6 +125,19 @@ mod tests {
             rounds.take(now, NodeId(me), &peers)
         });
         asked.map(|it| it.actor.node.0 as usize).collect()
+    }
+
+    #[test]
+    fn rounds_that_nobody_answers_are_not_relied_on() {
+        let (mut rounds, now) = (PullRounds::new(), Time::ZERO);
+        rounds.note_mass(now, 1);
+        for _ in 0..=ROUNDS_UNANSWERED {
+            assert!(rounds.is_mass(now));
+            assert_eq!(rounds.take(now, NodeId(0), &[peer(1)]), Some(peer(1)));
+        }
+        assert!(!rounds.is_mass(now));
+        rounds.answered();
+        assert!(rounds.is_mass(now));
     }
 
     #[test]
