@@ -221,6 +221,10 @@ pub const fn prefixes_per_part(datagram_bytes: usize) -> usize {
 pub const RANKS_WITHOUT_EVIDENCE: usize = 3;
 const _: () = assert!(RANKS_WITHOUT_EVIDENCE < RANKS);
 
+/// Where more members than this, or than half, cannot measure, the trouble is the POP's: nobody
+/// steps back for it any more.
+pub const AILING: usize = 16;
+
 /// So many members give a check up at their first probe that measures nothing. Then it is likely
 /// that nobody can, and each further one keeps it for a few: or it would run through all members
 /// within seconds, and leave a slot of each.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::config::OwnershipConfig;
+use crate::limits::AILING;
 use crate::node_map::NodeMap;
 
 /// What ownership needs to know of a member.
@@ -172,7 +173,7 @@ impl Candidates {
         self.settled_at.max(rolled_out)
     }
 
-    /// Of late most members could not measure. Who steps back then leaves what it can measure to
+    /// Of late most members, or very many, could not measure. Who steps back then leaves what it can measure to
     /// others who fare no better, or to nobody.
     pub(super) fn is_trouble_common(&self, now: Time) -> bool {
         now < self.common_until
@@ -268,7 +269,7 @@ impl Candidates {
                 .extend(others.map(|(node, view)| (node, view.weight(drains))));
         }
         let ailing = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
-        if ailing.count() > (self.living / 2).max(1) {
+        if ailing.count() > (self.living / 2).clamp(1, AILING) {
             self.common_until = now + config.common_trouble;
         }
         Some(changes)

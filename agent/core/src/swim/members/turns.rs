@@ -55,23 +55,24 @@ impl Turns {
 }
 
 /// By how many places each looks ahead in that turn, where there are so many others: 1 to
-/// `others`, each once in as many turns.
+/// `others`, each once in as many turns. They are shuffled: in equal steps they may all be even for
+/// seconds, and what rides on pings then stays in one half of the POP.
 pub(crate) fn ahead(turn: u64, others: usize) -> usize {
     let others = others.max(1) as u64;
-    let round = mix(turn / others);
-    let mut stride = 1 + round % others;
-    while common_divisor(stride, others) != 1 {
-        stride = 1 + stride % others;
+    let bits = u64::BITS - others.leading_zeros();
+    // Each step is one to one on numbers of so many bits; whatever falls outside goes round again.
+    let step = |place: u64, key: u64| {
+        let place = place.wrapping_mul(key | 1).wrapping_add(key >> 32) % (1 << bits);
+        place ^ (place >> bits.div_ceil(2))
+    };
+    let keys = [1, 2, 3].map(|nth| mix(mix(turn / others) ^ nth));
+    let mut place = turn % others;
+    loop {
+        place = keys.into_iter().fold(place, step);
+        if place < others {
+            return 1 + place as usize;
+        }
     }
-    let place = (turn % others) * stride + (round >> 32);
-    1 + (place % others) as usize
-}
-
-const fn common_divisor(mut one: u64, mut other: u64) -> u64 {
-    while other != 0 {
-        (one, other) = (other, one % other);
-    }
-    one
 }
 
 /// The finalizer of SplitMix64: neighbours in, strangers out.
@@ -126,6 +127,18 @@ mod tests {
                     .expect("it knows the time");
                 assert_eq!(turns.number(now, PERIOD), Some(before + 1));
             }
+        }
+    }
+
+    #[test]
+    fn pings_do_not_stay_in_one_half_of_the_pop_for_long() {
+        for others in [63, 167] {
+            let places: Vec<usize> = (0..100_000).map(|turn| ahead(turn, others)).collect();
+            let apart = places
+                .windows(15)
+                .filter(|three_s| three_s.iter().all(|it| it % 2 == 0));
+            // Chance makes it three.
+            assert!(apart.count() <= 20, "{others}");
         }
     }
 }
