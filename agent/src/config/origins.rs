@@ -209,7 +209,7 @@ pub(crate) fn merge(
     Ok(set)
 }
 
-/// Origins of different names. Maps that are built at once take half the time and room.
+/// Origins of different names. Maps are built at once, which fills their nodes.
 fn origins_of(all: &[&FileOrigin]) -> Origins {
     // Of equal keys a map keeps the last, and a check is its first origin's.
     let checks = || {

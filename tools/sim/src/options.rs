@@ -30,8 +30,7 @@ pub struct Options {
     /// The longest that a probe may take, microseconds; half of the interval
     /// unless said.
     pub timeout_us: Option<u64>,
-    /// The interval of checks in doubt, microseconds, where the production
-    /// engine probes.
+    /// The interval of checks in doubt, microseconds.
     pub fast_us: Option<u64>,
     /// What processors cost; nothing unless said.
     pub cpu: Option<CpuOptions>,

@@ -52,7 +52,7 @@ impl Node {
     pub(super) fn pass_time(&mut self, now: Time) {
         // A node that stood still knows it before it concludes anything from what did not
         // happen meanwhile. Of less its shell tells; and who is still being set up or let in
-        // concludes nothing but that it is alone.
+        // must only not take itself for alone.
         let late = now.since(self.swim.next_timeout());
         if late >= self.config.swim.period && self.is_ready() {
             self.note_lateness(now, late);
