@@ -4,6 +4,7 @@
 use watchfire_wire::Time;
 
 use super::config::OwnershipConfig;
+use super::context::Load;
 use super::ranks::CheckIx;
 
 /// How long this node has been late, and what it has given up for that.
@@ -24,19 +25,23 @@ impl Lateness {
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
-    /// It has been late for so long that this is no moment's trouble.
-    pub(super) fn lasts(&self, now: Time) -> bool {
-        self.lasting_at.is_some_and(|at| at <= now)
+    /// It has been late, without a break, for so long that this is no moment's trouble.
+    pub(super) fn lasts(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+        self.lasting_at(now, load, config)
+            .is_some_and(|at| at <= now)
     }
 
     /// This node is late, or not. True if it is to give a check away.
-    pub(super) fn note(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
-        if !late {
-            self.lasting_at = None;
-            return false;
-        }
-        self.lasting_at.get_or_insert(now + config.late_long);
-        self.lasts(now) && self.may_give_up(now, late, config)
+    pub(super) fn note(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+        self.lasting_at = self.lasting_at(now, load, config);
+        self.lasts(now, load, config) && self.may_give_up(now, load.late, config)
+    }
+
+    /// Nothing is noted while all is calm, so what was noted last may be of an earlier lateness.
+    fn lasting_at(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
+        let noted = self.lasting_at.unwrap_or(now + config.late_long);
+        load.late
+            .then(|| noted.max(load.behind_since + config.late_long))
     }
 
     /// Another has left a check to this node, and so fares no better. Where all are late nothing is

@@ -159,8 +159,8 @@ impl Reconciler<'_, '_> {
     /// A node that stays late gives checks away, one at a time, where somebody
     /// else could take them.
     pub(super) fn give_away(&mut self) {
-        let (now, late) = (self.ctx.now, self.ctx.load.late);
-        if !self.lateness.note(now, late, self.ctx.config) {
+        let (now, load) = (self.ctx.now, self.ctx.load);
+        if !self.lateness.note(now, load, self.ctx.config) {
             return;
         }
         let many = self.checks.numbers().end;
@@ -555,7 +555,8 @@ impl Reconciler<'_, '_> {
         let (now, config) = (self.ctx.now, self.ctx.config);
         // A moment's lateness is soon over, and then each check given up for it moves
         // back: early, while the POP is busy anyway, and not into the calm after it.
-        let brief = reason == Unmeasured::Late.cause() && !self.lateness.lasts(now);
+        let brief =
+            reason == Unmeasured::Late.cause() && !self.lateness.lasts(now, self.ctx.load, config);
         let retry = if brief {
             config.retry_late
         } else {

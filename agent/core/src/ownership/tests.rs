@@ -20,7 +20,7 @@ struct Bench {
     store: Store,
     out: VecDeque<Output>,
     now: Time,
-    late: bool,
+    late_since: Option<Time>,
 }
 
 fn actor(node: u64) -> Actor {
@@ -63,7 +63,7 @@ impl Bench {
             store: Store::new(actor(1), Mutations::NONE),
             out: VecDeque::new(),
             now: Time::from_millis(10_000),
-            late: false,
+            late_since: None,
         };
         let meta = CheckMeta {
             interval: Duration::from_secs(1),
@@ -92,8 +92,8 @@ impl Bench {
             wall_ms: self.now.as_millis(),
             silence: Duration::ZERO,
             load: Load {
-                late: self.late,
-                behind_since: self.now,
+                late: self.late_since.is_some(),
+                behind_since: self.late_since.unwrap_or(self.now),
             },
             config: &self.config,
             store: &mut self.store,
@@ -200,7 +200,7 @@ fn a_late_node_holds_a_down_back_and_not_for_ever() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
     assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     bench.measured(0, Verdict::Down);
     bench.pass(Duration::from_millis(2_900));
     assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
@@ -213,7 +213,7 @@ fn a_late_node_holds_a_down_back_and_not_for_ever() {
 fn lateness_is_no_excuse_for_an_origin_that_answered() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     let unavailable = ReportKind::Measured {
         verdict: Verdict::Down,
         reason: Reason::BadStatus.cause(),
@@ -230,12 +230,12 @@ fn a_late_node_asks_nobody_and_does_when_it_is_late_no_more() {
     let mine: Vec<u32> = (0..40)
         .filter(|&n| bench.ownership.checks().is_probed(check(n)))
         .collect();
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     bench.measured(mine[0], Verdict::Up);
     bench.measured(mine[0], Verdict::Down);
     assert!(bench.ownership.take_questions().is_empty());
     bench.pass(Duration::from_secs(1));
-    bench.late = false;
+    bench.late_since = None;
     bench.measured(mine[0], Verdict::Down);
     assert_eq!(bench.ownership.take_questions().len(), 2);
 }
@@ -280,7 +280,7 @@ fn a_late_node_gives_up_little_at_a_time() {
     for &n in &mine {
         bench.measured(n, Verdict::Up);
     }
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     let held = bench.ownership.probing();
     for &n in &mine {
         let reason = Unmeasured::Late.cause();
@@ -304,7 +304,7 @@ fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
         .find(|&n| bench.ownership.checks().is_probed(check(n)))
         .unwrap();
     let probes = |bench: &Bench| bench.ownership.checks().is_probed(check(mine));
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     let reason = Unmeasured::Late.cause();
     for in_a_row in 1..=3 {
         assert!(probes(&bench), "lateness excuses the probes that it hit");
@@ -313,7 +313,7 @@ fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
     assert!(!probes(&bench));
     bench.pass(Duration::from_secs(8));
     assert!(!probes(&bench), "it is late still");
-    bench.late = false;
+    bench.late_since = None;
     bench.pass(Duration::from_secs(5));
     assert!(probes(&bench));
 }
@@ -328,7 +328,7 @@ fn a_node_that_stays_late_gives_checks_away() {
         bench.measured(n, Verdict::Up);
     }
     let held = bench.ownership.probing();
-    bench.late = true;
+    bench.late_since = Some(bench.now);
     bench.act(Ownership::tick);
     bench.pass(Duration::from_secs(29));
     assert_eq!(bench.ownership.probing(), held);
@@ -336,6 +336,22 @@ fn a_node_that_stays_late_gives_checks_away() {
     let left = bench.ownership.probing();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
     assert!(bench.counters.given_away >= 4);
+}
+
+#[test]
+fn two_moments_of_lateness_are_not_one_that_lasts() {
+    let mut bench = Bench::new(2, 1);
+    bench.measured(0, Verdict::Up);
+    bench.pass(Duration::from_secs(10));
+    bench.late_since = Some(bench.now);
+    bench.act(Ownership::tick);
+    bench.late_since = None;
+    bench.pass(Duration::from_secs(25));
+    bench.late_since = Some(bench.now);
+    bench.pass(Duration::from_secs(29));
+    assert_eq!(bench.counters.given_away, 0);
+    bench.pass(Duration::from_secs(2));
+    assert_eq!(bench.counters.given_away, 1);
 }
 
 #[test]
