@@ -229,6 +229,7 @@ fn ownership_ms() -> (f64, f64, f64) {
     let changed = ctx.store.take_changed();
     ownership.set_ready(&mut ctx);
     ownership.changed(&mut ctx, &changed);
+    work_off(&mut ownership, &mut ctx);
     ctx.out.clear();
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for node in (1..=RUNS as u64).map(|run| run * 7) {
@@ -245,6 +246,7 @@ fn ownership_ms() -> (f64, f64, f64) {
             ownership.set_member(&mut ctx, NodeId(node), Some(view));
             ctx.now += Duration::from_secs(1);
             ownership.take_members(&mut ctx);
+            work_off(&mut ownership, &mut ctx);
             times.push(start.elapsed());
             ctx.out.clear();
         }
@@ -255,6 +257,13 @@ fn ownership_ms() -> (f64, f64, f64) {
         middle(deaths) * 1e3,
         middle(joins) * 1e3,
     )
+}
+
+/// What an agent does in its next turns is part of the cost.
+fn work_off(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
+    while ownership.backlog_due() <= ctx.now {
+        ownership.work_off(ctx);
+    }
 }
 
 /// Gives every check its owner's slot.

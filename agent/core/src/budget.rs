@@ -22,7 +22,7 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// News told again, or told beside the tree, against loss: digests find
+    /// News told again, against loss: digests find
     /// what it would have carried.
     Echo,
     /// Repair of claims that differ: whatever differs still differs later.

@@ -153,11 +153,9 @@ pub const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 /// Rounds that the news of one head travels.
 pub const HOPS: u8 = 12;
 
-/// Children of each node in the tree along which news of a head runs.
-pub const TREE_WIDTH: usize = 4;
-
-/// Peers beside the tree's that are told of a head, against loss.
-pub const RANDOM_PEERS: usize = 1;
+/// Children of each node in the tree along which news of a head runs: three levels reach
+/// 259 members.
+pub const TREE_WIDTH: usize = 6;
 
 /// Above so many changed heads in one flush the tree gives way to rounds among
 /// random peers.
@@ -299,12 +297,27 @@ pub const BULK_BURST: u64 = 1 << 20;
 /// requester asks again.
 pub const BULK_SERVED: usize = 8;
 
+/// How long a shell waits for the handshake of a stream before it connects anew, each time; after
+/// the last it is left to the kernel. That repeats a lost SYN after a second, the time of five
+/// rounds; and no load of the peer's agent delays a handshake.
+pub const BULK_RECONNECTS: [Duration; 5] = [
+    Duration::from_millis(20),
+    Duration::from_millis(20),
+    Duration::from_millis(40),
+    Duration::from_millis(80),
+    Duration::from_millis(160),
+];
+
 /// Pulls that wait to be answered at the end of a turn. At the limit the oldest
 /// is dropped: its requester waits no longer, or asks again.
 pub const PULLS_WAITING: usize = 64;
 
 /// Pulls answered in one turn; more wait for the next.
 pub const ANSWERS_PER_TURN: usize = 8;
+
+/// Checks that are decided on and published for one event, a millisecond or two of work. The rest
+/// waits for the next turns, so that pings are answered meanwhile.
+pub const CHECKS_PER_TURN: usize = 512;
 
 /// A pull of another that has waited so long is not answered: its requester
 /// has turned to others.

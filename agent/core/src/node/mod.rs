@@ -222,7 +222,12 @@ impl Node {
             Input::Leave => self.begin_to_leave(now),
             Input::Wall(wall) => self.set_wall(wall),
             Input::Late(by) => self.note_lateness(now, by),
-            Input::Tick => self.replicator.serve_asked(now, &mut self.replica_out),
+            Input::Tick => {
+                self.replicator.serve_asked(now, &mut self.replica_out);
+                if self.ownership.backlog_due() <= now {
+                    self.with_ownership(now, Ownership::work_off);
+                }
+            }
         }
         self.pass_time(now);
         self.settle(now);
@@ -309,10 +314,10 @@ impl Node {
             .next_timeout()
             .min(self.replicator.next_timeout())
             .min(self.ownership.next_timeout())
+            .min(self.ownership.backlog_due())
             .min(self.overrides.next_timeout())
             .min(self.queries.next_timeout())
             .min(self.evictions.next_timeout())
-            .min(self.collector.next())
             .min(self.next_step())
             .min(self.replicator.next_answer())
             .min(if self.ownership.has_questions() {

@@ -35,7 +35,7 @@ impl Collector {
         }
     }
 
-    /// When the next round of collection is due.
+    /// When the next round of collection is due. Nobody is woken for it.
     pub(super) const fn next(&self) -> Time {
         self.next
     }

@@ -270,6 +270,28 @@ mod tests {
     }
 
     #[test]
+    fn who_is_contradicted_too_late_does_not_come_to_decide_alone() {
+        let pop = PopSignals {
+            silence: Duration::ZERO,
+            living: 5,
+            suspects: 0,
+        };
+        let (config, later) = (OwnershipConfig::default(), Time::ZERO + UNANSWERED_MAX);
+        for contradicted in [false, true] {
+            let mut doubt = Doubt::default();
+            doubt.heard(Time::ZERO, false, false);
+            if contradicted {
+                doubt.contradicted();
+            }
+            doubt.heard(later, false, false);
+            assert_eq!(
+                doubt.has_reason(later, pop, Duration::MAX, &config),
+                contradicted
+            );
+        }
+    }
+
+    #[test]
     fn silence_of_all_and_suspicion_of_most_are_reasons() {
         let config = OwnershipConfig::default();
         let doubt = Doubt::default();

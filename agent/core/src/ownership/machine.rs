@@ -8,6 +8,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 use super::answering::{Answering, AskedBy, Intake};
 use super::asking::RoundResult;
 use super::assignments::{Assignments, Release};
+use super::backlog::Backlog;
 use super::brake::{
     Brake, Freed, Ruling, Survey, failing, fails, family_of, reaches_origins, would_be_down,
 };
@@ -38,6 +39,7 @@ pub struct Ownership {
     checks: Checks,
     /// When to look at each of them again.
     timers: Timers,
+    backlog: Backlog,
     assignments: Assignments,
     opinions: Opinions,
     answering: Answering,
@@ -54,6 +56,7 @@ impl Ownership {
             roster: Roster::new(me.node),
             checks: Checks::default(),
             timers: Timers::default(),
+            backlog: Backlog::default(),
             assignments: Assignments::new(),
             // Half of the numbers are left to count on with.
             opinions: Opinions::numbered_from(me.boot >> 1),
@@ -145,6 +148,18 @@ impl Ownership {
             .min(self.lateness.next_timeout())
     }
 
+    /// When [`work_off`](Self::work_off) is due: at once, or never.
+    #[must_use]
+    pub fn backlog_due(&self) -> Time {
+        self.backlog.due()
+    }
+
+    /// Looks at the next [`limits::CHECKS_PER_TURN`] of the checks that events have left for later.
+    pub fn work_off(&mut self, ctx: &mut Ctx<'_>) {
+        let next = self.backlog.take(limits::CHECKS_PER_TURN);
+        self.reconciler(ctx).reconcile_all(&next);
+    }
+
     /// From now on this node takes part: it has joined, or waited alone.
     pub fn set_ready(&mut self, ctx: &mut Ctx<'_>) {
         if self.ready {
@@ -174,9 +189,8 @@ impl Ownership {
         self.roster.holdings_mut().tick(ctx.now);
         self.settle_holdings(ctx);
         self.reconciler(ctx).give_away();
-        while let Some(ix) = self.timers.pop(ctx.now) {
-            self.reconciler(ctx).reconcile(ix);
-        }
+        let due: Vec<CheckIx> = core::iter::from_fn(|| self.timers.pop(ctx.now)).collect();
+        self.reconcile(ctx, due);
         let over = self.opinions.tick(ctx, panel(&self.roster, &self.checks));
         self.rounds_over(ctx, over);
         self.answering.tick(ctx.now);
@@ -512,9 +526,13 @@ impl Ownership {
         }
     }
 
+    /// Looks at as many as a turn has time for. What is decided about the others goes by what is
+    /// known when their turn comes.
     fn reconcile(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
-        let checks: Vec<CheckIx> = checks.into_iter().collect();
-        self.reconciler(ctx).reconcile_all(&checks);
+        let mut checks = checks.into_iter();
+        let first: Vec<CheckIx> = checks.by_ref().take(limits::CHECKS_PER_TURN).collect();
+        self.reconciler(ctx).reconcile_all(&first);
+        self.backlog.extend(ctx.now, checks);
     }
 
     const fn reconciler<'a, 'c>(&'a mut self, ctx: &'a mut Ctx<'c>) -> Reconciler<'a, 'c> {

@@ -9,6 +9,7 @@
 //! | part | what it is |
 //! | --- | --- |
 //! | `machine` | what happens, and which checks are to be looked at for it |
+//! | `timers`, `backlog` | checks that are to be looked at later, and as soon as there is time |
 //! | `reconcile` | what to do about one check, carried out |
 //! | `decide`, `write` | the same as pure functions: to probe or not, to write or not |
 //! | `case`, `standing` | what is known of one check when that is decided |
@@ -21,6 +22,7 @@
 mod answering;
 mod asking;
 mod assignments;
+mod backlog;
 mod brake;
 mod budget;
 mod case;

@@ -8,6 +8,7 @@ use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Ve
 
 use super::*;
 use crate::io::{Carried, CheckMeta, Output, Report, ReportKind};
+use crate::limits::CHECKS_PER_TURN;
 use crate::mutations::Mutations;
 use crate::replica::Store;
 
@@ -101,6 +102,9 @@ impl Bench {
             counters: &mut self.counters,
         };
         act(&mut self.ownership, &mut ctx);
+        while self.ownership.backlog_due() <= self.now {
+            self.ownership.work_off(&mut ctx);
+        }
     }
 
     /// Lets time pass, with a turn at each moment at which one is due.
@@ -245,6 +249,19 @@ fn who_begins_as_it_hears_of_the_others_begins_with_its_own_share() {
     let bench = Bench::ready_after(Duration::ZERO, 10, 1_000);
     let share = bench.ownership.probing();
     assert!((50..200).contains(&share), "{share} of 1,000");
+}
+
+#[test]
+fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
+    let mut bench = Bench::new(2, 4_000);
+    let own = bench.ownership.probing();
+    bench.act(|ownership, ctx| {
+        ownership.set_member(ctx, NodeId(2), None);
+        ownership.take_members(ctx);
+        let begun = ownership.probing() - own;
+        assert!((1..=2 * CHECKS_PER_TURN).contains(&begun), "{begun}");
+    });
+    assert_eq!(bench.ownership.probing(), 4_000);
 }
 
 #[test]

@@ -25,8 +25,7 @@ pub struct ReplicaConfig {
     /// From one round of pulls to the next in a mass event: what becomes known
     /// meanwhile is asked for together.
     pub mass_gathering: Duration,
-    /// From the first telling of a head to its first echo; the second comes
-    /// after twice as long.
+    /// From the first telling of a head to its first echo, and from each to the next.
     pub echo_spacing: Duration,
     /// How long unequal digests must last without progress before they count.
     pub digest_patience: Duration,

@@ -2,7 +2,7 @@
 //!
 //! The first round runs along a tree that is rooted at the author and laid over
 //! the members in order of their ids, so that without loss every member is told
-//! once; a few random peers beside it, and two echoes later on, cover for lost
+//! once. Three echoes to random peers, when the tree has had its time, cover for lost
 //! datagrams and for views that differ. When many logs grow at once the tree
 //! gives way to rounds among random peers at a slower pace, and each datagram
 //! carries many heads. What all that misses, the digests on pings find.
@@ -63,7 +63,7 @@ impl Default for Told {
 }
 
 /// Rounds in which a head is told.
-const ROUNDS: u8 = 3;
+const ROUNDS: u8 = 4;
 
 /// The same in a mass event.
 const MASS_ROUNDS: u8 = 2;
@@ -236,10 +236,9 @@ impl Notifier {
         };
         for &(actor, telling) in &due {
             if telling.round + 1 < rounds {
-                let wait = config.echo_spacing * (1 << telling.round);
                 let next = Telling {
                     round: telling.round + 1,
-                    due: now + wait,
+                    due: now + config.echo_spacing,
                     ..telling
                 };
                 self.told.insert(actor, next);
@@ -274,7 +273,7 @@ fn tell_some(
     by_peer
 }
 
-/// Tells of each along the tree of its author, and a few random peers beside it.
+/// Tells of each along the tree of its author, and in later rounds a random peer.
 fn tell_along_trees(
     heads: impl Iterator<Item = (Head, Telling)>,
     me: NodeId,
@@ -291,19 +290,11 @@ fn tell_along_trees(
                 told.heads.push(head);
             }
         };
-        let randoms = if telling.round == 0 {
+        if telling.round == 0 {
             for child in children(me, head.actor.node, peers) {
                 tell(child, Class::News);
             }
-            limits::RANDOM_PEERS
         } else {
-            1
-        };
-        if peers.len() > limits::TREE_WIDTH {
-            for _ in 0..randoms {
-                tell(rng.below(peers.len()), Class::Echo);
-            }
-        } else if telling.round > 0 {
             tell(rng.below(peers.len()), Class::Echo);
         }
     }
@@ -340,6 +331,7 @@ pub(crate) fn children(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::tests::peer;
 
     #[test]
     fn the_tree_reaches_every_member_once_and_ends() {
@@ -358,17 +350,6 @@ mod tests {
                 }
                 assert!(seen[1..].iter().all(|&times| times == 1), "{n} {author}");
             }
-        }
-    }
-
-    fn peer(node: u64) -> Peer {
-        Peer {
-            actor: Actor {
-                node: NodeId(node),
-                epoch: 1,
-                boot: 1,
-            },
-            addr: ([127, 0, 0, 1], 1).into(),
         }
     }
 }

@@ -99,20 +99,8 @@ fn length(peers: usize) -> Duration {
 mod tests {
     use std::collections::BTreeSet;
 
-    use watchfire_wire::Actor;
-
     use super::*;
-
-    fn peer(node: u64) -> Peer {
-        Peer {
-            actor: Actor {
-                node: NodeId(node),
-                epoch: 1,
-                boot: 1,
-            },
-            addr: ([192, 0, 2, 1], 1).into(),
-        }
-    }
+    use crate::replica::tests::peer;
 
     /// Whom a node asks in the rounds after one sign of a mass event, by the number of the round.
     fn asked_by(me: u64, members: u64, begin_ms: u64) -> Vec<usize> {

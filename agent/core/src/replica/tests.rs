@@ -5,7 +5,7 @@ use watchfire_wire::message::replica::{Delta, Hold, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use super::delta::{FIRST, LAST, PullReply, cover};
-use super::{Applied, Collect, Store};
+use super::{Applied, Collect, Peer, Store};
 use crate::mutations::Mutations;
 use crate::rng::Rng;
 
@@ -14,6 +14,13 @@ fn actor(node: u64, epoch: u64) -> Actor {
         node: NodeId(node),
         epoch,
         boot: node * 100 + epoch,
+    }
+}
+
+pub(super) fn peer(node: u64) -> Peer {
+    Peer {
+        actor: actor(node, 1),
+        addr: ([192, 0, 2, 1], 1).into(),
     }
 }
 

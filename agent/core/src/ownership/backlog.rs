@@ -1,0 +1,65 @@
+//! Checks that wait to be looked at, because one event concerned more than a turn has time for.
+
+use std::collections::VecDeque;
+
+use watchfire_wire::Time;
+
+use super::ranks::CheckIx;
+
+/// Oldest first and each once, so never more than there are checks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog {
+    queue: VecDeque<CheckIx>,
+    queued: Vec<bool>,
+    /// When the last were added.
+    since: Time,
+}
+
+impl Backlog {
+    /// A moment that has come, if any wait.
+    pub(super) fn due(&self) -> Time {
+        if self.queue.is_empty() {
+            Time::NEVER
+        } else {
+            self.since
+        }
+    }
+
+    pub(super) fn extend(&mut self, now: Time, checks: impl Iterator<Item = CheckIx>) {
+        for ix in checks {
+            let place = ix as usize;
+            if self.queued.len() <= place {
+                self.queued.resize(place + 1, false);
+            }
+            if !core::mem::replace(&mut self.queued[place], true) {
+                self.queue.push_back(ix);
+                self.since = now;
+            }
+        }
+    }
+
+    /// Those that have waited longest, at most so many.
+    pub(super) fn take(&mut self, most: usize) -> Vec<CheckIx> {
+        let taken: Vec<CheckIx> = self.queue.drain(..most.min(self.queue.len())).collect();
+        for &ix in &taken {
+            self.queued[ix as usize] = false;
+        }
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_waits_once_and_in_order_and_may_come_again() {
+        let (mut backlog, now) = (Backlog::default(), Time::from_millis(7));
+        backlog.extend(now, [5, 1, 5, 9].into_iter());
+        assert_eq!(backlog.take(2), [5, 1]);
+        backlog.extend(now, [5, 9].into_iter());
+        assert_eq!(backlog.due(), now);
+        assert_eq!(backlog.take(9), [9, 5]);
+        assert_eq!(backlog.due(), Time::NEVER);
+    }
+}
