@@ -14,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 use watchfire_core::io::ConnId;
+use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_wire::Time;
 use watchfire_wire::frame::OVERHEAD_BYTES;
 
@@ -26,6 +27,8 @@ use crate::limits::{
 
 /// Tokens from here on are streams'.
 const FIRST_TOKEN: usize = 1_000;
+
+const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
 /// Bytes of a frame's length on the stream.
 const LENGTH_BYTES: usize = 4;
@@ -75,6 +78,24 @@ struct Stream {
     last_deadline: Time,
     /// Until when the first frame of an accepted stream must be here.
     first_frame_by: Option<Time>,
+    /// While it is not connected, and another attempt is to be made.
+    handshake: Option<Handshake>,
+}
+
+/// One attempt to connect, see [`BULK_RECONNECTS`].
+#[derive(Clone, Copy)]
+struct Handshake {
+    to: SocketAddr,
+    attempt: usize,
+    until: Time,
+}
+
+impl Handshake {
+    /// Nothing for the last attempt.
+    fn begun(to: SocketAddr, attempt: usize, now: Time) -> Option<Self> {
+        let until = now + *BULK_RECONNECTS.get(attempt)?;
+        Some(Self { to, attempt, until })
+    }
 }
 
 impl BulkStreams {
@@ -168,6 +189,7 @@ impl BulkStreams {
             return Err(io::Error::other("too many bulk streams"));
         }
         let mut stream = Stream::new(conn, TcpStream::connect(to)?, to.ip(), now);
+        stream.handshake = Handshake::begun(to, 0, now);
         stream.queue(hello);
         self.insert(stream, registry)
     }
@@ -197,7 +219,10 @@ impl BulkStreams {
     /// An event says that a stream is ready; [`resume`](Self::resume) sees to it. Only a hello goes
     /// out at once, for the peer does not wait long for it.
     pub(crate) fn note_ready(&mut self, token: Token) {
-        if let Some(stream) = self.by_token.get_mut(&token).filter(|it| !it.is_accepted()) {
+        let Some(stream) = self.by_token.get_mut(&token) else {
+            return;
+        };
+        if !stream.is_accepted() {
             // A stream that has failed fails again when it is seen to.
             let _ = stream.write();
         }
@@ -232,14 +257,22 @@ impl BulkStreams {
         }
     }
 
+    /// No stream is open.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_token.is_empty()
+    }
+
     pub(crate) fn has_unread(&self) -> bool {
         !self.unread.is_empty()
     }
 
     /// Ends the streams whose time is up: on which nothing moved, or that take
-    /// too long in all.
+    /// too long in all. Connects anew where a handshake was lost.
     pub(crate) fn expire(&mut self, now: Time, registry: &Registry, out: &mut Vec<StreamEvent>) {
-        for stream in self.by_token.values_mut() {
+        for (&token, stream) in &mut self.by_token {
+            if stream.reconnect_if_due(now, token, registry).is_err() {
+                (stream.deadline, stream.moved) = (now, false);
+            }
             if stream.first_frame_by.is_none() && stream.deadline <= now && stream.moved {
                 stream.moved = false;
                 stream.deadline = (now + BULK_LIFETIME).min(stream.last_deadline);
@@ -261,7 +294,7 @@ impl BulkStreams {
     pub(crate) fn next_deadline(&self) -> Time {
         self.by_token
             .values()
-            .map(Stream::ends_at)
+            .map(Stream::due)
             .min()
             .unwrap_or(Time::NEVER)
     }
@@ -283,8 +316,7 @@ impl BulkStreams {
     fn insert(&mut self, mut stream: Stream, registry: &Registry) -> Result<(), io::Error> {
         let token = Token(self.next_token);
         self.next_token += 1;
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        registry.register(&mut stream.socket, token, interest)?;
+        registry.register(&mut stream.socket, token, INTEREST)?;
         self.tokens.insert(stream.conn.0, token);
         self.by_token.insert(token, stream);
         Ok(())
@@ -327,7 +359,27 @@ impl Stream {
             deadline: now + BULK_LIFETIME,
             last_deadline: now + BULK_LIFETIME_MAX,
             first_frame_by: None,
+            handshake: None,
         }
+    }
+
+    fn reconnect_if_due(&mut self, now: Time, token: Token, registry: &Registry) -> io::Result<()> {
+        let Some(Handshake { to, attempt, .. }) = self.handshake.take_if(|it| it.until <= now)
+        else {
+            return Ok(());
+        };
+        // This thread may only be late to hear of it.
+        if self.socket.peer_addr().is_ok() {
+            return Ok(());
+        }
+        self.socket = TcpStream::connect(to)?;
+        self.handshake = Handshake::begun(to, attempt + 1, now);
+        registry.register(&mut self.socket, token, INTEREST)
+    }
+
+    fn due(&self) -> Time {
+        let reconnect_at = self.handshake.map_or(Time::NEVER, |it| it.until);
+        self.ends_at().min(reconnect_at)
     }
 
     fn ends_at(&self) -> Time {
@@ -374,7 +426,10 @@ impl Stream {
         while !self.is_drained() {
             match self.socket.write(&self.outbound[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(count) => self.sent += count,
+                Ok(count) => {
+                    self.sent += count;
+                    self.handshake = None;
+                }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 // Not connected yet is told by WouldBlock or NotConnected.
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::NotConnected) => {

@@ -456,8 +456,7 @@ impl Fetcher {
         };
         match pull.conn {
             Some(conn) => ctx.out.push(Out::BulkClose { conn }),
-            // By which of two attempts nobody knows: the longer is the safer.
-            None => self.answer_time.sample(ctx.now.since(pull.sent)),
+            None => self.answer_time.sample(pull.answer_time(ctx.now)),
         }
         ctx.counters.late_answers += u64::from(pull.lapsed);
         self.apply_floors(ctx, floors);
@@ -535,6 +534,7 @@ impl Fetcher {
         let lives = ctx.peer(peer.actor.node) == Some(peer);
         if lives && pull.tries < ctx.config.pull_tries && ctx.spare.has(Class::Pull) {
             pull.tries += 1;
+            pull.last_sent = ctx.now;
             pull.deadline = ctx.now + wait;
             return send_pull(ctx, id, pull);
         }

@@ -1,5 +1,6 @@
 //! The requester's side: what is wanted, what was asked, what has come so far.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -55,6 +56,8 @@ pub(super) struct Pull {
     /// What gives way before it and after it.
     pub(super) class: Class,
     pub(super) sent: Time,
+    /// The same, or when it was repeated.
+    pub(super) last_sent: Time,
     pub(super) deadline: Time,
     pub(super) tries: u8,
     pub(super) conn: Option<ConnId>,
@@ -113,6 +116,7 @@ impl Pull {
             cover,
             class,
             sent,
+            last_sent: sent,
             deadline,
             tries: 1,
             conn: None,
@@ -121,6 +125,14 @@ impl Pull {
             refused: BTreeSet::new(),
             stage: Stage::default(),
         }
+    }
+
+    /// How long the answer took that has come now. To which attempt it belongs nobody knows (Karn
+    /// and Partridge 1987), and the first is the safer guess. But one that follows right on a repeat
+    /// is the repeat's, or each loss would count as slowness and lengthen the wait for the next.
+    pub(super) fn answer_time(&self, now: Time) -> Duration {
+        let (first, last) = (now.since(self.sent), now.since(self.last_sent));
+        if last < first / 8 { last } else { first }
     }
 
     /// It counts among those that may be open at once. Rounds have places of their own.
@@ -395,6 +407,15 @@ mod tests {
             Time::ZERO,
             Time::NEVER,
         )
+    }
+
+    #[test]
+    fn an_answer_right_after_a_repeat_is_no_slow_one() {
+        let mut pull = pull();
+        let took = |pull: &Pull, ms| pull.answer_time(Time::from_millis(ms)).as_millis();
+        assert_eq!(took(&pull, 90), 90);
+        pull.last_sent = Time::from_millis(100);
+        assert_eq!([101, 150].map(|ms| took(&pull, ms)), [1, 150]);
     }
 
     fn delta(node: u64, hi: u64) -> Delta {

@@ -212,3 +212,36 @@ fn a_large_answer_crosses_two_streams_of_one_loop() {
     }
     assert_eq!(frames, 32);
 }
+
+#[test]
+fn a_lost_handshake_is_made_anew_and_one_that_succeeded_is_not() {
+    let mut bed = Bed::new();
+    let registry = bed.poll.registry().try_clone().unwrap();
+    // The kernel drops a SYN while the listener's queue is full.
+    socket2::SockRef::from(&bed.listener).listen(0).unwrap();
+    let _filler = std::net::TcpStream::connect(bed.address()).unwrap();
+    let (to, now) = (bed.address(), bed.now);
+    bed.streams
+        .connect(ConnId(1), to, &FRAME, &registry, now)
+        .unwrap();
+    bed.listener.accept().unwrap();
+    let port = |bed: &mut Bed| {
+        bed.streams
+            .stream_of(ConnId(1))
+            .unwrap()
+            .1
+            .socket
+            .local_addr()
+            .unwrap()
+    };
+    let mut ports = vec![port(&mut bed)];
+    for wait in &BULK_RECONNECTS[..2] {
+        bed.now += *wait;
+        assert_eq!(bed.streams.next_deadline(), bed.now);
+        bed.streams.expire(bed.now, &registry, &mut Vec::new());
+        ports.push(port(&mut bed));
+    }
+    assert!(ports[0] != ports[1] && ports[1] == ports[2], "{ports:?}");
+    let hello = StreamEvent::Frame(ConnId(ConnId::ACCEPTED), FRAME.to_vec());
+    assert_eq!(bed.arrivals(), [hello]);
+}

@@ -1,6 +1,7 @@
 //! The network between the hosts: what happens to each datagram and to each
 //! segment of a stream. It moves opaque bytes and knows no protocol.
 
+use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_testkit::SeededRng;
 
 use crate::faults::{Fault, Fired};
@@ -188,10 +189,7 @@ impl Net {
         }
         let mut total_us = self.delay_us() + bytes as u64 * STREAM_NS_PER_BYTE / 1_000;
         if first {
-            total_us += 2 * self.delay_us();
-            // The SYN and its answer: nothing is known of the path yet.
-            total_us += self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired);
-            total_us += self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired);
+            total_us += self.handshake_us(fired);
         }
         let segments = 1 + bytes / SEGMENT_BYTES;
         let round_trip_us = 2 * self.delay_us();
@@ -207,6 +205,21 @@ impl Net {
             total_us += self.lost_us(noticed_us, retry_us, fired);
         }
         Some(total_us)
+    }
+
+    /// The SYN and its answer, by as many attempts as an agent makes and then by the kernel's.
+    fn handshake_us(&mut self, fired: &mut Fired) -> u64 {
+        let mut waits = BULK_RECONNECTS.iter().map(|wait| wait.as_micros() as u64);
+        let mut waited_us = 0;
+        loop {
+            let took_us = 2 * self.delay_us()
+                + self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired)
+                + self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired);
+            match waits.next() {
+                Some(wait_us) if wait_us < took_us => waited_us += wait_us,
+                _ => return waited_us + took_us,
+            }
+        }
     }
 
     /// What one segment's losses cost: the first is made good after
