@@ -35,7 +35,7 @@ pub(super) struct StartupFacts {
     /// It was let in, and has compared all claims with a member; or it is alone
     /// because that is how it is configured.
     pub(super) all: bool,
-    /// Somebody answered within its patience.
+    /// A seed has answered. That it does not each time is loss, or its lack of datagrams.
     pub(super) answer_expected: bool,
 }
 

@@ -173,7 +173,9 @@ impl Node {
                 let patience = self.config.join_patience;
                 let known = StartupFacts {
                     all,
-                    answer_expected: self.swim.was_answered_within(now, patience),
+                    answer_expected: self
+                        .swim
+                        .was_answered_within(now, patience * limits::JOIN_PATIENCE_TIMES),
                 };
                 let (calm, again) = (self.config.join_calm, self.config.swim.period);
                 if joining.is_over(now, known, calm, patience, again) {

@@ -139,7 +139,7 @@ impl Router {
                     });
                 }
                 if answered != Acked::Nothing {
-                    self.detector.roll_calls.answered(sender);
+                    self.detector.roll_calls.answered(sender, seq);
                     self.lift(now, sender, out);
                 }
                 self.compare(now, from, digest.to_native(), view.to_native(), out);

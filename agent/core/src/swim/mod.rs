@@ -173,7 +173,12 @@ impl Membership {
         if self.is_gone() {
             return Time::NEVER;
         }
-        let deadlines = Timer::ALL.into_iter().map(|it| self.router.deadline(it));
+        // These are worth no wake-up of their own: the next round is soon enough.
+        let wakes = |timer: &Timer| !matches!(timer, Timer::DeadMember | Timer::Sweep);
+        let deadlines = Timer::ALL
+            .into_iter()
+            .filter(wakes)
+            .map(|it| self.router.deadline(it));
         deadlines.min().unwrap_or(Time::NEVER)
     }
 

@@ -439,6 +439,16 @@ impl Router {
             let Some(actor) = self.members.get(node).map(|member| member.actor) else {
                 return;
             };
+            // With a fifth of all datagrams lost 60 of 168 miss a roll call, more than can be called
+            // again in time. Nobody has told them, so they have had no chance to refute.
+            if self.detector.roll_calls.is_lossy()
+                && let Some(suspicion) = self.members.suspicions_mut().of(node)
+                && suspicion.is_quiet()
+            {
+                suspicion.restart(now);
+                self.accuse(now, actor, out);
+                continue;
+            }
             self.shared.counters.deaths += 1;
             self.believe(now, actor, State::Dead, out);
         }

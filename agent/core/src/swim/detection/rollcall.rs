@@ -31,6 +31,8 @@ pub(crate) struct RollCalls {
     seq: u32,
     next_recall: Time,
     recall_seq: u32,
+    /// One who was called again has answered since the last roll call.
+    is_lossy: bool,
 }
 
 /// Bounded by the members.
@@ -62,6 +64,7 @@ impl RollCalls {
             seq: 0,
             next_recall: now,
             recall_seq: 0,
+            is_lossy: false,
         }
     }
 
@@ -90,6 +93,7 @@ impl RollCalls {
         let alive = outbox.members.all().filter(|m| m.state == State::Alive);
         let silent: BTreeMap<Actor, u32> = alive.map(|member| (member.actor, 0)).collect();
         self.seq = shared.next_seq();
+        self.is_lossy = false;
         shared.counters.roll_calls += 1;
         self.current = Some(RollCall {
             called: silent.len(),
@@ -147,7 +151,11 @@ impl RollCalls {
     ) -> Silent {
         let heard = call.called - call.silent.len();
         let hears = heard > 0 || reaches_origins;
-        let is_mass = hears && call.silent.len() * 100 > call.called * MASS_PERCENT;
+        // With little room most were not asked at all, and those who were say how it is.
+        let asked_in_vain = call.silent.values().filter(|&&tries| tries > 0).count();
+        let is_mass = hears
+            && call.silent.len() * 100 > call.called * MASS_PERCENT
+            && asked_in_vain * 100 >= (asked_in_vain + heard) * MASS_PERCENT;
         let (rest, silent): (BTreeMap<_, _>, BTreeMap<_, _>) = call
             .silent
             .into_iter()
@@ -180,13 +188,19 @@ impl RollCalls {
         }
     }
 
+    /// Silence in the last roll call has proved to be lost datagrams, for some at least.
+    pub(crate) const fn is_lossy(&self) -> bool {
+        self.is_lossy
+    }
+
     /// This ping belonged to a roll call.
     pub(crate) const fn asked(&self, seq: u32) -> bool {
         seq == self.seq || seq == self.recall_seq
     }
 
     /// This member answered something: it is not silent.
-    pub(crate) fn answered(&mut self, sender: Actor) {
+    pub(crate) fn answered(&mut self, sender: Actor, seq: u32) {
+        self.is_lossy |= seq == self.recall_seq;
         if let Some(call) = &mut self.current {
             call.silent.remove(&sender);
         }

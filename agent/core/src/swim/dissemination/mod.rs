@@ -80,6 +80,5 @@ impl Dissemination {
 
 /// How many times a rumor is told.
 fn tellings(config: &SwimConfig, living: usize) -> u32 {
-    let scale = ((living + 2) as f64).log10().ceil().max(1.0) as u32;
-    config.retransmit_mult * scale
+    config.retransmit_mult * ((living + 1).ilog10() + 1)
 }

@@ -42,6 +42,19 @@ fn lost_datagrams_kill_nobody() {
 }
 
 #[test]
+fn those_who_missed_a_roll_call_under_loss_may_refute() {
+    for seed in 0..3 {
+        let mut world = World::settled(168, seed);
+        world.loss = 0.2;
+        let gone: Vec<_> = (9..19).map(|n| world.crash(n)).collect();
+        world.run(Duration::from_secs(20));
+        assert!((19..168).any(|n| world.swim(n).counters().roll_calls > 0));
+        let died = world.said(|o| matches!(o, Output::Died(actor) if !gone.contains(actor)));
+        assert!(died.is_empty(), "{} deaths by seed {seed}", died.len());
+    }
+}
+
+#[test]
 fn a_crash_is_found_under_loss() {
     for loss in [0.05, 0.20] {
         let mut world = World::settled(64, 3);
