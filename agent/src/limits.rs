@@ -96,9 +96,14 @@ pub(crate) const TABLE_HEARTBEAT_LATEST: Duration = Duration::from_millis(250);
 /// How often it is looked at which member holds which configuration.
 pub(crate) const GENERATIONS_LOOK: Duration = Duration::from_secs(1);
 
-/// How often the files are looked at. A change counts at the second look, and
-/// what is gone for longer.
-pub(crate) const ORIGINS_WATCH: Duration = Duration::from_millis(500);
+/// How often the files are looked at while none changes.
+pub(crate) const ORIGINS_WATCH: Duration = Duration::from_secs(1);
+
+/// The same while one does. A change counts at the second look, and what is gone for longer.
+pub(crate) const ORIGINS_SETTLE: Duration = Duration::from_millis(500);
+
+/// How often it is looked at whether the admin socket is still there.
+pub(crate) const SOCKET_WATCH: Duration = Duration::from_secs(5);
 
 /// How often it is looked at whether this server can probe what it is to: has
 /// the addresses and interfaces that checks name.
@@ -176,6 +181,12 @@ pub(crate) const TRANSITIONS: usize = 32_768;
 /// What the gossip thread saw and the recorder has yet to take. Above it things are
 /// lost to history and events, and counted; verdicts and metrics are not affected.
 pub(crate) const HAPPENINGS: usize = 65_536;
+
+/// How long a verdict of another member waits before the recorder is woken for it.
+pub(crate) const HAPPENINGS_WAIT: Duration = Duration::from_millis(60);
+
+/// So many wait no longer.
+pub(crate) const HAPPENINGS_GATHERED: usize = 256;
 
 /// Event lines that wait for a file which cannot be written. At the limit the
 /// oldest are lost, and counted.

@@ -17,7 +17,7 @@ pub(crate) const REPORTS: usize = 4_096;
 pub(crate) const COMMANDS_PER_TURN: usize = 512;
 
 /// Longest that a thread waits without looking around.
-pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
+pub(crate) const WAIT_MAX: Duration = PUBLISH_EVERY;
 
 /// How long a thread that asked several origins in one turn lets their words come
 /// together, instead of being woken for each. A probe that speaks twice, as HTTP does

@@ -29,7 +29,6 @@ use crate::worker::Waker;
 /// The probe threads.
 ///
 /// Dropping it ends the threads: what is in flight is reset and measures nothing.
-#[derive(Debug)]
 pub struct Prober {
     lanes: Vec<Lane>,
     statistics: Statistics,
@@ -38,8 +37,18 @@ pub struct Prober {
     fallback: Option<String>,
     /// Questions that found no room anywhere.
     refused: VecDeque<Report>,
+    waker: Waker,
     /// The lane to poll first.
     turn: usize,
+}
+
+impl std::fmt::Debug for Prober {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Prober")
+            .field("lanes", &self.lanes)
+            .field("backend", &self.backend)
+            .finish_non_exhaustive()
+    }
 }
 
 /// One thread, and what waits to be told to it.
@@ -66,7 +75,7 @@ struct Pending {
 }
 
 impl Prober {
-    /// Starts the threads. `waker` is called on them whenever there is
+    /// Starts the threads. `waker` is called, mostly on them, whenever there is
     /// something to [`poll`](Self::poll); it must not block.
     ///
     /// # Errors
@@ -119,6 +128,7 @@ impl Prober {
             backend,
             fallback,
             refused: VecDeque::new(),
+            waker,
             turn: 0,
         })
     }
@@ -215,6 +225,7 @@ impl Prober {
                 phases: Phases::default(),
             },
         });
+        (self.waker)();
     }
 
     /// Records on this what is said and heard from now on, of a prober that was
@@ -313,9 +324,12 @@ impl Lane {
     fn flush(&mut self) -> bool {
         let mut any = false;
         let all = loop {
+            if self.order.is_empty() && self.asks.is_empty() && self.trust.is_none() {
+                break true;
+            }
             // A check's words go together, or wait together.
             if self.mailbox.commands.capacity() - self.mailbox.commands.len() < WORDS_PER_CHECK {
-                break self.order.is_empty() && self.asks.is_empty() && self.trust.is_none();
+                break false;
             }
             if let Some(trust) = self.trust.take() {
                 any = true;

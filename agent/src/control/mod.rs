@@ -58,7 +58,7 @@ use crate::config::AgentConfig;
 use crate::files::{LastGood, OwnFiles};
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{Ending, Gossip};
-use crate::limits::{COMMANDS, LEAVE_PATIENCE, NEWS_AT_ONCE, ORIGINS_WATCH, WAYS_WATCH};
+use crate::limits::{COMMANDS, LEAVE_PATIENCE, NEWS_AT_ONCE, SOCKET_WATCH, WAYS_WATCH};
 use crate::recorder::Recorder;
 
 /// What was started before the control loop, and is its own from then on.
@@ -104,7 +104,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
     let commands = gossip.commands.clone();
     let watched_over = watch_over(supervisor.as_ref(), &commands, config);
     tokio::pin!(watched_over);
-    let mut look = every(ORIGINS_WATCH);
+    let mut look = every(SOCKET_WATCH);
     let mut ways = every(WAYS_WATCH);
     let (peers, _) = peers::Peers::load(&config.state_dir, &config.name);
     tokio::spawn(peers.keep(gossip.commands.clone()));
@@ -114,6 +114,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
     let mut heard = Vec::new();
     let mut leaving: Option<tokio::time::Instant> = None;
     configuration.share_out(&gossip.commands).await;
+    configuration.watch();
     loop {
         tokio::select! {
             ended = &mut gossip.ended => {
@@ -127,10 +128,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
                 ControlRequest::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
                 ControlRequest::Diff(reply) => configuration.diff(reply),
             },
-            _ = look.tick() => {
-                socket.mend();
-                configuration.look();
-            }
+            _ = look.tick() => socket.mend(),
             1.. = news.recv_many(&mut heard, NEWS_AT_ONCE) => {
                 let heard = heard.drain(..).flatten().collect();
                 configuration.hear(heard, &gossip.commands).await;

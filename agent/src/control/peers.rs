@@ -8,7 +8,6 @@ use tokio::time::MissedTickBehavior;
 
 use crate::disk::write_whole;
 use crate::gossip::command::{Command, CommandSender};
-use crate::gossip::status::Status;
 use crate::limits::PEERS_KEPT;
 
 /// As many are remembered; one that answers tells of all.
@@ -18,7 +17,7 @@ const REMEMBERED: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Peers {
     file: PathBuf,
-    written: Vec<String>,
+    written: Vec<SocketAddr>,
 }
 
 impl Peers {
@@ -26,9 +25,9 @@ impl Peers {
     pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, Vec<SocketAddr>) {
         let file = state_dir.join(format!("{node}.peers"));
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let written: Vec<String> = text.lines().map(str::to_owned).collect();
-        let known = written.iter().filter_map(|line| line.parse().ok());
-        let known = known.take(REMEMBERED).collect();
+        let known = text.lines().filter_map(|line| line.parse().ok());
+        let known: Vec<SocketAddr> = known.take(REMEMBERED).collect();
+        let written = known.clone();
         (Self { file, written }, known)
     }
 
@@ -38,22 +37,16 @@ impl Peers {
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
-            let Some(status) = gossip.ask(Command::Status).await else {
+            let Some(alive) = gossip.ask(Command::Peers).await else {
                 return;
             };
-            self.store(&status);
+            self.store(alive);
         }
     }
 
     /// Keeps who lives now. Whoever is alone for the moment keeps whom it knew.
-    pub(crate) fn store(&mut self, status: &Status) {
-        let others = status
-            .members
-            .iter()
-            .filter(|member| member.name != status.node);
-        let alive = others.filter(|member| member.state == "alive");
-        let mut now: Vec<String> = alive.map(|member| member.addr.clone()).collect();
-        now.sort();
+    fn store(&mut self, mut now: Vec<SocketAddr>) {
+        now.sort_unstable();
         now.truncate(REMEMBERED);
         if now.is_empty() || now == self.written {
             return;
@@ -68,33 +61,16 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::members::MemberStatus;
 
     #[test]
     fn who_lived_is_known_after_a_start_and_stays_so_while_nobody_does() {
         let dir = tempfile::tempdir().unwrap();
-        let member = |name: &str, addr: &str, state: &str| MemberStatus {
-            name: name.to_owned(),
-            addr: addr.to_owned(),
-            state: state.to_owned(),
-            ..MemberStatus::default()
-        };
         let (mut peers, known) = Peers::load(dir.path(), "a");
         assert!(known.is_empty());
-        let mut status = Status {
-            node: "a".to_owned(),
-            members: vec![
-                member("a", "192.0.2.1:7946", "alive"),
-                member("b", "192.0.2.2:7946", "alive"),
-                member("c", "192.0.2.3:7946", "dead"),
-            ],
-            ..Status::default()
-        };
-        peers.store(&status);
-        status.members.truncate(1);
-        peers.store(&status);
-        let (_, known) = Peers::load(dir.path(), "a");
         let other: SocketAddr = "192.0.2.2:7946".parse().unwrap();
+        peers.store(vec![other]);
+        peers.store(Vec::new());
+        let (_, known) = Peers::load(dir.path(), "a");
         assert_eq!(known, [other]);
     }
 }

@@ -1,8 +1,10 @@
 //! Readings of the configuration: one at a time, on a thread of its own. A file on a mount
 //! that does not answer holds up later readings, and nothing else.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
+use crossbeam::channel::{Sender, bounded};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -26,6 +28,8 @@ pub(super) struct Readings {
 
 /// A reading that is over, and who waits for what comes of it.
 pub(crate) enum Ended {
+    /// Watching gave way to somebody who asked.
+    Interrupted,
     /// They only want to know what it would change.
     Planned(Result<Reading, ConfigErrors>, Vec<DiffReply>),
     /// It is to be in force.
@@ -37,7 +41,9 @@ pub(crate) enum Ended {
 }
 
 struct Running {
-    task: JoinHandle<(Sources, Result<Reading, ConfigErrors>)>,
+    task: JoinHandle<(Sources, Option<Result<Reading, ConfigErrors>>)>,
+    /// Dropping it ends the task, if that only watches.
+    watching: Option<Sender<()>>,
     how: How,
     asked: Vec<Asked>,
 }
@@ -75,39 +81,18 @@ impl Readings {
         self.go_on(agent);
     }
 
-    /// Looks for changes, unless a reading is going on; who has waited for too
-    /// long is answered.
-    pub(super) fn look(&mut self, agent: &AgentConfig) {
-        let Some(running) = &mut self.running else {
-            if agent.watch_origins {
-                self.begin(How::Look, Vec::new(), agent);
-            }
-            return;
-        };
-        for asked in running.asked.iter_mut().chain(&mut self.waiting) {
-            if asked.since.elapsed() >= READ_PATIENCE
-                && let Some(reply) = asked.reply.take()
-            {
-                let _ = reply.send(Err(
-                    "the files are still being read: one may lie on a mount that does not \
-                     answer\n  help: the old configuration stays in force; `status` and the log \
-                     say when they were read"
-                        .into(),
-                ));
-            }
-        }
-    }
-
-    /// Begins with what was asked for, unless a reading is going on.
+    /// Begins with what was asked for, or else watches the files. Watching gives way; another
+    /// reading goes on.
     pub(super) fn go_on(&mut self, agent: &AgentConfig) {
-        if self.running.is_some() {
-            return;
-        }
-        if !self.waiting.is_empty() {
+        if let Some(running) = &mut self.running {
+            running.watching = None;
+        } else if !self.waiting.is_empty() {
             let asked = std::mem::take(&mut self.waiting);
             self.begin(how_for(&asked), asked, agent);
         } else if !self.plans.is_empty() {
             self.begin(How::Plan, Vec::new(), agent);
+        } else if agent.watch_origins {
+            self.begin(How::Look, Vec::new(), agent);
         }
     }
 
@@ -120,12 +105,18 @@ impl Readings {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
-        let done = (&mut running.task).await;
+        let done = tokio::select! {
+            done = &mut running.task => done,
+            never = answer_overdue(running.asked.iter_mut().chain(&mut self.waiting)) => match never {},
+        };
         let (how, asked) = (running.how, std::mem::take(&mut running.asked));
         self.running = None;
         let (sources, result) =
             done.map_err(|error| format!("reading the configuration failed: {error}"))?;
         self.sources = Some(sources);
+        let Some(result) = result else {
+            return Ok(Ended::Interrupted);
+        };
         if how == How::Plan {
             return Ok(Ended::Planned(result, std::mem::take(&mut self.plans)));
         }
@@ -139,12 +130,38 @@ impl Readings {
             return;
         };
         let agent = agent.clone();
+        let (watching, interrupt) = bounded(0);
         let task = tokio::task::spawn_blocking(move || {
-            let result = sources.read_or_keep(&agent, how);
+            let result = match how {
+                How::Look => sources.watch(&agent, &interrupt),
+                _ => Some(sources.read_or_keep(&agent, how)),
+            };
             (sources, result)
         });
-        self.running = Some(Running { task, how, asked });
+        self.running = Some(Running {
+            task,
+            how,
+            asked,
+            watching: Some(watching),
+        });
     }
+}
+
+/// Tells each of these, in the order in which they asked, when it has waited for too long. It
+/// never ends.
+async fn answer_overdue(all: impl Iterator<Item = &mut Asked>) -> Infallible {
+    for asked in all.filter(|asked| asked.reply.is_some()) {
+        tokio::time::sleep_until(asked.since + READ_PATIENCE).await;
+        if let Some(reply) = asked.reply.take() {
+            let _ = reply.send(Err(
+                "the files are still being read: one may lie on a mount that does not \
+                 answer\n  help: the old configuration stays in force; `status` and the log \
+                 say when they were read"
+                    .into(),
+            ));
+        }
+    }
+    std::future::pending().await
 }
 
 /// One reading that is enough for all of them.

@@ -161,9 +161,9 @@ impl Configuration {
         self.readings.plan(reply, &self.agent);
     }
 
-    /// Looks for changes, unless a reading is going on.
-    pub(crate) fn look(&mut self) {
-        self.readings.look(&self.agent);
+    /// From now on files that change are read, if the configuration says so.
+    pub(crate) fn watch(&mut self) {
+        self.readings.go_on(&self.agent);
     }
 
     /// Looks whether this server has gained or lost what checks need of it: an
@@ -199,6 +199,7 @@ impl Configuration {
     /// Puts what was read in force, or says why not.
     pub(crate) async fn finish(&mut self, ended: Ended, gossip: &CommandSender) {
         match ended {
+            Ended::Interrupted => {}
             Ended::Planned(result, replies) => {
                 for reply in replies {
                     let _ = reply.send(match &result {

@@ -3,13 +3,16 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::Trust;
 
 use crate::config::{AgentConfig, ConfigError, ConfigErrors, FileStamp};
 use crate::files::{Files, HeldFile, How, LastGood, Read};
 use crate::keys;
+use crate::limits::{ORIGINS_SETTLE, ORIGINS_WATCH};
 
 /// One reading of what has changed.
 pub(crate) struct Reading {
@@ -30,6 +33,10 @@ pub(crate) struct Sources {
     files: Files,
     key: Single,
     roots: Single,
+    /// The last reading was refused, so that it is news if the next is not.
+    refused: bool,
+    /// When they were last looked at unasked: interruptions do not put the next look off.
+    looked: Instant,
 }
 
 impl Sources {
@@ -48,6 +55,8 @@ impl Sources {
             files: Files::new(&agent, kept(&agent)),
             key: Single::default(),
             roots: Single::default(),
+            refused: false,
+            looked: Instant::now(),
         };
         let mut errors = crate::preflight::errors(&agent);
         sources.key.take(agent.gossip.key_file.as_deref());
@@ -74,6 +83,36 @@ impl Sources {
         Ok((sources, reading))
     }
 
+    /// Looks at the files again and again, until there is news of them, or with nothing when the
+    /// other end of `interrupt` is dropped. A look that finds nothing wakes no other thread.
+    pub(crate) fn watch(
+        &mut self,
+        agent: &AgentConfig,
+        interrupt: &Receiver<()>,
+    ) -> Option<Result<Reading, ConfigErrors>> {
+        loop {
+            let changing =
+                self.files.are_changing() || self.key.fresh.is_some() || self.roots.fresh.is_some();
+            let pause = if changing {
+                ORIGINS_SETTLE
+            } else {
+                ORIGINS_WATCH
+            };
+            if interrupt.recv_deadline(self.looked + pause) != Err(RecvTimeoutError::Timeout) {
+                return None;
+            }
+            let before = (self.refused, self.key.seen, self.roots.seen);
+            let result = self.read_or_keep(agent, How::Look);
+            self.looked = Instant::now();
+            let same = before == (self.refused, self.key.seen, self.roots.seen);
+            let nothing =
+                |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
+            if !(same && result.as_ref().is_ok_and(nothing)) {
+                return Some(result);
+            }
+        }
+    }
+
     /// The same as [`read`](Self::read), but whatever lies in a folder is no ground to end:
     /// where that panics the old configuration stays in force.
     ///
@@ -86,14 +125,16 @@ impl Sources {
         how: How,
     ) -> Result<Reading, ConfigErrors> {
         let reading = AssertUnwindSafe(|| self.read(agent, how));
-        catch_unwind(reading).unwrap_or_else(|_| {
+        let result = catch_unwind(reading).unwrap_or_else(|_| {
             let error = ConfigError::of_file(
                 &agent.file,
                 "reading the configuration panicked, which is a mistake of this program",
                 "the old one stays in force; report the lines that the log has before this one",
             );
             Err(error.into())
-        })
+        });
+        self.refused = result.is_err() || self.refused && how == How::Plan;
+        result
     }
 
     /// Reads what has changed.

@@ -230,6 +230,11 @@ impl Files {
         Ok(Some(self.take(decided, waiting)))
     }
 
+    /// A change was seen that is not taken yet.
+    pub(crate) fn are_changing(&self) -> bool {
+        !self.fresh.is_empty() || self.lost_sight
+    }
+
     /// The good contents under other defaults.
     fn reparse(
         &self,

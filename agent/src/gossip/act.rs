@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mio::Registry;
+use smallvec::SmallVec;
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe::{Prober, Start};
@@ -11,7 +12,7 @@ use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 use super::command::Command;
 use super::glance;
 use super::log;
-use super::members::name_of;
+use super::members::{name_of, peers};
 use super::observer::TableChange;
 use super::overrides;
 use super::queries::OpenQueries;
@@ -61,19 +62,19 @@ impl Executor {
                     let catalogue = shell.host.catalogue();
                     match shell.observer.published(now, wall_ms, check, what) {
                         Some(TableChange::Turned { from, what }) => {
-                            let origins = catalogue.names_of(check);
+                            let origins = catalogue.names_of(check).into();
                             record(shell, wall_ms, check, origins, from, what);
                         }
                         Some(TableChange::TookOver) => {
                             let origins = catalogue.all_names_of(check).cloned().collect();
-                            shell.recorder.tell(Happening::TookOver(origins));
+                            shell.recorder.tell(now, Happening::TookOver(origins));
                         }
                         None => {}
                     }
                 }
                 Effect::Turned(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.what);
-                    let origins = &[turned.origin];
+                    let origins = [turned.origin].into();
                     record(shell, clock::wall_ms(), check, origins, Some(from), what);
                 }
                 Effect::PersistEpoch(epoch) => {
@@ -99,7 +100,9 @@ impl Executor {
                     if let Event::Decided { decision, names } = &event
                         && let Some(decided) = overrides::to_remember(decision, names)
                     {
-                        shell.recorder.tell(Happening::Decided(decided));
+                        shell
+                            .recorder
+                            .tell(clock::now(), Happening::Decided(decided));
                     }
                     if let Event::Opinions(check, said) = event {
                         record_opinions(shell, check, said);
@@ -168,6 +171,7 @@ impl Executor {
                 let generations = self.upkeep.generations(shell);
                 drop(reply.send(Box::new(Status::of(shell, generations))));
             }
+            Command::Peers(reply) => drop(reply.send(peers(shell.host.node()))),
             Command::Why(name, reply) => drop(reply.send(why(&name, shell))),
             Command::Glance(reply) => drop(reply.send(Box::new(glance::of(shell)))),
         }
@@ -176,10 +180,10 @@ impl Executor {
 
 /// Hands a change of verdict of these origins to the recorder.
 fn record(
-    shell: &Shell,
+    shell: &mut Shell,
     at_ms: u64,
     check: CheckId,
-    origins: &[Arc<str>],
+    origins: SmallVec<[Arc<str>; 1]>,
     from: Option<Verdict>,
     what: Published,
 ) {
@@ -187,22 +191,25 @@ fn record(
         return;
     }
     let node = shell.host.node();
-    shell.recorder.tell(Happening::Turned(recorder::Turned {
-        at_ms,
-        check,
-        origins: origins.into(),
-        from,
-        to: what.verdict,
-        reason: what.reason,
-        since_ms: what.since_ms,
-        latency_us: what.latency_us,
-        owner: name_of(node, what.owner),
-        mine: what.owner == node.actor().node,
-    }));
+    shell.recorder.tell(
+        clock::now(),
+        Happening::Turned(recorder::Turned {
+            at_ms,
+            check,
+            origins,
+            from,
+            to: what.verdict,
+            reason: what.reason,
+            since_ms: what.since_ms,
+            latency_us: what.latency_us,
+            owner: name_of(node, what.owner),
+            mine: what.owner == node.actor().node,
+        }),
+    );
 }
 
 /// Hands what others said of a Down to the recorder.
-fn record_opinions(shell: &Shell, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
+fn record_opinions(shell: &mut Shell, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
     let node = shell.host.node();
     let said = said.into_iter().map(|(peer, answer)| Said {
         node: name_of(node, peer),
@@ -213,9 +220,10 @@ fn record_opinions(shell: &Shell, check: CheckId, said: Vec<(NodeId, Option<Vote
         }
         .to_owned(),
     });
-    shell
-        .recorder
-        .tell(Happening::Opinions(Box::new((check, said.collect()))));
+    shell.recorder.tell(
+        clock::now(),
+        Happening::Opinions(Box::new((check, said.collect()))),
+    );
 }
 
 /// Tells the probe threads.

@@ -1,5 +1,6 @@
 //! What the control thread asks of the gossip thread, and how it is woken.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) enum Command {
     Drain(bool),
     /// What is there now.
     Status(oneshot::Sender<Box<Status>>),
+    /// Where the other members listen that are alive.
+    Peers(oneshot::Sender<Vec<SocketAddr>>),
     /// What a screen shows of the POP.
     Glance(oneshot::Sender<Box<Glance>>),
     /// Which probe belongs to a check behind this origin name, in words.

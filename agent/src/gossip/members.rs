@@ -1,9 +1,11 @@
 //! The members of the POP, as this agent sees them.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use watchfire_core::node::Node;
-use watchfire_core::swim::Member;
+use watchfire_core::swim::{Member, State};
 use watchfire_wire::NodeId;
 
 use crate::clock;
@@ -40,6 +42,12 @@ pub(crate) struct MemberStatus {
 /// Those that are alive, or suspected.
 pub(super) fn living(node: &Node) -> impl Iterator<Item = &Member> {
     node.members().filter(|member| member.state.is_living())
+}
+
+/// Where the others listen that are alive.
+pub(super) fn peers(node: &Node) -> Vec<SocketAddr> {
+    let alive = node.swim().members().filter(|it| it.state == State::Alive);
+    alive.map(|member| member.profile.addr).collect()
 }
 
 /// All of them, by name.

@@ -45,7 +45,7 @@ pub(crate) use self::shell::Ending;
 use self::shell::Shell;
 use self::turn::WAKER;
 use crate::config::AgentConfig;
-use crate::recorder::Recorder;
+use crate::recorder::{Recorder, RecorderBatch};
 
 /// Why the gossip thread could not start. Nothing was left running.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +132,7 @@ impl Gossip {
                     kept: kept_sender,
                     expects_peers,
                     observer,
-                    recorder,
+                    recorder: RecorderBatch::new(recorder),
                 };
                 // Nobody may be waiting any more; then nobody wants to know.
                 let _ = ending.send(turn::run(poll, shell, receiver));

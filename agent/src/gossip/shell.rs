@@ -15,7 +15,7 @@ use super::bulk::BulkStreams;
 use super::datagrams::Datagrams;
 use super::observer::Observer;
 use crate::clock;
-use crate::recorder::Recorder;
+use crate::recorder::RecorderBatch;
 
 /// How the gossip thread ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) struct Shell {
     /// Whether there is anybody to join.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,
-    pub(super) recorder: Recorder,
+    pub(super) recorder: RecorderBatch,
 }
 
 impl Shell {

@@ -55,7 +55,8 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
         arrivals: VecDeque::new(),
         udp_unread: true,
-        reports_unread: false,
+        reports_unread: true,
+        commands_unread: true,
         unflushed: false,
         last_heartbeat: Time::ZERO,
         ticked: Time::ZERO,
@@ -72,7 +73,7 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
         }
         for event in &events {
             match event.token() {
-                WAKER => turn.reports_unread = true,
+                WAKER => (turn.reports_unread, turn.commands_unread) = (true, true),
                 UDP => turn.udp_unread = true,
                 LISTENER => shell.accept(&registry),
                 token => shell.streams.note_ready(token),
@@ -104,6 +105,7 @@ struct Turn {
     /// Readiness is told once, so what was not read to its end is remembered.
     udp_unread: bool,
     reports_unread: bool,
+    commands_unread: bool,
     /// Commands wait because a probe thread's queue was full.
     unflushed: bool,
     last_heartbeat: Time,
@@ -115,16 +117,18 @@ impl Turn {
     fn sleep(&self, now: Time, shell: &Shell) -> Duration {
         let unread = self.udp_unread
             || self.reports_unread
+            || self.commands_unread
             || !self.arrivals.is_empty()
             || shell.streams.has_unread()
             || shell.streams.has_unaccepted();
-        if unread || !self.commands.is_empty() {
+        if unread {
             return Duration::ZERO;
         }
         let sleep = shell
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
+            .min(shell.recorder.due())
             .min(shell.streams.next_deadline())
             .since(now);
         if self.unflushed {
@@ -134,21 +138,18 @@ impl Turn {
     }
 
     /// What keeps members alive first: datagrams, acks among them, and timers;
-    /// then what the probes found, then bulk, then people.
+    /// then what the probes found, then bulk, then people. What has woken nobody is not looked into:
+    /// a turn finds its caches cold, and costs what it touches.
     fn work(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
         self.read_datagrams(shell, act, registry)?;
         self.tick(shell, act, registry)?;
         self.read_reports(shell, act, registry)?;
         self.read_streams(shell, act, registry)?;
-        let began = clock::now();
-        while let Ok(command) = self.commands.try_recv() {
-            act.obey(command, shell);
-            act.effects(shell, registry)?;
-            if clock::now().since(began) >= TIME_PER_TURN {
-                break;
-            }
-        }
+        self.read_commands(shell, act, registry)?;
         let now = clock::now();
+        if shell.recorder.due() <= now {
+            shell.recorder.flush();
+        }
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
             shell.host.heartbeat(clock::now_ns());
@@ -214,6 +215,9 @@ impl Turn {
         if shell.streams.has_unaccepted() {
             shell.accept(registry);
         }
+        if self.arrivals.is_empty() && shell.streams.is_empty() {
+            return Ok(());
+        }
         let began = clock::now();
         // Until then more waits in the kernel, and slows its sender down.
         if self.arrivals.is_empty() {
@@ -251,6 +255,9 @@ impl Turn {
     }
 
     fn read_reports(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
+        if !self.reports_unread {
+            return Ok(());
+        }
         let allowance = Allowance::new();
         for count in 0..REPORTS_PER_TURN {
             if allowance.is_used_up(count) {
@@ -264,7 +271,27 @@ impl Turn {
             shell.host.report(clock::now(), report);
             act.effects(shell, registry)?;
         }
-        self.reports_unread = true;
+        Ok(())
+    }
+
+    fn read_commands(
+        &mut self,
+        shell: &mut Shell,
+        act: &mut Executor,
+        registry: &Registry,
+    ) -> Flow {
+        if !self.commands_unread {
+            return Ok(());
+        }
+        let began = clock::now();
+        while let Ok(command) = self.commands.try_recv() {
+            act.obey(command, shell);
+            act.effects(shell, registry)?;
+            if clock::now().since(began) >= TIME_PER_TURN {
+                return Ok(());
+            }
+        }
+        self.commands_unread = false;
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! The gossip thread hands over what it saw and never waits; a thread of its own
 //! does all that may block. What finds no room is counted.
 
+mod batch;
 mod decisions;
 mod journal;
 mod lines;
@@ -25,6 +26,7 @@ use crossbeam::select;
 use smallvec::SmallVec;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
+pub(crate) use self::batch::RecorderBatch;
 pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
 pub(crate) use self::journal::{Journal, Query};
 use self::lines::Lines;
@@ -54,6 +56,12 @@ pub(crate) enum Happening {
     Opinions(Box<(CheckId, Vec<Said>)>),
 }
 
+impl Happening {
+    const fn is_anothers_verdict(&self) -> bool {
+        matches!(self, Self::Turned(turned) if !turned.mine)
+    }
+}
+
 /// A change of verdict.
 #[derive(Debug)]
 pub(crate) struct Turned {
@@ -79,7 +87,7 @@ pub(crate) struct Recorder {
     shared: Arc<Shared>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shared {
     journal: Mutex<Journal>,
     decisions: Mutex<DecisionHistory>,
@@ -127,11 +135,8 @@ impl Recorder {
         };
         let (posts, postings) = events::start(node, state_dir, events, &arrived)?;
         let shared = Arc::new(Shared {
-            journal: Mutex::default(),
-            decisions: Mutex::default(),
-            lost: AtomicU64::new(0),
-            unwritten: AtomicU64::new(0),
             posts,
+            ..Shared::default()
         });
         let (quit, quits) = bounded(1);
         let mut thread = Thread {
@@ -277,7 +282,7 @@ impl Thread {
 
     fn take(&mut self, happening: Happening) {
         let all = self.events.as_ref().is_some_and(|(_, all)| *all);
-        self.urgent |= all || !matches!(&happening, Happening::Turned(turned) if !turned.mine);
+        self.urgent |= all || !happening.is_anothers_verdict();
         match happening {
             Happening::Opinions(opinions) => {
                 let (check, said) = *opinions;
