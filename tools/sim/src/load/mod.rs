@@ -44,6 +44,8 @@ pub(crate) struct LoadWatch {
     pub(crate) seconds: VecDeque<u64>,
     /// When the POP was last started as a whole.
     pub(crate) began_us: u64,
+    /// Parts of the POP that have known nothing of each other of late.
+    pub(crate) components: u64,
     pub(crate) loaded: Option<(u64, Option<u64>)>,
     pub(crate) calm: Calm,
     pub(crate) broken: Vec<BrokenBound>,
@@ -188,6 +190,7 @@ impl LoadWatch {
             by_two: 0,
             seconds: VecDeque::new(),
             began_us: 0,
+            components: 1,
             loaded: None,
             calm: Calm::default(),
             broken: Vec::new(),

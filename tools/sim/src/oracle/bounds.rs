@@ -13,6 +13,7 @@ use crate::world::World;
 pub(crate) fn judge_load(world: &mut World) {
     judge_crowds(world);
     judge_calm(world);
+    count_components(world);
     if world.now_us.is_multiple_of(SECOND_US) {
         judge_probes(world);
     }
@@ -70,10 +71,16 @@ fn wanted(world: &World) -> u64 {
         .sum()
 }
 
-/// Into how many parts the POP may have fallen within the window, each of which probes everything.
-fn components(world: &World) -> u64 {
-    let lately = |at_us: u64| at_us > 0 && world.now_us < at_us + limits::CONVERGENCE_BOUND_US;
-    1 + u64::from(!world.net.is_whole() || lately(world.healed_us))
+/// Into how many parts the POP may have fallen within the window, each of which probes everything:
+/// the two sides of a cut, and whoever started behind it and has reached nobody.
+fn count_components(world: &mut World) {
+    if !world.net.is_whole() {
+        let nodes = world.agents().map(|agent| agent.node());
+        let alone = nodes.filter(|node| node.is_ready() && node.members().count() == 1);
+        world.load.components = world.load.components.max(2 + alone.count() as u64);
+    } else if world.now_us >= world.healed_us + limits::CONVERGENCE_BOUND_US {
+        world.load.components = 1;
+    }
 }
 
 fn judge_probes(world: &mut World) {
@@ -88,7 +95,7 @@ fn judge_probes(world: &mut World) {
         return;
     }
     let probes = world.load.probes - before;
-    let ratio = probes as f64 / (wanted(world).max(1) * components(world)) as f64;
+    let ratio = probes as f64 / (wanted(world).max(1) * world.load.components) as f64;
     let over = (ratio > limits::PROBE_RATIO).then_some(ratio);
     world.load.break_bound(world.now_us, "probes", over);
 }
