@@ -15,7 +15,7 @@ from cycles import crates, uses_of
 CRATES = [
     "wire",
     "core probe-core table",
-    "host probe table-c",
+    "host probe table-c table-caller",
     "watchfire",
     "origin floor testkit",
     "sim lab fuzz semver benches",

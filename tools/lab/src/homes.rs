@@ -71,12 +71,13 @@ impl Homes {
              [probe]\nsource_addresses = [\"{address}\"]\n{allow}\n\
              [table]\npath = \"{table}\"\ncapacity = {capacity}\n\n\
              [admin]\nsocket = \"admin.sock\"\n\n\
-             [origins]\nfiles = [\"origins.toml\"]\nwatch = false\n\
+             [origins]\nfiles = [\"origins.toml\"]\nwatch = {watch}\n\
              removals_max_percent = 100\n\n{more}\n",
             name = home.name,
             join = join.join(", "),
             allow = self.allow(),
             table = self.table(index).display(),
+            watch = self.pop.watch,
             more = self.pop.agent_toml,
         );
         let file = home.dir.join("agent.toml");

@@ -45,7 +45,8 @@ pub(crate) struct Lab {
     pub(crate) dir: PathBuf,
     pub(crate) net: Namespaces,
     // In the order in which they must end: what asks before what is asked.
-    sampler: Sampler,
+    /// Packets and CPU, second by second.
+    pub(crate) sampler: Sampler,
     pub(crate) faults: Faults,
     pub(crate) agents: Agents,
     pub(crate) origins: OriginServer,
@@ -316,11 +317,6 @@ impl Lab {
     /// From one probe to the next.
     pub(crate) fn interval(&self) -> Us {
         clock::us(self.scenario.pop.interval.0)
-    }
-
-    /// What was sampled once a second.
-    pub(crate) fn samples(&self) -> Vec<crate::sampler::UsageSample> {
-        self.sampler.samples()
     }
 }
 

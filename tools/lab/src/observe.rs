@@ -1,4 +1,4 @@
-//! The observer: reads all tables of the POP as proxies do, every millisecond
+//! The observer: reads all tables of the POP as proxies do, through the C library, every millisecond
 //! while something is waited for.
 //!
 //! It shares the processors with what it watches and goes before it, so no look is long. A
@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use watchfire_table::{Lookup, Reader, TableVerdict, monotonic_ns};
+use watchfire_table::answer::BUSY;
+use watchfire_table::{TableVerdict, monotonic_ns};
+use watchfire_table_caller::CTable;
 
 use crate::canary;
 use crate::clock::{self, Us};
@@ -205,6 +207,11 @@ impl Board {
         counted.into_iter().all(|(wrong, _)| *wrong == Some(0))
     }
 
+    /// The one change that is waited for has just begun to show: a sweep would hold it up.
+    fn is_spreading(&self, now: Us) -> bool {
+        matches!(self.awaited[..], [Awaited { first: Some(first), last: None, .. }] if now < first + SWEEP)
+    }
+
     fn awaits_many(&self) -> bool {
         self.awaited.len() * self.skip.len() > LOOKUPS
     }
@@ -293,13 +300,12 @@ impl Names {
     }
 
     /// What a table says of an origin; nothing if it is not in it.
-    fn look_up(&self, reader: &Reader, origin: usize, now_ns: u64) -> Option<TableVerdict> {
+    fn look_up(&self, reader: &CTable, origin: usize, now_ns: u64) -> Option<TableVerdict> {
         let name = &self.0[origin];
         loop {
-            match reader.get(name.as_bytes(), now_ns) {
-                Lookup::Found { entry, .. } => return Some(entry.verdict),
-                Lookup::NotInTable { .. } => return None,
-                Lookup::Busy { .. } => {}
+            match reader.lookup(name, now_ns).verdict {
+                BUSY => {}
+                code => return TableVerdict::from_code(code),
             }
         }
     }
@@ -307,7 +313,7 @@ impl Names {
 
 /// One table that is open.
 struct Table {
-    reader: Reader,
+    reader: CTable,
     writes: u64,
     /// Written since the last look.
     written: bool,
@@ -346,7 +352,7 @@ fn look(
         let mut held = board.lock().expect("no holder panics");
         held.note(&tables, &names);
         let begun = clock::now();
-        if begun >= next_sweep {
+        if begun >= next_sweep && !held.is_spreading(begun) {
             held.sweep_one(&mut tables, &names);
             next_sweep = begun + clock::now().saturating_sub(begun) * REST;
         }
@@ -363,7 +369,7 @@ fn look(
 fn open_new(paths: &[PathBuf], tables: &mut [Option<Table>], origins: usize) {
     for (path, table) in paths.iter().zip(tables) {
         if table.is_none()
-            && let Ok(reader) = Reader::open(path)
+            && let Ok(reader) = CTable::open(path)
         {
             *table = Some(Table {
                 reader,

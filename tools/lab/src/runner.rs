@@ -192,7 +192,7 @@ fn whole_run(lab: &mut Lab) {
     lab.metric("run", "voided", lab.voided as f64);
     let still: Us = lab.canary.voids().iter().map(|void| void.length()).sum();
     lab.metric("run", "still_s", clock::seconds(still));
-    let seconds = sampler::seconds(&lab.samples());
+    let seconds = sampler::seconds(&lab.sampler.samples());
     let worst = |of: fn(&sampler::Second) -> &Vec<f64>| {
         let all: Vec<f64> = seconds
             .iter()

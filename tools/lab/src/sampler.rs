@@ -2,13 +2,15 @@
 //! the plots.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use nix::unistd::{Pid, gettid};
+
 use crate::clock::{self, Us};
 use crate::packets::{Packets, Traffic};
-use crate::procs;
+use crate::{procs, shell};
 
 /// How often.
 const EVERY: Duration = Duration::from_secs(1);
@@ -34,6 +36,7 @@ pub(crate) struct Sampler {
     samples: Arc<Mutex<Vec<UsageSample>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
+    thread_id: Pid,
 }
 
 impl Sampler {
@@ -41,9 +44,11 @@ impl Sampler {
     pub(crate) fn start(packets: Packets, pids: Pids) -> Self {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));
+        let (tell_id, id) = mpsc::channel();
         let thread = {
             let (samples, stop) = (samples.clone(), stop.clone());
             thread::spawn(move || {
+                tell_id.send(gettid()).expect("it is waited for");
                 while !stop.load(Ordering::Relaxed) {
                     thread::park_timeout(EVERY);
                     if let Some(sample) = sample(&packets, &pids) {
@@ -56,7 +61,16 @@ impl Sampler {
             samples,
             stop,
             thread: Some(thread),
+            thread_id: id.recv().expect("it is told first of all"),
         }
+    }
+
+    /// From now on it takes only time that nobody else wants, or its share again. A sample of 168
+    /// agents keeps a processor busy for as long as a verdict needs to reach them all.
+    pub(crate) fn give_way(&self, gives_way: bool) {
+        let policy = if gives_way { "--idle" } else { "--other" };
+        // Where that is not allowed, changes are measured slower than they are.
+        let _ = shell::run(&["chrt", policy, "-p", "0", &self.thread_id.to_string()]);
     }
 
     /// All samples so far.

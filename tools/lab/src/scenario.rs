@@ -76,6 +76,9 @@ pub(crate) struct PopSpec {
     pub(crate) references: usize,
     /// Names that a table is made for, if not as many as there are checks.
     pub(crate) table_capacity: Option<usize>,
+    /// Agents read changed files by themselves, as they do by default, and wait for no `reload`.
+    #[serde(default)]
+    pub(crate) watch: bool,
     /// More of the agents' configuration, as it stands in their files.
     #[serde(default)]
     pub(crate) agent_toml: String,

@@ -32,6 +32,12 @@ const MEMORY: Us = 180 * SECOND;
 /// buffers grow to their size.
 const WARM_UP: usize = 5;
 
+/// A soak of this length is worth the minutes that it takes to fill history first.
+const LONG: Duration = Duration::from_secs(1_800);
+
+/// Transitions that an agent keeps, in all and of one origin.
+const HISTORY: (usize, usize) = (32_768, 64);
+
 /// A scenario without steps: they are drawn. Its bounds are the soak's.
 pub(crate) fn scenario(agents: usize, checks: usize) -> Result<Scenario> {
     let text = format!(
@@ -50,7 +56,6 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
     let (mut heap, mut files, mut names) = (Vec::new(), Vec::new(), Vec::new());
     let mut slots = Vec::new();
     let (mut rounds, mut not_calm) = (0, 0);
-    let end = clock::now() + clock::us(length);
     steps::play(
         lab,
         &step(
@@ -62,6 +67,10 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
         ),
     )?;
     calm(lab)?;
+    if length >= LONG {
+        fill_history(lab)?;
+    }
+    let end = clock::now() + clock::us(length);
     while clock::now() < end {
         rounds += 1;
         let fault = draw(lab);
@@ -102,6 +111,23 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// By the faults alone history grows for hours, and would hide a leak as long.
+fn fill_history(lab: &mut Lab) -> Result<()> {
+    let (in_all, of_one) = HISTORY;
+    let of_each = in_all.div_ceil(lab.scenario.pop.checks.max(1)).min(of_one);
+    lab.log(format!(
+        "all origins turn {of_each} times, so that history is full"
+    ));
+    let flip = Flip {
+        how: OriginFailure::Status,
+        origins: Pick::All,
+        within: CALM,
+        times: of_each.div_ceil(2),
+        and_back: true,
+    };
+    steps::play(lab, &step("history", Act::Flip(flip)))
 }
 
 /// Slots that the first witness holds; after calm the others hold the same.

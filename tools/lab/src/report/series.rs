@@ -40,7 +40,7 @@ impl Timelines {
                 .map(|(second, value)| (second as f64, value as f64))
                 .collect()
         };
-        let seconds = sampler::seconds(&lab.samples());
+        let seconds = sampler::seconds(&lab.sampler.samples());
         let line = |of: fn(&sampler::Second) -> &Vec<f64>, share: f64| -> Points {
             let points = seconds
                 .iter()

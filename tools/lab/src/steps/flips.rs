@@ -80,6 +80,7 @@ fn change(
         board.set_truth(origins.iter().copied(), truth);
         board.await_change(origins, to);
     }
+    lab.sampler.give_way(origins.len() == 1);
     let begun = clock::now();
     let at = match how {
         Some(how) => lab.origins.fail(origins, how)?,
@@ -89,6 +90,7 @@ fn change(
         let shown = lab.observer.board().all_shown();
         Ok(if shown { Wait::Done(()) } else { Wait::On })
     })?;
+    lab.sampler.give_way(false);
     lab.let_the_log_catch_up()?;
     let span = Stretch {
         from: begun,

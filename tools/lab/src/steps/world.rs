@@ -83,7 +83,7 @@ pub(super) fn busy(lab: &mut Lab, name: &str, loops: usize, length: Length) -> R
         tens.unwrap_or(0) as f64 / per_second / 10.0,
     );
     lab.metric(name, "most_probers", log.most_probers(span) as f64);
-    let samples = sampler::seconds(&lab.samples());
+    let samples = sampler::seconds(&lab.sampler.samples());
     let meanwhile: Vec<_> = samples
         .into_iter()
         .filter(|second| span.holds(second.at))
