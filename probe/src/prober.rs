@@ -188,7 +188,7 @@ impl Prober {
     }
 
     /// This server's wall clock is ahead of the time by so many seconds, or behind: certificates
-    /// are judged by the time. Each thread follows within a second.
+    /// are judged by the time. Each thread follows within two seconds.
     pub fn correct_clock(&self, ahead_s: i64) {
         for lane in &self.lanes {
             lane.mailbox.clock_ahead_s.store(ahead_s, Ordering::Relaxed);

@@ -25,7 +25,7 @@ impl Statistics {
         Self { mailboxes }
     }
 
-    /// The sum over all threads, at most a second old.
+    /// The sum over all threads, at most two seconds old.
     #[must_use]
     pub fn sum(&self) -> Stats {
         let mut sum = Stats::new();

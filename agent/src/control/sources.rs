@@ -35,7 +35,8 @@ pub(crate) struct Sources {
     roots: Single,
     /// The last reading was refused, so that it is news if the next is not.
     refused: bool,
-    /// When they were last looked at unasked: interruptions do not put the next look off.
+    /// From when the pause before the next look counts. A reading that somebody asked for puts
+    /// that off only if it saw a change going on.
     looked: Instant,
 }
 
@@ -91,9 +92,7 @@ impl Sources {
         interrupt: &Receiver<()>,
     ) -> Option<Result<Reading, ConfigErrors>> {
         loop {
-            let changing =
-                self.files.are_changing() || self.key.fresh.is_some() || self.roots.fresh.is_some();
-            let pause = if changing {
+            let pause = if self.are_changing() {
                 ORIGINS_SETTLE
             } else {
                 ORIGINS_WATCH
@@ -103,7 +102,6 @@ impl Sources {
             }
             let before = (self.refused, self.key.seen, self.roots.seen);
             let result = self.read_or_keep(agent, How::Look);
-            self.looked = Instant::now();
             let same = before == (self.refused, self.key.seen, self.roots.seen);
             let nothing =
                 |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
@@ -111,6 +109,10 @@ impl Sources {
                 return Some(result);
             }
         }
+    }
+
+    fn are_changing(&self) -> bool {
+        self.files.are_changing() || self.key.fresh.is_some() || self.roots.fresh.is_some()
     }
 
     /// The same as [`read`](Self::read), but whatever lies in a folder is no ground to end:
@@ -134,6 +136,10 @@ impl Sources {
             Err(error.into())
         });
         self.refused = result.is_err() || self.refused && how == How::Plan;
+        // Two looks in one instant would take a file that is half written for one at rest.
+        if how == How::Look || self.are_changing() {
+            self.looked = Instant::now();
+        }
         result
     }
 

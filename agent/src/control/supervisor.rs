@@ -24,7 +24,7 @@ const READY_LOOK: Duration = Duration::from_millis(100);
 const TURN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A probe thread that has not looked at its clock for so long does not turn. It
-/// looks several times a second, and a processor that others have does not take
+/// looks every second, and a processor that others have does not take
 /// that long.
 const BEAT_AGE: Duration = Duration::from_secs(15);
 
