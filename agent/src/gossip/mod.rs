@@ -45,7 +45,8 @@ pub(crate) use self::shell::Ending;
 use self::shell::Shell;
 use self::turn::WAKER;
 use crate::config::AgentConfig;
-use crate::recorder::{Recorder, RecorderBatch};
+use crate::recorder::Recorder;
+use crate::recorder::batch::RecorderBatch;
 
 /// Why the gossip thread could not start. Nothing was left running.
 #[derive(Debug, thiserror::Error)]

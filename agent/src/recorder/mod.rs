@@ -4,7 +4,7 @@
 //! The gossip thread hands over what it saw and never waits; a thread of its own
 //! does all that may block. What finds no room is counted.
 
-mod batch;
+pub(crate) mod batch;
 mod decisions;
 mod journal;
 mod lines;
@@ -26,7 +26,6 @@ use crossbeam::select;
 use smallvec::SmallVec;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
-pub(crate) use self::batch::RecorderBatch;
 pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
 pub(crate) use self::journal::{Journal, Query};
 use self::lines::Lines;
