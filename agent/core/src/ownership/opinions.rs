@@ -132,7 +132,8 @@ impl Opinions {
         let deaf_after = if heard.answered {
             Duration::MAX
         } else {
-            ctx.now.since(heard.asked_at).max(ctx.config.patience)
+            // A member that was heard just after the question says nothing of the time since.
+            (ctx.now.since(heard.asked_at) / 2).max(ctx.config.patience)
         };
         if heard.dissented > 0 {
             ctx.tell(Event::Dissent(subject.check));
