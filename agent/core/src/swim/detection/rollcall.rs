@@ -151,7 +151,7 @@ impl RollCalls {
     ) -> Silent {
         let heard = call.called - call.silent.len();
         let hears = heard > 0 || reaches_origins;
-        // With little room most were not asked at all, and those who were say how it is.
+        // On a low datagram budget most were never pinged: their silence proves nothing.
         let asked_in_vain = call.silent.values().filter(|&&tries| tries > 0).count();
         let is_mass = hears
             && call.silent.len() * 100 > call.called * MASS_PERCENT

@@ -1,6 +1,7 @@
 //! The table as a proxy in C reads it, by the functions of `watchfire.h`, for tools that have no
 //! unsafe code. The library is compiled in: no package can depend on a C library of another.
 
+// The functions for C take raw pointers. Each block says why those that it passes are good.
 #![allow(unsafe_code)]
 
 #[path = "../../src/lib.rs"]
