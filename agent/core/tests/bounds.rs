@@ -28,7 +28,8 @@ fn deaf(bug: Mutations) -> (usize, f64) {
     let all = checks(48);
     pop.slots_lost = true;
     pop.start_all(&all);
-    pop.run(secs(5));
+    // Who cannot compare its map with anybody's begins after 15 s.
+    pop.run(secs(15));
     let most = pop.most_probers(secs(20), &all);
     let from = pop.now;
     pop.run(secs(20));
@@ -418,6 +419,20 @@ fn who_takes_long_over_its_first_checks_does_not_begin_alone() {
     let (_, started) = counters.find(|it| it.0 == "probing_started").unwrap();
     assert!((1..40).contains(&started), "it began with {started} of 120");
     pop.assert_settled();
+}
+
+#[test]
+fn who_was_answered_once_waits_longer_before_it_begins_alone() {
+    let (mut pop, all) = (Pop::settled(HOSTS, 24, 49), checks(24));
+    pop.kill(5);
+    pop.run(secs(10));
+    pop.slots_lost = true;
+    pop.start(5, &all);
+    pop.run(Duration::from_millis(100));
+    pop.loss_percent = 100;
+    let waited = pop.run_until(secs(20), |pop| pop.node(5).is_ready());
+    // Not 3 s, but until it holds them all for dead.
+    assert!(waited.is_some_and(|it| it > secs(9)), "{waited:?}");
 }
 
 #[test]

@@ -373,7 +373,7 @@ impl Pop {
                     self.bytes += bytes.len() as u64 + 28;
                     let to = host_of(to);
                     let lost = self.rng.below(100) < self.loss_percent
-                        || self.slots_lost && is_a_word(&bytes);
+                        || self.slots_lost && is_replication(&bytes);
                     if !lost && to < self.hosts.len() && !self.links.is_cut(host, to) {
                         let bytes = self.garbler.turn(host, bytes);
                         let delay = Duration::from_micros(80 + self.rng.below(40) as u64);
@@ -391,7 +391,8 @@ impl Pop {
                 Output::Hurry(_) => {}
                 Output::BulkConnect { conn, to, hello } => {
                     let to = host_of(to);
-                    let open = !self.links.is_cut(host, to)
+                    let open = !self.slots_lost
+                        && !self.links.is_cut(host, to)
                         && self.hosts.get(to).is_some_and(|host| host.node.is_some());
                     if open {
                         self.accepted += 1;
@@ -512,7 +513,7 @@ impl Host {
 }
 
 /// Does this frame, which is sealed by a checksum only, carry replication?
-fn is_a_word(bytes: &[u8]) -> bool {
+fn is_replication(bytes: &[u8]) -> bool {
     let body = FrameBuf::copied(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
     let packet = access(body.as_slice()).expect("it was encoded here");
     matches!(packet.body, ArchivedBody::Replica(_))
