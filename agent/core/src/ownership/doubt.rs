@@ -26,8 +26,8 @@ pub(super) struct Doubt {
     rechecked: usize,
     /// Since when nobody has answered any question, and the last that was not.
     unanswered: Option<(Time, Time)>,
-    /// When somebody last saw what this node saw.
-    agreed: Option<Time>,
+    /// When somebody saw what this node saw: the last [`MASS_AGREEMENTS`] times, oldest first.
+    agreements: VecDeque<Time>,
 }
 
 /// How the rest of the POP looks from here.
@@ -66,8 +66,12 @@ const UNHEARD_AFTER: Duration = Duration::from_secs(12);
 /// Questions that went unanswered so long ago say nothing of today.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
-/// So long does one who agreed speak for those who could not.
-const SPOKEN_FOR: Duration = Duration::from_secs(3);
+/// So many Downs that others confirm within [`MASS_WINDOW`] are a mass event, in which questions
+/// go unanswered for their number. One origin that is dead says nothing of another.
+const MASS_AGREEMENTS: usize = 8;
+
+/// See [`MASS_AGREEMENTS`].
+const MASS_WINDOW: Duration = Duration::from_secs(3);
 
 /// Checks probed in one look.
 pub(super) const RECHECKS: usize = 5;
@@ -118,22 +122,32 @@ impl Doubt {
         true
     }
 
-    /// A round is over, in which somebody answered or nobody did.
-    pub(super) fn heard(&mut self, now: Time, answered: bool, agreed: bool) {
+    /// A round is over, in which others said what they could.
+    pub(super) fn answered(&mut self, now: Time, agreed: bool) {
+        self.unanswered = None;
         if agreed {
-            self.agreed = Some(now);
+            if self.agreements.len() == MASS_AGREEMENTS {
+                self.agreements.pop_front();
+            }
+            self.agreements.push_back(now);
         }
-        // In a mass event some go unanswered, and others speak for them.
-        let spoken_for = self.agreed.is_some_and(|at| now.since(at) < SPOKEN_FOR);
-        if answered || spoken_for {
-            self.unanswered = None;
-        } else {
-            let since = match self.unanswered {
-                Some((since, last)) if now.since(last) < FORGOTTEN_AFTER => since,
-                _ => now,
-            };
-            self.unanswered = Some((since, now));
-        }
+    }
+
+    /// A round is over, in which nobody said anything of the origin.
+    pub(super) fn unanswered(&mut self, now: Time, asked_at: Time) {
+        self.unanswered = match self.unanswered {
+            _ if self.is_mass_event(now, asked_at) => None,
+            Some((since, last)) if now.since(last) < FORGOTTEN_AFTER => Some((since, now)),
+            _ => Some((now, now)),
+        };
+    }
+
+    /// Others confirm Down after Down, and still did after `asked_at`: what they said before it
+    /// is from before this node's own network may have failed.
+    fn is_mass_event(&self, now: Time, asked_at: Time) -> bool {
+        let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
+        self.agreements.iter().filter(is_recent).count() == MASS_AGREEMENTS
+            && self.agreements.back().is_some_and(|&at| at > asked_at)
     }
 
     /// Somebody sees an origin that this node does not. Though that came too late for its round,
@@ -279,15 +293,42 @@ mod tests {
         let (config, later) = (OwnershipConfig::default(), Time::ZERO + UNANSWERED_MAX);
         for contradicted in [false, true] {
             let mut doubt = Doubt::default();
-            doubt.heard(Time::ZERO, false, false);
+            doubt.unanswered(Time::ZERO, Time::ZERO);
             if contradicted {
                 doubt.contradicted();
             }
-            doubt.heard(later, false, false);
+            doubt.unanswered(later, later);
             assert_eq!(
                 doubt.has_reason(later, pop, Duration::MAX, &config),
                 contradicted
             );
+        }
+    }
+
+    #[test]
+    fn only_a_mass_event_that_goes_on_excuses_a_missing_answer() {
+        // Members are heard: only the answers are missing.
+        let pop = PopSignals {
+            silence: Duration::ZERO,
+            living: 5,
+            suspects: 0,
+        };
+        let rows = [
+            // Downs confirmed at 1 s; when the question was asked and given up; in doubt.
+            (MASS_AGREEMENTS, 500, 2_000, false),
+            (MASS_AGREEMENTS - 1, 500, 2_000, true),
+            (MASS_AGREEMENTS, 1_100, 2_000, true),
+            (MASS_AGREEMENTS, 500, 4_000, true),
+        ];
+        for row @ (confirmed, asked_ms, over_ms, expected) in rows {
+            let (mut doubt, config) = (Doubt::default(), OwnershipConfig::default());
+            for _ in 0..confirmed {
+                doubt.answered(Time::from_millis(1_000), true);
+            }
+            let now = Time::from_millis(over_ms);
+            doubt.unanswered(now, Time::from_millis(asked_ms));
+            let doubts = doubt.has_reason(now, pop, Duration::MAX, &config);
+            assert_eq!(doubts, expected, "{row:?}");
         }
     }
 
@@ -320,7 +361,7 @@ mod tests {
                 suspects: 5,
             };
             let now = Time::from_millis(now * 1_000);
-            doubt.heard(now, false, false);
+            doubt.unanswered(now, now);
             doubt.has_reason(now, pop, Duration::from_secs(1), &config)
         };
         assert!(doubts(1, 2));

@@ -126,8 +126,11 @@ impl Opinions {
         if !has_said {
             ctx.counters.second_opinions_silent += 1;
         }
-        let is_settled = has_said || heard.complete && !sees_nothing;
-        self.doubt.heard(ctx.now, is_settled, heard.agreed > 0);
+        if has_said || heard.complete && !sees_nothing {
+            self.doubt.answered(ctx.now, heard.agreed > 0);
+        } else {
+            self.doubt.unanswered(ctx.now, heard.asked_at);
+        }
         // Whoever was answered is not deaf.
         let deaf_after = if heard.answered {
             Duration::MAX
