@@ -31,7 +31,7 @@ pub(crate) struct RollCalls {
     seq: u32,
     next_recall: Time,
     recall_seq: u32,
-    /// One who was called again has answered since the last roll call.
+    /// One who was called again has answered since the quiet suspicions that run began.
     is_lossy: bool,
 }
 
@@ -93,7 +93,8 @@ impl RollCalls {
         let alive = outbox.members.all().filter(|m| m.state == State::Alive);
         let silent: BTreeMap<Actor, u32> = alive.map(|member| (member.actor, 0)).collect();
         self.seq = shared.next_seq();
-        self.is_lossy = false;
+        // Those who missed an earlier one keep the benefit of the doubt.
+        self.is_lossy &= outbox.members.suspicions().quiet().next().is_some();
         shared.counters.roll_calls += 1;
         self.current = Some(RollCall {
             called: silent.len(),
@@ -188,7 +189,7 @@ impl RollCalls {
         }
     }
 
-    /// Silence in the last roll call has proved to be lost datagrams, for some at least.
+    /// Silence in a roll call has proved to be lost datagrams, for some at least.
     pub(crate) const fn is_lossy(&self) -> bool {
         self.is_lossy
     }
