@@ -39,7 +39,10 @@ pub struct Ownership {
     checks: Checks,
     /// When to look at each of them again.
     timers: Timers,
+    /// Checks that wait for a decision.
     backlog: Backlog,
+    /// Checks whose owner began or ceased to brake, which the table is still to be told.
+    to_flag: Backlog,
     assignments: Assignments,
     opinions: Opinions,
     answering: Answering,
@@ -57,6 +60,7 @@ impl Ownership {
             checks: Checks::default(),
             timers: Timers::default(),
             backlog: Backlog::default(),
+            to_flag: Backlog::default(),
             assignments: Assignments::new(),
             // Half of the numbers are left to count on with.
             opinions: Opinions::numbered_from(me.boot >> 1),
@@ -151,13 +155,15 @@ impl Ownership {
     /// When [`work_off`](Self::work_off) is due: at once, or never.
     #[must_use]
     pub fn backlog_due(&self) -> Time {
-        self.backlog.due()
+        self.backlog.due().min(self.to_flag.due())
     }
 
     /// Looks at the next [`limits::CHECKS_PER_TURN`] of the checks that events have left for later.
     pub fn work_off(&mut self, ctx: &mut Ctx<'_>) {
         let next = self.backlog.take(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).reconcile_all(&next);
+        let next = self.to_flag.take(limits::CHECKS_PER_TURN - next.len());
+        self.reconciler(ctx).flag_anew(&next);
     }
 
     /// From now on this node takes part: it has joined, or waited alone.
@@ -297,7 +303,7 @@ impl Ownership {
             return;
         };
         self.reconcile(ctx, affected.checks);
-        self.reconciler(ctx).flag_anew(&affected.flagged);
+        self.to_flag.extend(ctx.now, affected.flagged.into_iter());
         self.settle_holdings(ctx);
         for node in affected.gone {
             self.brake.forget(node);
@@ -445,12 +451,12 @@ impl Ownership {
     fn see_again(&mut self, ctx: &mut Ctx<'_>) {
         self.opinions.end_doubt(ctx);
         // What was given up for this reason may be taken up again.
-        for ix in self.checks.numbers() {
-            if self.checks[ix].backoff.until.is_some() {
-                self.checks[ix].backoff = Backoff::default();
-                self.reconciler(ctx).reconcile(ix);
-            }
+        let is_given_up = |&ix: &CheckIx| self.checks[ix].backoff.until.is_some();
+        let given_up: Vec<CheckIx> = self.checks.numbers().filter(is_given_up).collect();
+        for &ix in &given_up {
+            self.checks[ix].backoff = Backoff::default();
         }
+        self.reconcile(ctx, given_up);
     }
 
     /// Tells others how this node's probes fare, and looks at what is held, if it is time to.
@@ -508,6 +514,7 @@ impl Ownership {
                 .begins_anew(family, ctx.now + ctx.config.blind_window);
         }
         let held_for = ctx.now.since(hold.since);
+        let mut going_on = Vec::new();
         for ix in self.checks.numbers() {
             let check = &self.checks[ix];
             if family_of(check.meta.network) != family || !would_be_down(check) {
@@ -521,9 +528,10 @@ impl Ownership {
                 probing.path.believed = is_real;
             }
             if goes_on {
-                self.reconciler(ctx).reconcile(ix);
+                going_on.push(ix);
             }
         }
+        self.reconcile(ctx, going_on);
     }
 
     /// Looks at as many as a turn has time for. What is decided about the others goes by what is

@@ -70,8 +70,9 @@ impl Reconciler<'_, '_> {
         for batch in all.chunks(BATCH) {
             self.checks.prefetch(batch);
             for &ix in batch {
-                let what = self.checks[ix].published;
-                self.tell_table(ix, what);
+                if self.checks.is_configured(ix) {
+                    self.tell_table(ix, self.checks[ix].published);
+                }
             }
         }
     }

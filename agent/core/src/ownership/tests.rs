@@ -265,6 +265,26 @@ fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
 }
 
 #[test]
+fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
+    let mut bench = Bench::new(1, 2_000);
+    (0..2_000).for_each(|n| bench.measured(n, Verdict::Up));
+    let frozen = |out: &VecDeque<Output>| {
+        let is_frozen =
+            |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
+        out.iter().filter(is_frozen).count()
+    };
+    let mut me = view(1, bench.ownership.holdings_mut().to_tell(bench.now));
+    me.braked = [true; 2];
+    bench.act(|ownership, ctx| {
+        ownership.set_member(ctx, NodeId(1), Some(me));
+        ownership.change(ctx, &[], &[check(1_999)]);
+        ownership.work_off(ctx);
+        assert!((1..=2 * CHECKS_PER_TURN).contains(&frozen(ctx.out)));
+    });
+    assert_eq!(frozen(&bench.out), 1_999);
+}
+
+#[test]
 fn what_was_never_measured_is_given_up_at_once_and_what_was_at_the_third() {
     let mut bench = Bench::new(6, 60);
     let mine: Vec<u32> = (0..60)
