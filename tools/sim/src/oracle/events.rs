@@ -27,13 +27,8 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     if new == Verdict::Down && check >= world.options.references() {
         let reach_us = limits::TRUTH_INTERVALS * world.options.interval_us;
         let since_us = world.now_us.saturating_sub(reach_us);
-        // Nobody can tell a node that is blind and cut off at once from a
-        // POP whose origins have all died.
-        let cut_off = !world.net.is_whole() || world.healed_us > since_us;
-        let it = &world.hosts[host];
-        let forlorn = (it.blind || it.sighted_us > since_us) && cut_off;
         world.load.false_downs += u64::from(!world.origins.was_bad_since(check, since_us));
-        if !forlorn && !world.origins.was_bad_since(check, since_us) {
+        if !is_isolated(world, host, since_us) && !world.origins.was_bad_since(check, since_us) {
             world.measures.false_downs += 1;
             world.violate(Some(host), "truthfulness", || {
                 format!("wrote Down for check {check}, whose origin is good")
@@ -73,4 +68,17 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
         };
         world.oracles.spreading.insert(check, watch);
     }
+}
+
+/// Since then this host lost its way both to the origins and to the POP, which it cannot tell
+/// from the death of the origins. A network that only stalls excuses none that could ask a member.
+fn is_isolated(world: &World, host: usize, since_us: u64) -> bool {
+    let it = &world.hosts[host];
+    let was_cut = !world.net.is_whole() || world.healed_us > since_us;
+    let was_blind = it.blind || it.sighted_us > since_us;
+    let is_alone = it.agent.as_ref().is_some_and(|agent| {
+        let members = agent.node().members();
+        members.filter(|member| member.state.is_living()).count() == 1
+    });
+    was_cut && (was_blind || is_alone && it.held_until_us > since_us)
 }
