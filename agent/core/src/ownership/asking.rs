@@ -58,8 +58,6 @@ pub(super) struct RoundResult {
     pub(super) ix: CheckIx,
     pub(super) agreed: u8,
     pub(super) dissented: u8,
-    /// Somebody answered, if only that it cannot say.
-    pub(super) answered: bool,
     /// All who were asked answered.
     pub(super) complete: bool,
     pub(super) asked_at: Time,
@@ -117,7 +115,6 @@ impl Round {
             ix: self.subject.ix,
             agreed: count(Vote::Fail),
             dissented: count(Vote::Pass),
-            answered: self.peers.iter().any(|(_, given)| given.is_some()),
             complete: !self.waits(),
             asked_at: self.asked_at,
             said: self.peers.to_vec(),
@@ -483,6 +480,6 @@ mod tests {
         assert_eq!(later, now + config.opinion_repeat);
         let heard = asking.tick(terms(later, &config, &peers(0)));
         assert_eq!(heard.len(), 1);
-        assert!(!heard[0].answered);
+        assert!(heard[0].said.is_empty());
     }
 }

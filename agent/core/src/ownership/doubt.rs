@@ -244,7 +244,6 @@ mod tests {
                 ix: 0,
                 agreed,
                 dissented,
-                answered: true,
                 complete: true,
                 asked_at: Time::ZERO,
                 said: Vec::new(),

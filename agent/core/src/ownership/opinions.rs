@@ -131,8 +131,8 @@ impl Opinions {
         } else {
             self.doubt.unanswered(ctx.now, heard.asked_at);
         }
-        // Whoever was answered is not deaf.
-        let deaf_after = if heard.answered {
+        // That a peer cannot say may be the first that is heard after a stall which failed the probes.
+        let deaf_after = if has_said {
             Duration::MAX
         } else {
             // A member that was heard just after the question says nothing of the time since.

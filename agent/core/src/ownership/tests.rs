@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict};
+use watchfire_wire::message::replica::{Hold, Opinion};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::*;
 use crate::io::{Carried, CheckMeta, Output, Report, ReportKind};
@@ -226,6 +226,29 @@ fn lateness_is_no_excuse_for_an_origin_that_answered() {
     };
     bench.tell(0, unavailable);
     assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+}
+
+#[test]
+fn peers_that_cannot_say_leave_a_down_only_to_a_node_that_was_not_deaf() {
+    for (silence, expected) in [(0, Verdict::Down), (1, Verdict::Up)] {
+        let mut bench = Bench::new(3, 40);
+        let mine = (0..40).find(|&n| bench.ownership.checks().is_probed(check(n)));
+        let mine = mine.expect("it has a share");
+        bench.measured(mine, Verdict::Up);
+        bench.measured(mine, Verdict::Down);
+        bench.act(|ownership, ctx| {
+            ctx.silence = Duration::from_secs(silence);
+            for (peer, questions) in ownership.take_questions() {
+                let opinion = Opinion {
+                    ask: questions[0].ask,
+                    check: check(mine),
+                    answer: Vote::Silent,
+                };
+                ownership.opinion(ctx, peer, opinion);
+            }
+        });
+        assert_eq!(bench.authored(mine), Some((expected, Hold::Live)));
+    }
 }
 
 #[test]
