@@ -14,6 +14,7 @@ pub(crate) fn judge_load(world: &mut World) {
     judge_crowds(world);
     judge_calm(world);
     count_components(world);
+    note_held_apart(world);
     if world.now_us.is_multiple_of(SECOND_US) {
         judge_probes(world);
     }
@@ -83,6 +84,25 @@ fn count_components(world: &mut World) {
     }
 }
 
+/// A host whose network stalls until it suspects most members is a component too: it must take
+/// over as behind a cut, before a probe of its own has had the time to fail.
+fn note_held_apart(world: &mut World) {
+    let (now_us, nodes) = (world.now_us, world.living().count());
+    for it in world
+        .hosts
+        .iter_mut()
+        .filter(|it| it.held_until_us > now_us)
+    {
+        if it
+            .agent
+            .as_ref()
+            .is_some_and(|agent| 2 * agent.living_members() < nodes)
+        {
+            it.held_apart_us = Some(now_us);
+        }
+    }
+}
+
 fn judge_probes(world: &mut World) {
     // What had been begun by the end of each of the last seconds.
     world.load.seconds.push_back(world.load.probes);
@@ -95,7 +115,10 @@ fn judge_probes(world: &mut World) {
         return;
     }
     let probes = world.load.probes - before;
-    let ratio = probes as f64 / (wanted(world).max(1) * world.load.components) as f64;
+    let apart = world.hosts.iter().filter_map(|it| it.held_apart_us);
+    let apart = apart.filter(|at_us| world.now_us < at_us + WINDOW_S * SECOND_US);
+    let components = world.load.components + apart.count() as u64;
+    let ratio = probes as f64 / (wanted(world).max(1) * components) as f64;
     let over = (ratio > limits::PROBE_RATIO).then_some(ratio);
     world.load.break_bound(world.now_us, "probes", over);
 }

@@ -36,6 +36,8 @@ pub(crate) struct SimHost {
     pub(crate) stalled_until_us: u64,
     /// Its network holds everything back until then.
     pub(crate) held_until_us: u64,
+    /// When that last made it suspect most of the POP.
+    pub(crate) held_apart_us: Option<u64>,
     pub(crate) waiting_datagrams: usize,
     pub(crate) tick_due_us: u64,
     /// The probe thread of the process.
@@ -109,6 +111,7 @@ impl SimHost {
             started_us: 0,
             stalled_until_us: 0,
             held_until_us: 0,
+            held_apart_us: None,
             waiting_datagrams: 0,
             tick_due_us: u64::MAX,
             probes: None,

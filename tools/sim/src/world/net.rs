@@ -125,9 +125,6 @@ impl Net {
         mut bytes: Vec<u8>,
         fired: &mut Fired,
     ) -> [Option<Arrival>; 2] {
-        if self.recording {
-            self.record(from, to, &bytes);
-        }
         if self.is_cut(from, to) {
             fired.count(if self.one_way {
                 Fault::OneWay
@@ -135,6 +132,10 @@ impl Net {
                 Fault::Partition
             });
             return [None, None];
+        }
+        // Only now: replays of what a cut has swallowed would be a bridge over it.
+        if self.recording {
+            self.record(from, to, &bytes);
         }
         let impairment = self.impairment;
         if self.rng.chance(impairment.loss) {
