@@ -278,30 +278,28 @@ impl Single {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::io::Write as _;
 
     use super::*;
 
     #[test]
     fn a_change_that_was_just_seen_gets_its_time_to_come_to_rest() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let (file, origins) = (dir.path().join("agent.toml"), dir.path().join("o.toml"));
         let text = "[node]\nname = \"a\"\nstate_dir = \".\"\n[gossip]\nbind = \"127.0.0.1:7946\"\n\
                     [table]\npath = \"t\"\n[origins]\nfiles = [\"o.toml\"]\n";
         fs::write(&file, text).unwrap();
         fs::write(&origins, "").unwrap();
         let (mut sources, Reading { agent, .. }) = Sources::start(&file, |_| None).unwrap();
-        sources.looked -= ORIGINS_WATCH;
 
-        fs::write(
-            &origins,
-            "[[origin]]\nname = \"a\"\naddress = \"192.0.2.1:80\"\n",
-        )
-        .unwrap();
-        let written = Instant::now();
+        let mut half_written = fs::File::create(&origins).unwrap();
+        half_written.write_all(b"[[origin]]\n").unwrap();
+        let asked = Instant::now();
         sources.read_or_keep(&agent, How::Told).unwrap();
         assert!(sources.are_changing());
-        let reading = sources.watch(&agent, &crossbeam::channel::never());
-        assert!(reading.unwrap().unwrap().read.is_some());
-        assert!(written.elapsed() >= ORIGINS_SETTLE);
+        assert!(
+            sources.looked >= asked,
+            "the next look would follow at once"
+        );
     }
 }
