@@ -55,7 +55,7 @@ fn unlike(bug: Mutations) -> usize {
         own.push(check(1_000 + host as u32));
         pop.start(host, &own);
     }
-    pop.run(secs(8));
+    pop.run(secs(15));
     pop.most_probers(secs(20), &all)
 }
 

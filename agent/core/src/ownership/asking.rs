@@ -38,6 +38,8 @@ pub(super) struct Subject {
     pub(super) ix: CheckIx,
     pub(super) check: CheckId,
     pub(super) timeout: Duration,
+    /// When it was first asked about, in this round or one that settled nothing.
+    pub(super) since: Time,
 }
 
 /// What became of a question.
@@ -61,6 +63,8 @@ pub(super) struct RoundResult {
     /// All who were asked answered.
     pub(super) complete: bool,
     pub(super) asked_at: Time,
+    /// See [`Subject::since`].
+    pub(super) since: Time,
     /// Who was asked, and what they said.
     pub(super) said: Vec<(NodeId, Option<Vote>)>,
 }
@@ -117,6 +121,7 @@ impl Round {
             dissented: count(Vote::Pass),
             complete: !self.waits(),
             asked_at: self.asked_at,
+            since: self.subject.since,
             said: self.peers.to_vec(),
         }
     }
@@ -380,6 +385,7 @@ mod tests {
         ix: 7,
         check: CheckId([1; 16]),
         timeout: Duration::from_millis(500),
+        since: Time::ZERO,
     };
 
     fn peers(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {

@@ -133,20 +133,23 @@ impl Doubt {
         }
     }
 
-    /// A round is over, in which nobody said anything of the origin.
+    /// A round is over, in which nobody said anything of an origin that was first asked about then.
     pub(super) fn unanswered(&mut self, now: Time, asked_at: Time) {
         self.unanswered = match self.unanswered {
-            _ if self.is_mass_event(now, asked_at) => None,
+            _ if self.is_vouched_for(now, asked_at) => None,
             Some((since, last)) if now.since(last) < FORGOTTEN_AFTER => Some((since, now)),
             _ => Some((now, now)),
         };
     }
 
-    /// Others confirm Down after Down, and still did after `asked_at`: what they said before it
-    /// is from before this node's own network may have failed.
-    fn is_mass_event(&self, now: Time, asked_at: Time) -> bool {
+    /// Others confirm this node's other Downs, and still did after `asked_at`: what they said
+    /// before may be from before its network failed. It takes a mass of them, until the question
+    /// has waited its time; then one does, or answers about other checks would hold it for ever.
+    fn is_vouched_for(&self, now: Time, asked_at: Time) -> bool {
+        let has_waited = now.since(asked_at) >= UNANSWERED_MAX;
+        let wanted = if has_waited { 1 } else { MASS_AGREEMENTS };
         let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
-        self.agreements.iter().filter(is_recent).count() == MASS_AGREEMENTS
+        self.agreements.iter().filter(is_recent).count() >= wanted
             && self.agreements.back().is_some_and(|&at| at > asked_at)
     }
 
@@ -246,6 +249,7 @@ mod tests {
                 dissented,
                 complete: true,
                 asked_at: Time::ZERO,
+                since: Time::ZERO,
                 said: Vec::new(),
             };
             assert_eq!(judge(&heard, doubts), expected, "{heard:?} {doubts}");
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_mass_event_that_goes_on_excuses_a_missing_answer() {
+    fn a_missing_answer_is_excused_by_a_mass_event_or_after_a_wait() {
         // Members are heard: only the answers are missing.
         let pop = PopSignals {
             silence: Duration::ZERO,
@@ -313,16 +317,17 @@ mod tests {
             suspects: 0,
         };
         let rows = [
-            // Downs confirmed at 1 s; when the question was asked and given up; in doubt.
-            (MASS_AGREEMENTS, 500, 2_000, false),
-            (MASS_AGREEMENTS - 1, 500, 2_000, true),
-            (MASS_AGREEMENTS, 1_100, 2_000, true),
-            (MASS_AGREEMENTS, 500, 4_000, true),
+            // Downs confirmed at 7 s; when the question was asked and given up; in doubt.
+            (MASS_AGREEMENTS, 6_500, 8_000, false),
+            (MASS_AGREEMENTS - 1, 6_500, 8_000, true),
+            (MASS_AGREEMENTS, 7_100, 8_000, true),
+            (MASS_AGREEMENTS, 6_500, 10_000, true),
+            (1, 2_000, 8_000, false),
         ];
         for row @ (confirmed, asked_ms, over_ms, expected) in rows {
             let (mut doubt, config) = (Doubt::default(), OwnershipConfig::default());
             for _ in 0..confirmed {
-                doubt.answered(Time::from_millis(1_000), true);
+                doubt.answered(Time::from_millis(7_000), true);
             }
             let now = Time::from_millis(over_ms);
             doubt.unanswered(now, Time::from_millis(asked_ms));

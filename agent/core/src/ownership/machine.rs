@@ -158,11 +158,12 @@ impl Ownership {
         self.backlog.due().min(self.to_flag.due())
     }
 
-    /// Looks at the next [`limits::CHECKS_PER_TURN`] of the checks that events have left for later.
+    /// Looks at the next [`limits::CHECKS_PER_TURN`] of the checks that events have left for later,
+    /// and flags as many.
     pub fn work_off(&mut self, ctx: &mut Ctx<'_>) {
         let next = self.backlog.take(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).reconcile_all(&next);
-        let next = self.to_flag.take(limits::CHECKS_PER_TURN - next.len());
+        let next = self.to_flag.take(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).flag_anew(&next);
     }
 

@@ -61,7 +61,7 @@ impl Opinions {
     /// Asks whether a check is Down, unless that is being asked. True if there is nobody to
     /// ask, so that this node decides alone; it does not while it doubts itself.
     pub(super) fn ask(&mut self, ctx: &mut Ctx<'_>, panel: Panel<'_>, ix: CheckIx) -> bool {
-        let subject = panel.subject(ix);
+        let subject = panel.subject(ix, ctx.now);
         let ask = |terms: RoundTerms<'_>| self.asking.ask(terms, subject);
         match panel.with_terms(ctx, ask) {
             RoundStart::Out { new } => {
@@ -119,17 +119,12 @@ impl Opinions {
         mut heard: RoundResult,
         sees_nothing: bool,
     ) -> Confirmation {
-        let subject = panel.subject(heard.ix);
+        let subject = panel.subject(heard.ix, heard.since);
         let said = core::mem::take(&mut heard.said);
         ctx.tell(Event::Opinions(subject.check, said));
         let has_said = heard.agreed + heard.dissented > 0;
         if !has_said {
             ctx.counters.second_opinions_silent += 1;
-        }
-        if has_said || heard.complete && !sees_nothing {
-            self.doubt.answered(ctx.now, heard.agreed > 0);
-        } else {
-            self.doubt.unanswered(ctx.now, heard.asked_at);
         }
         // That a peer cannot say may be the first that is heard after a stall which failed the probes.
         let deaf_after = if has_said {
@@ -138,6 +133,11 @@ impl Opinions {
             // A member that was heard just after the question says nothing of the time since.
             (ctx.now.since(heard.asked_at) / 2).max(ctx.config.patience)
         };
+        if has_said || heard.complete && !sees_nothing && ctx.silence < deaf_after {
+            self.doubt.answered(ctx.now, heard.agreed > 0);
+        } else {
+            self.doubt.unanswered(ctx.now, heard.since);
+        }
         if heard.dissented > 0 {
             ctx.tell(Event::Dissent(subject.check));
         }
@@ -194,12 +194,13 @@ impl Opinions {
 }
 
 impl Panel<'_> {
-    fn subject(&self, ix: CheckIx) -> Subject {
+    fn subject(&self, ix: CheckIx, since: Time) -> Subject {
         let check = &self.checks[ix];
         Subject {
             ix,
             check: check.id,
             timeout: check.meta.timeout,
+            since,
         }
     }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::replica::{Hold, Opinion};
+use watchfire_wire::message::replica::{Delta, Hold, Opinion, Slot, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::*;
@@ -102,7 +102,7 @@ impl Bench {
             counters: &mut self.counters,
         };
         act(&mut self.ownership, &mut ctx);
-        while self.ownership.backlog_due() <= self.now {
+        while self.ownership.backlog_due() <= ctx.now {
             self.ownership.work_off(&mut ctx);
         }
     }
@@ -154,7 +154,6 @@ impl Bench {
 
 #[test]
 fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
-    use watchfire_wire::message::replica::{Delta, Slot, Value};
     let mut bench = Bench::new(2, 1);
     bench.measured(0, Verdict::Up);
     let own = bench.store.slot_of(actor(1), check(0)).expect("it wrote");
@@ -229,25 +228,30 @@ fn lateness_is_no_excuse_for_an_origin_that_answered() {
 }
 
 #[test]
-fn peers_that_cannot_say_leave_a_down_only_to_a_node_that_was_not_deaf() {
-    for (silence, expected) in [(0, Verdict::Down), (1, Verdict::Up)] {
+fn a_node_that_was_deaf_waits_where_peers_cannot_say_and_not_for_ever() {
+    for (silence, expected) in [(0, 0..1), (1, 12..14)] {
         let mut bench = Bench::new(3, 40);
         let mine = (0..40).find(|&n| bench.ownership.checks().is_probed(check(n)));
         let mine = mine.expect("it has a share");
         bench.measured(mine, Verdict::Up);
-        bench.measured(mine, Verdict::Down);
-        bench.act(|ownership, ctx| {
-            ctx.silence = Duration::from_secs(silence);
-            for (peer, questions) in ownership.take_questions() {
-                let opinion = Opinion {
-                    ask: questions[0].ask,
-                    check: check(mine),
-                    answer: Vote::Silent,
-                };
-                ownership.opinion(ctx, peer, opinion);
-            }
-        });
-        assert_eq!(bench.authored(mine), Some((expected, Hold::Live)));
+        let began = bench.now;
+        while bench.authored(mine) != Some((Verdict::Down, Hold::Live)) {
+            assert!(bench.now.since(began).as_secs() < expected.end);
+            bench.measured(mine, Verdict::Down);
+            bench.act(|ownership, ctx| {
+                ctx.silence = Duration::from_secs(silence);
+                for (peer, questions) in ownership.take_questions() {
+                    let opinion = Opinion {
+                        ask: questions[0].ask,
+                        check: check(mine),
+                        answer: Vote::Silent,
+                    };
+                    ownership.opinion(ctx, peer, opinion);
+                }
+            });
+            bench.pass(Duration::from_millis(100));
+        }
+        assert!(expected.contains(&bench.now.since(began).as_secs()));
     }
 }
 
@@ -289,22 +293,40 @@ fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
 
 #[test]
 fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
-    let mut bench = Bench::new(1, 2_000);
-    (0..2_000).for_each(|n| bench.measured(n, Verdict::Up));
+    let mut bench = Bench::new(2, 4_000);
+    bench.measured(0, Verdict::Up);
+    let own = bench.store.slot_of(actor(1), check(0)).expect("it wrote");
+    let is_theirs = |&id: &CheckId| !bench.ownership.checks().is_probed(id);
+    let theirs: Vec<CheckId> = (0..4_000).map(check).filter(is_theirs).collect();
+    let slots = theirs
+        .iter()
+        .zip(1..)
+        .map(|(&check, seq)| Slot { check, seq, ..own });
+    let _ = bench.store.apply(&Delta {
+        actor: actor(2),
+        lo: 0,
+        hi: theirs.len() as u64,
+        trim: 0,
+        snapshot: true,
+        slots: slots.collect(),
+    });
+    bench.act(|ownership, ctx| ownership.changed(ctx, &theirs));
     let frozen = |out: &VecDeque<Output>| {
         let is_frozen =
             |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
         out.iter().filter(is_frozen).count()
     };
-    let mut me = view(1, bench.ownership.holdings_mut().to_tell(bench.now));
-    me.braked = [true; 2];
+    let mut peer = view(2, bench.ownership.holdings_mut().to_tell(bench.now));
+    peer.braked = [true; 2];
     bench.act(|ownership, ctx| {
-        ownership.set_member(ctx, NodeId(1), Some(me));
-        ownership.change(ctx, &[], &[check(1_999)]);
+        ownership.set_member(ctx, NodeId(2), Some(peer));
+        ctx.now += ctx.config.gather;
+        ownership.take_members(ctx);
+        ownership.change(ctx, &[], &theirs[theirs.len() - 1..]);
         ownership.work_off(ctx);
-        assert!((1..=2 * CHECKS_PER_TURN).contains(&frozen(ctx.out)));
+        assert!((1..=CHECKS_PER_TURN).contains(&frozen(ctx.out)));
     });
-    assert_eq!(frozen(&bench.out), 1_999);
+    assert_eq!(frozen(&bench.out), theirs.len() - 1);
 }
 
 #[test]
