@@ -6,6 +6,7 @@
 
 pub(crate) mod batch;
 mod decisions;
+mod deliveries;
 mod journal;
 mod lines;
 mod packed;
@@ -27,6 +28,7 @@ use smallvec::SmallVec;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
+use self::deliveries::Deliveries;
 pub(crate) use self::journal::{Journal, Query};
 use self::lines::Lines;
 pub(crate) use self::probes::{AnswerRecord, ProbeRecord, told};
@@ -149,6 +151,7 @@ impl Recorder {
             told: LogLimiter::default(),
             urgent: false,
             opinions: HashMap::new(),
+            deliveries: Deliveries::default(),
         };
         let thread = std::thread::Builder::new()
             .name("recorder".into())
@@ -215,6 +218,7 @@ struct Thread {
     urgent: bool,
     /// What was said of checks that have not turned since.
     opinions: HashMap<CheckId, Vec<Said>>,
+    deliveries: Deliveries,
 }
 
 impl Thread {
@@ -303,8 +307,10 @@ impl Thread {
                 }
             }
             Happening::Arrived(origins) => {
-                for origin in &origins {
-                    self.send_missing(origin, 0);
+                let now_ms = clock::wall_ms();
+                for origin in origins {
+                    self.send_missing(&origin, 0);
+                    self.deliveries.note(origin, now_ms);
                 }
             }
         }
@@ -352,6 +358,11 @@ impl Thread {
             }
             self.history.push(line);
             self.shared.journal().push(&record, turned.mine);
+            // Whatever its owner's clock says, it was decided before it was heard here.
+            let decided_ms = turned.since_ms.min(turned.at_ms);
+            if self.deliveries.any_since(origin, decided_ms) {
+                self.send_missing(origin, 0);
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use crate::support::program::Running;
 use crate::support::tls::certificate;
 use crate::support::{Pop, free_addresses};
+use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use serde_json::Value;
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::Up;
@@ -228,10 +229,19 @@ fn a_webhook_hears_of_everything_in_order_whatever_it_answers() {
     assert!(events >= ORIGINS as usize && again > 0);
 }
 
-/// One agent cannot reach the webhook, while another takes its checks over and tells what
-/// comes of them.
 #[test]
 fn the_last_event_of_an_origin_is_its_newest_though_an_older_one_comes_late() {
+    deliver_late(false);
+}
+
+#[test]
+fn it_is_so_too_where_the_late_sender_has_not_heard_of_the_newest_yet() {
+    deliver_late(true);
+}
+
+/// One agent cannot reach the webhook, while another takes its checks over and tells what
+/// comes of them. If the first is stopped meanwhile, it delivers before it hears of that.
+fn deliver_late(is_stopped: bool) {
     const ORIGINS: u32 = 8;
     let receiver = Receiver::start();
     let late = free_addresses(1)[0];
@@ -276,6 +286,9 @@ fn the_last_event_of_an_origin_is_its_newest_though_an_older_one_comes_late() {
     wait("it is handed over", &|| {
         alone.status()["checks_probed"] == 0
     });
+    if is_stopped {
+        alone.signal(SIGSTOP);
+    }
     farm.clear_fault(sick..sick + 1).unwrap();
     let name = format!("o-{sick}");
     let of_it = || {
@@ -288,6 +301,11 @@ fn the_last_event_of_an_origin_is_its_newest_though_an_older_one_comes_late() {
     });
     let before = of_it().count();
     let _late = Receiver::on(late, receiver.told.clone());
+    if is_stopped {
+        // Until its next attempt is due.
+        std::thread::sleep(Duration::from_secs(4));
+        alone.signal(SIGCONT);
+    }
     wait("what was late has come", &|| {
         of_it().skip(before).any(|to| to == "down")
     });
