@@ -15,7 +15,7 @@ use watchfire_wire::Time;
 
 use crate::limits::{
     ACK_BURST_PER_PEER, ACK_DEBT, ACKS_PER_PEER_PER_SECOND, BULK_BURST, BULK_BYTES_PER_SECOND,
-    DATAGRAM_BURST, DATAGRAM_COST_BYTES, DATAGRAMS_PER_SECOND,
+    DATAGRAM_BURST, DATAGRAM_COST_BYTES, DATAGRAMS_PER_SECOND, SMALL_POP_TENTHS, TREE_HEADS,
 };
 
 /// What a datagram is for, in the order in which they give way.
@@ -129,6 +129,12 @@ impl Spare {
         self.milli > class.reserve_milli()
     }
 
+    /// Little was sent of late: a datagram more against loss takes nothing from any class.
+    #[must_use]
+    pub(crate) const fn is_ample(self) -> bool {
+        self.milli >= milli(DATAGRAM_BURST) / 20 * 17
+    }
+
     /// Takes leave to send one datagram of this class.
     #[must_use]
     pub const fn take(&mut self, class: Class) -> bool {
@@ -156,6 +162,18 @@ impl Spare {
     pub fn tenths(self) -> u32 {
         let tenths = self.milli.max(0) * 10 / milli(DATAGRAM_BURST);
         u32::try_from(tenths).unwrap_or(10)
+    }
+
+    /// The same for the pace of replication among so many peers. The bucket is sized for the
+    /// largest POP; a small one may spend more of it on a burst of verdicts before it slows down.
+    #[must_use]
+    pub(crate) fn tenths_among(self, peers: usize) -> u32 {
+        let unneeded = if peers < TREE_HEADS {
+            SMALL_POP_TENTHS
+        } else {
+            0
+        };
+        (self.tenths() * 10 / (10 - unneeded)).min(10)
     }
 }
 

@@ -161,6 +161,10 @@ pub const TREE_WIDTH: usize = 6;
 /// random peers.
 pub const TREE_HEADS: usize = 8;
 
+/// Tenths of its bucket that a POP of at most [`TREE_HEADS`] members spends at full pace. It then
+/// goes over to rounds while news may still be sent.
+pub(crate) const SMALL_POP_TENTHS: u32 = 4;
+
 /// Peers told in each round of a mass event.
 pub const MASS_PEERS: usize = 2;
 
@@ -322,6 +326,12 @@ pub const CHECKS_PER_TURN: usize = 512;
 /// A pull of another that has waited so long is not answered: its requester
 /// has turned to others.
 pub const PULL_STALE: Duration = Duration::from_secs(2);
+
+/// A pull is not repeated sooner, however quick answers have been.
+pub(crate) const PULL_EARLY_REPEAT: Duration = Duration::from_millis(25);
+
+/// Times that one pull is repeated before its deadlines. After them it waits for those.
+pub(crate) const PULL_EARLY_REPEATS: u8 = 5;
 
 /// However long answers take, a pull waits no longer for its own.
 pub const PULL_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -52,33 +52,54 @@ fn a_killed_members_checks_are_taken_over_within_a_second_beyond_the_interval() 
     assert!(worst < INTERVAL + Duration::from_millis(1_500), "{worst:?}");
 }
 
+/// Turns these origins; gives for each the time from the first table to the last, the shortest first.
+fn spreads(pop: &mut Pop, turning: &[CheckId], to: Verdict) -> Vec<Duration> {
+    pop.down.clear();
+    if to == Verdict::Down {
+        pop.down.extend(turning);
+    }
+    pop.run(Duration::from_secs(8));
+    let spread = |id| {
+        let seen = pop.hosts.iter().map(|host| {
+            assert_eq!(host.table[id].verdict, to);
+            host.table_at[id]
+        });
+        seen.clone().max().unwrap().since(seen.min().unwrap())
+    };
+    let mut all: Vec<_> = turning.iter().map(spread).collect();
+    all.sort_unstable();
+    all
+}
+
 #[test]
 fn a_transition_reaches_every_table_within_50_ms() {
     let mut pop = Pop::settled(24, 48, 3);
-    for flip in [true, false] {
-        if flip {
-            pop.down.insert(check(7));
-        } else {
-            pop.down.remove(&check(7));
-        }
-        let want = if flip { Verdict::Down } else { Verdict::Up };
-        pop.run(Duration::from_secs(6));
-        let seen: Vec<_> = pop
-            .running()
-            .into_iter()
-            .map(|host| {
-                assert_eq!(pop.hosts[host].table[&check(7)].verdict, want);
-                pop.hosts[host].table_at[&check(7)]
-            })
-            .collect();
-        let spread = seen
-            .iter()
-            .max()
-            .unwrap()
-            .since(*seen.iter().min().unwrap());
+    for to in [Verdict::Down, Verdict::Up] {
+        let spread = spreads(&mut pop, &[check(7)], to)[0];
         assert!(spread < Duration::from_millis(50), "{spread:?}");
         pop.assert_settled();
     }
+}
+
+#[test]
+fn in_a_small_pop_so_do_twenty_in_a_second() {
+    for seed in 0..4 {
+        let mut pop = Pop::settled(3, 60, seed);
+        let all = spreads(&mut pop, &checks(20), Verdict::Down);
+        assert!(all[19] < Duration::from_millis(50), "{all:?}");
+    }
+}
+
+#[test]
+fn through_a_loss_of_a_fifth_a_transition_mostly_takes_a_quarter_of_a_second() {
+    let mut pop = Pop::settled(24, 48, 3);
+    pop.loss_percent = 20;
+    let turns = [Verdict::Down, Verdict::Up].repeat(10).into_iter();
+    let mut all: Vec<_> = turns
+        .flat_map(|to| spreads(&mut pop, &[check(7)], to))
+        .collect();
+    all.sort_unstable();
+    assert!(all[10] < Duration::from_millis(250), "{all:?}");
 }
 
 #[test]

@@ -37,10 +37,15 @@ impl Ctx<'_> {
         at.ok().map(|at| self.peers[at])
     }
 
+    /// How much of what a node may send is in hand, in tenths.
+    pub(super) fn tenths(&self) -> u32 {
+        self.spare.tenths_among(self.peers.len())
+    }
+
     /// How many tenths are missing of what a node may send: the more, the rarer it asks, and
     /// the more it asks for together.
     pub(super) fn missing_tenths(&self) -> u32 {
-        10_u32.saturating_sub(self.spare.tenths())
+        10_u32.saturating_sub(self.tenths())
     }
 
     /// Many logs grow at once.

@@ -104,6 +104,7 @@ impl Fetcher {
         for id in late.map(|(&id, _)| id).collect::<Vec<u64>>() {
             self.timed_out(ctx, id);
         }
+        self.pulls.repeat_early(ctx, self.answer_time.mean());
         if ctx.rounds.next_timeout() <= ctx.now {
             self.round(ctx);
             self.pump(ctx);
@@ -236,9 +237,7 @@ impl Fetcher {
         if self.pulls.wanted.is_empty() {
             return;
         }
-        if self.pulls.wanted.len() > limits::MASS_HEADS
-            || ctx.spare.tenths() < limits::STREAM_TENTHS
-        {
+        if self.pulls.wanted.len() > limits::MASS_HEADS || ctx.tenths() < limits::STREAM_TENTHS {
             ctx.rounds.note_mass(ctx.now, ctx.peers.len());
         }
         if ctx.rounds.is_mass(ctx.now) {
@@ -315,8 +314,8 @@ impl Fetcher {
     ) -> u64 {
         let id = ctx.rng.u64();
         let deadline = ctx.now + self.pull_wait(ctx);
-        let pull = Pull::new(peer, claims, cover, class, ctx.now, deadline);
-        send_pull(ctx, id, &pull);
+        let mut pull = Pull::new(peer, claims, cover, class, ctx.now, deadline);
+        pull.send(ctx, id, self.answer_time.mean());
         self.pulls.open.insert(id, pull);
         id
     }
@@ -534,9 +533,8 @@ impl Fetcher {
         let lives = ctx.peer(peer.actor.node) == Some(peer);
         if lives && pull.tries < ctx.config.pull_tries && ctx.spare.has(Class::Pull) {
             pull.tries += 1;
-            pull.last_sent = ctx.now;
             pull.deadline = ctx.now + wait;
-            return send_pull(ctx, id, pull);
+            return pull.send(ctx, id, self.answer_time.mean());
         }
         self.pulls.lapse(id);
         if self.pulls.open.contains_key(&id) {
@@ -575,23 +573,4 @@ impl Fetcher {
 const fn next_conn(last: &mut u64) -> ConnId {
     *last = (*last + 1) & !ConnId::ACCEPTED;
     ConnId(*last)
-}
-
-fn send_pull(ctx: &mut Ctx<'_>, id: u64, pull: &Pull) {
-    ctx.counters.pulls += 1;
-    ctx.spare.spend();
-    let floors = ctx.store.floors();
-    let floors = pull.cover.map_or_else(Vec::new, |cover| {
-        floors.within(cover, limits::FLOORS_PER_PULL)
-    });
-    ctx.out.push(Out::Send {
-        class: pull.class,
-        to: pull.peer.addr,
-        body: Replica::Pull {
-            pull: id,
-            claims: pull.claims.clone(),
-            cover: pull.cover,
-            floors,
-        },
-    });
 }

@@ -32,6 +32,8 @@ pub(super) struct Notifier {
     held_until: Time,
     /// What may be sent at this moment.
     pub(super) spare: Spare,
+    /// Living members beside this one.
+    pub(super) peers: usize,
     /// [Rounds](super::rounds) carry everything. One peer is told once all the same, in case this
     /// node is the only one that has them.
     pub(super) in_rounds: bool,
@@ -80,6 +82,7 @@ impl Notifier {
             activity: 0,
             held_until: Time::ZERO,
             spare: Spare::FULL,
+            peers: 0,
             in_rounds: false,
         }
     }
@@ -128,7 +131,7 @@ impl Notifier {
         let Some(last) = self.last_flush else {
             return self.held_until;
         };
-        let missing = 10_u32.saturating_sub(self.spare.tenths());
+        let missing = 10_u32.saturating_sub(self.spare.tenths_among(self.peers));
         let spacing = if self.is_mass() {
             config.mass_spacing + config.mass_spacing / 4 * missing
         } else {
@@ -140,7 +143,9 @@ impl Notifier {
     /// Many logs grow at once, or there is too little to send with for a tree
     /// of each.
     fn is_mass(&self) -> bool {
-        self.in_rounds || self.activity > limits::TREE_HEADS || self.spare.tenths() < TREE_TENTHS
+        self.in_rounds
+            || self.activity > limits::TREE_HEADS
+            || self.spare.tenths_among(self.peers) < TREE_TENTHS
     }
 
     fn faded(&self, now: Time, config: &ReplicaConfig) -> usize {
@@ -174,7 +179,13 @@ impl Notifier {
             return;
         }
         let fresh = due.iter().filter(|(_, telling)| telling.round == 0).count();
-        self.activity = self.faded(now, config) + fresh;
+        // However often few logs grow, they are not many.
+        let most = if peers.len() < limits::TREE_HEADS {
+            limits::TREE_HEADS
+        } else {
+            usize::MAX
+        };
+        self.activity = (self.faded(now, config) + fresh).min(most);
         self.last_flush = Some(now);
         if peers.is_empty() {
             return;

@@ -4,11 +4,11 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
-use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor};
+use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor, Replica};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::Ctx;
-use super::output::Peer;
+use super::output::{Out, Peer};
 use super::store::Store;
 use crate::budget::Class;
 use crate::io::ConnId;
@@ -57,8 +57,11 @@ pub(super) struct Pull {
     pub(super) class: Class,
     pub(super) sent: Time,
     /// The same, or when it was repeated.
-    pub(super) last_sent: Time,
+    last_sent: Time,
     pub(super) deadline: Time,
+    /// When it is repeated before its deadline, if the budget is ample then.
+    early_repeat: Time,
+    early_repeats: u8,
     pub(super) tries: u8,
     pub(super) conn: Option<ConnId>,
     /// It is that of a [round](super::rounds).
@@ -118,6 +121,8 @@ impl Pull {
             sent,
             last_sent: sent,
             deadline,
+            early_repeat: Time::NEVER,
+            early_repeats: 0,
             tries: 1,
             conn: None,
             is_round: false,
@@ -125,6 +130,30 @@ impl Pull {
             refused: BTreeSet::new(),
             stage: Stage::default(),
         }
+    }
+
+    /// Sends it in a datagram, for the first time or again, where answers take so long on average.
+    pub(super) fn send(&mut self, ctx: &mut Ctx<'_>, id: u64, mean: Duration) {
+        self.last_sent = ctx.now;
+        let again = ctx.now + (mean * 4).max(limits::PULL_EARLY_REPEAT);
+        let may = again < self.deadline && self.early_repeats < limits::PULL_EARLY_REPEATS;
+        self.early_repeat = if may { again } else { Time::NEVER };
+        ctx.counters.pulls += 1;
+        ctx.spare.spend();
+        let floors = ctx.store.floors();
+        let floors = self.cover.map_or_else(Vec::new, |cover| {
+            floors.within(cover, limits::FLOORS_PER_PULL)
+        });
+        ctx.out.push(Out::Send {
+            class: self.class,
+            to: self.peer.addr,
+            body: Replica::Pull {
+                pull: id,
+                claims: self.claims.clone(),
+                cover: self.cover,
+                floors,
+            },
+        });
     }
 
     /// How long the answer took that has come now. To which attempt it belongs nobody knows (Karn
@@ -300,6 +329,20 @@ impl Pulls {
         Some((chosen?, actors))
     }
 
+    /// Where answers have been quick and little is going on, silence is a lost datagram rather than
+    /// a busy peer, and a whole subtree waits behind it: asks again before the deadline.
+    pub(super) fn repeat_early(&mut self, ctx: &mut Ctx<'_>, mean: Duration) {
+        let now = ctx.now;
+        let open = self.open.iter_mut();
+        for (&id, pull) in open.filter(|(_, pull)| pull.early_repeat <= now) {
+            pull.early_repeat = Time::NEVER;
+            if pull.conn.is_none() && !pull.lapsed && ctx.spare.is_ample() && !ctx.is_busy() {
+                pull.early_repeats += 1;
+                pull.send(ctx, id, mean);
+            }
+        }
+    }
+
     /// A round has to wait for the pulls that are open.
     pub(super) fn hold_up_round(&self, now: Time) -> bool {
         let rounds = || self.open.values().filter(|pull| pull.is_round);
@@ -344,7 +387,7 @@ impl Pulls {
     pub(super) fn next_timeout(&self) -> Time {
         self.open
             .values()
-            .map(|pull| pull.deadline)
+            .map(|pull| pull.deadline.min(pull.early_repeat))
             .min()
             .unwrap_or(Time::NEVER)
     }

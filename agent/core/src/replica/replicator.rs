@@ -114,6 +114,7 @@ impl Replicator {
     /// Sets the living members, this node not among them, in order of node.
     pub fn set_peers(&mut self, peers: Vec<Peer>) {
         debug_assert!(peers.is_sorted_by_key(|peer| peer.actor.node));
+        self.news.peers = peers.len();
         self.peers = peers;
     }
 
