@@ -182,7 +182,7 @@ impl Rounds {
     pub(crate) fn nacked(&mut self, relay: Actor, seq: u32) {
         if let Some(round) = &mut self.current
             && round.pings.first == seq
-            && round.asked.contains(&relay.node)
+            && round.asked[..round.expected].contains(&relay.node)
             && !round.nacked.contains(&relay.node)
         {
             round.nacked.push(relay.node);
@@ -227,11 +227,13 @@ impl Round {
         self.next_try = now + wait;
         self.pings.sent.push(now);
         let tries = tries + 1;
-        // From the third ping on others help, and once more with other helpers
-        // when half of the window has gone.
+        // From the third ping on others help, and once more with other helpers when half of the
+        // window has gone. On a fast network the last ping comes before that, and the second wave
+        // with it: unless so many rounds fail that it would use up the budget.
         let first_wave = tries == 3;
+        let is_last_chance = tries == TRIES && outbox.ctx.shared.spare.is_ample();
         let second_wave = !self.asked.is_empty()
-            && now.since(self.began) * 2 >= window
+            && (now.since(self.began) * 2 >= window || is_last_chance)
             && self.asked.len() == self.expected;
         outbox.ping(Ping {
             class: if tries == 1 {

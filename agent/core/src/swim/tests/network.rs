@@ -42,6 +42,18 @@ fn lost_datagrams_kill_nobody() {
 }
 
 #[test]
+fn nobody_is_accused_before_two_waves_of_relays_were_asked() {
+    let mut world = World::settled(16, 2);
+    world.crash(15);
+    let accuser = |world: &World| (0..15).find(|&n| world.swim(n).counters().accusations > 0);
+    while accuser(&world).is_none() {
+        world.run(Duration::from_millis(1));
+    }
+    let accuser = world.swim(accuser(&world).expect("found above"));
+    assert_eq!(accuser.counters().ping_reqs, 6);
+}
+
+#[test]
 fn those_who_missed_a_roll_call_under_loss_may_refute() {
     for seed in 0..3 {
         let mut world = World::settled(168, seed);
