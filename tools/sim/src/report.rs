@@ -219,6 +219,7 @@ impl Report<'_> {
         for line in lines {
             self.line(&line);
         }
+        self.line("\nLoss seldom moves the times of a crash: whose turn it is to ping goes by the clock, a suspicion lasts a fixed time, and each member is told of its end by about six others.");
         self.takeovers(&runs)?;
         if self.scale.large_checks > 0 {
             self.many_checks();
@@ -325,7 +326,7 @@ impl Report<'_> {
             }
             self.line(&format!("| {n} |{cells}"));
         }
-        self.line("\nWatchfire's period is a fifth of the others'.");
+        self.line("\nWatchfire's period is a fifth of the others'. The minute begins 20 s after the start of all, or a tenth of a second for each member if that is later.");
         let chart = Chart {
             title: "Bytes sent per idle member and second",
             x_label: "members",

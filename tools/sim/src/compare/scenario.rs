@@ -137,8 +137,11 @@ pub fn idle<T: ContestMember>(
 ) -> Idle {
     const WINDOW_S: u64 = 60;
     let (mut arena, _) = settled(make, n, impairment, seed);
+    // On a bounded budget, the news of n members who start at once takes a time that grows with n.
+    let quiet_us = SETTLE_US.max(n as u64 * 100_000);
+    arena.run_until(quiet_us);
     arena.take_traffic();
-    arena.run_until(SETTLE_US + WINDOW_S * 1_000_000);
+    arena.run_until(quiet_us + WINDOW_S * 1_000_000);
     let traffic = arena.take_traffic();
     let share = |total: u64| total as f64 / (n as u64 * WINDOW_S) as f64;
     Idle {
