@@ -185,6 +185,10 @@ pub(crate) const HAPPENINGS: usize = 65_536;
 /// How long a verdict of another member waits before the recorder is woken for it.
 pub(crate) const HAPPENINGS_WAIT: Duration = Duration::from_millis(60);
 
+/// How long a question about history waits for the recorder to catch up with the table. After
+/// that, as when a disk holds the recorder up, it is answered with what there is.
+pub(crate) const HISTORY_PATIENCE: Duration = Duration::from_millis(500);
+
 /// So many wait no longer.
 pub(crate) const HAPPENINGS_GATHERED: usize = 256;
 

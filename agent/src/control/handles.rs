@@ -13,6 +13,7 @@ use super::screen::Screens;
 use crate::files;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{HeldStatus, RemoteStatus, Status, of_probes};
+use crate::limits::HISTORY_PATIENCE;
 use crate::remote::Asker;
 
 /// See the module.
@@ -38,6 +39,13 @@ impl Handles {
             return Some("added".to_owned());
         }
         files::has(told.remote.as_ref(), origin).then(|| self.asker.heard().url)?
+    }
+
+    /// Waits until history has all that the table has shown so far.
+    pub(crate) async fn let_history_catch_up(&self) {
+        let recorded = self.gossip.ask(Command::Recorded);
+        // What is older is still worth telling.
+        let _ = tokio::time::timeout(HISTORY_PATIENCE, recorded).await;
     }
 
     /// What the agent says of itself, with what only this thread knows.

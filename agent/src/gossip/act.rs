@@ -173,6 +173,7 @@ impl Executor {
             }
             Command::Peers(reply) => drop(reply.send(peers(shell.host.node()))),
             Command::Why(name, reply) => drop(reply.send(why(&name, shell))),
+            Command::Recorded(reply) => shell.recorder.tell(now, Happening::Barrier(reply)),
             Command::Glance(reply) => drop(reply.send(Box::new(glance::of(shell)))),
         }
     }

@@ -41,6 +41,8 @@ pub(crate) enum Command {
     Glance(oneshot::Sender<Box<Glance>>),
     /// Which probe belongs to a check behind this origin name, in words.
     Why(String, oneshot::Sender<Option<Why>>),
+    /// Answered by the recorder, once it has all that the table was told so far.
+    Recorded(oneshot::Sender<()>),
     /// How long ago the probe thread that has turned the least has turned.
     Beat(oneshot::Sender<Duration>),
     /// An operator decides. The answer comes with the names that this agent

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, Sender, at, bounded, never, unbounded};
 use crossbeam::select;
 use smallvec::SmallVec;
+use tokio::sync::oneshot;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 pub(crate) use self::decisions::{DecisionHistory, DecisionRecord};
@@ -55,6 +56,8 @@ pub(crate) enum Happening {
     Decided(DecisionRecord),
     /// A round of second opinions is over.
     Opinions(Box<(CheckId, Vec<Said>)>),
+    /// Nothing happened: somebody waits until all that came before is in the journal.
+    Barrier(oneshot::Sender<()>),
 }
 
 impl Happening {
@@ -169,8 +172,11 @@ impl Recorder {
 
     /// Takes what happened, or counts it as lost.
     pub(crate) fn tell(&self, happening: Happening) {
+        let is_news = !matches!(happening, Happening::Barrier(_));
         if self.sender.len() >= HAPPENINGS || self.sender.send(happening).is_err() {
-            self.shared.lost.fetch_add(1, Ordering::Relaxed);
+            self.shared
+                .lost
+                .fetch_add(is_news.into(), Ordering::Relaxed);
         }
     }
 
@@ -295,6 +301,8 @@ impl Thread {
                 self.opinions.insert(check, said);
             }
             Happening::Turned(turned) => self.turned(&turned),
+            // Whoever waited may have given up.
+            Happening::Barrier(reply) => drop(reply.send(())),
             Happening::Decided(decided) => {
                 for line in decided.lines() {
                     self.history.push(line);

@@ -63,14 +63,17 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
     farm.clear_fault(1..2).unwrap();
     pop.wait_for(Up, 4, PATIENCE);
 
+    // What a table shows is in history at once.
+    for agent in &pop.agents {
+        let why = &lines(agent, &["why", "o-1", "--json"])[0];
+        assert_eq!(why["history"].as_array().unwrap().len(), 3);
+    }
     let mut told = Vec::new();
     for agent in &pop.agents {
         let events = wait_for_events(agent, "o-1", &["up", "down", "up"]);
         assert_eq!(events[1]["reason"], "bad_status");
         // One name everywhere, whoever tells it.
         told.push(events.iter().map(|it| it["id"].clone()).collect::<Vec<_>>());
-        let why = &lines(agent, &["why", "o-1", "--json"])[0];
-        assert_eq!(why["history"].as_array().unwrap().len(), 3);
         let flaps = &lines(agent, &["flapping", "--json"])[0];
         assert_eq!(flaps["origins"][0]["origin"], "o-1");
     }

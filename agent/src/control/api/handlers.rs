@@ -125,6 +125,7 @@ pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) 
             ),
         ));
     };
+    handles.let_history_catch_up().await;
     handles
         .inspector
         .recall(&mut why, at_ms.unwrap_or(u64::MAX));
@@ -146,6 +147,7 @@ pub(super) async fn events(
     let asked = asked(query)?;
     let name = asked.name.as_deref().map(glob::Pattern::new).transpose();
     let name = name.map_err(|error| refused(format!("that is not a pattern: {error}")))?;
+    handles.let_history_catch_up().await;
     let (events, last) = handles.inspector.recorder.journal().find(&Wanted {
         after: asked.after,
         since_ms: asked.since_ms,
@@ -166,6 +168,7 @@ pub(super) async fn flapping(
     query: Asked<Flapping>,
 ) -> JsonResult<FlappingAnswer> {
     let since_ms = asked(query)?.since_ms;
+    handles.let_history_catch_up().await;
     let journal = handles.inspector.recorder.journal();
     let origins = journal.flapping(since_ms, EVENTS_ANSWERED);
     Ok(Json(FlappingAnswer { origins }))
