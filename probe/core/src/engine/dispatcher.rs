@@ -8,6 +8,7 @@ use std::sync::Arc;
 use watchfire_wire::{Time, Unmeasured};
 
 use super::boundary::{Completion, EngineConfig, NONE, Slot, SocketAction, TooManyChecks};
+use super::credit::Credit;
 use super::entry::{CheckFlags, Entries, RunningCheck};
 use super::flight::Stage;
 use super::news::ReportQueue;
@@ -455,7 +456,7 @@ impl Dispatcher {
     fn begin_again(&mut self, slot: Slot, now: Time) {
         let flight = &self.slots[slot];
         let (index, started) = (flight.check, flight.started);
-        let late = (flight.late_us, flight.late_turn);
+        let credit = flight.credit;
         // Otherwise it was stopped while it was in flight: nobody waits for its outcome.
         let is_awaited = self.entries[index].flight == slot;
         if is_awaited && self.slots.left() == 0 {
@@ -465,7 +466,7 @@ impl Dispatcher {
         self.slots.disarm(slot);
         self.slots.close(slot, true);
         if is_awaited {
-            self.begin_on_new(index, started, late);
+            self.begin_on_new(index, started, credit);
         }
     }
 
@@ -476,7 +477,7 @@ impl Dispatcher {
         self.stats.reopened += 1;
         self.slots.cancel(slot);
         let flight = &self.slots[slot];
-        let (index, late_turn) = (flight.check, flight.late_turn);
+        let (index, credit) = (flight.check, flight.credit.anew());
         if self.entries[index].flight != slot {
             return;
         }
@@ -484,18 +485,17 @@ impl Dispatcher {
             let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
             return self.conclude(slot, full, now);
         }
-        self.begin_on_new(index, now, (0, late_turn));
+        self.begin_on_new(index, now, credit);
     }
 
     /// A check's probe goes on, on a new connection: its slot, and how late it was.
-    fn begin_on_new(&mut self, index: u32, started: Time, (late_us, late_turn): (u32, u32)) {
+    fn begin_on_new(&mut self, index: u32, started: Time, credit: Credit) {
         let entry = &mut self.entries[index];
         let fresh = self.slots.occupy(index, entry, started);
         entry.flight = fresh;
         let flight = &mut self.slots[fresh];
         flight.begin(started, Some(entry.spec.kind.begin(Fresh::default())));
-        flight.late_us = late_us;
-        flight.late_turn = late_turn;
+        flight.credit = credit;
         self.slots.arm(fresh, started + entry.spec.timeout);
         self.slots.act(SocketAction::Open(fresh));
     }

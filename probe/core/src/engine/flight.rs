@@ -3,6 +3,7 @@
 use watchfire_wire::Time;
 
 use super::boundary::NONE;
+use super::credit::Credit;
 use super::entry::RunningCheck;
 use crate::kind::AnyExchange;
 use crate::outcome::Phases;
@@ -48,10 +49,7 @@ pub(super) struct Flight {
     pub(super) connect_us: u32,
     pub(super) tls_us: u32,
     pub(super) first_byte_us: u32,
-    /// For how long we were not looking while something may have been ready.
-    pub(super) late_us: u32,
-    /// The late turn that was counted last, so that none counts twice.
-    pub(super) late_turn: u32,
+    pub(super) credit: Credit,
     /// Nothing while it holds no probe that carries bytes.
     pub(super) exchange: Option<AnyExchange>,
     pub(super) tls: Option<Box<Session>>,
@@ -74,8 +72,7 @@ impl Flight {
             connect_us: NONE,
             tls_us: NONE,
             first_byte_us: NONE,
-            late_us: 0,
-            late_turn: 0,
+            credit: Credit::NONE,
             exchange: None,
             tls: None,
             heard: Vec::new(),
@@ -88,21 +85,13 @@ impl Flight {
         self.connect_us = NONE;
         self.tls_us = NONE;
         self.first_byte_us = NONE;
-        self.late_us = 0;
+        self.credit = self.credit.anew();
         self.exchange = exchange;
         self.sending = false;
         self.headed = false;
         self.repeated = false;
         self.datagrams = 0;
         self.heard.clear();
-    }
-
-    /// Counts the late turn number `turn`, once.
-    pub(super) const fn credit(&mut self, turn: u32, late_us: u32) {
-        if late_us > 0 && self.late_turn != turn {
-            self.late_turn = turn;
-            self.late_us = self.late_us.saturating_add(late_us);
-        }
     }
 
     /// What it is to send.

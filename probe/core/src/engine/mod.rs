@@ -12,6 +12,7 @@
 //! for a timeout.
 
 mod boundary;
+mod credit;
 mod datagram;
 mod dispatcher;
 mod entry;

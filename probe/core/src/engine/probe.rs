@@ -334,14 +334,21 @@ impl Probe<'_> {
 
     /// Its time is up. What we spent looking elsewhere is given back to
     /// the origin first, within bounds; a probe that has still not ended when
-    /// they are used up measured nothing. This turn's own lateness excuses
+    /// they are used up measured nothing, unless the origin had its whole timeout all the
+    /// same: a thread that is late in every turn must still find one that hangs. This turn's own lateness excuses
     /// nothing here, short of a stall: whatever had come was told before.
     pub(super) fn time_is_up(&mut self) -> TimeUp {
         let flight = &*self.flight;
         let timeout = self.entry.spec.timeout;
         let timeout_us = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         let elapsed_us = flight.elapsed_us(self.now);
-        if elapsed_us.saturating_sub(flight.late_us) >= timeout_us {
+        let has_grace = elapsed_us < timeout_us.saturating_mul(GRACE_FACTOR);
+        let excused_us = if has_grace {
+            flight.credit.us()
+        } else {
+            flight.credit.lost_us()
+        };
+        if elapsed_us.saturating_sub(excused_us) >= timeout_us {
             if flight.socket_mode.is_datagram() {
                 TimeUp::Ended(self.waited())
             } else if flight.reused && flight.first_byte_us == NONE {
@@ -350,8 +357,8 @@ impl Probe<'_> {
                 let timeout = Outcome::Fail(self.step().timeout());
                 TimeUp::Ended(self.broke_off().unwrap_or(timeout))
             }
-        } else if elapsed_us < timeout_us.saturating_mul(GRACE_FACTOR) {
-            let again = flight.started + timeout + Duration::from_micros(u64::from(flight.late_us));
+        } else if has_grace {
+            let again = flight.started + timeout + Duration::from_micros(u64::from(excused_us));
             let last = flight.started + timeout * GRACE_FACTOR;
             TimeUp::NotYet(again.min(last))
         } else {
@@ -443,7 +450,7 @@ impl Found {
         outcome: Outcome,
         now: Time,
     ) -> Self {
-        let outcome = excuse(outcome, flight.late_us, entry.spec.timeout);
+        let outcome = excuse(outcome, flight.credit.us(), entry.spec.timeout);
         if let (Outcome::Fail(_), Some(memory)) = (outcome, &mut entry.tls) {
             // No fail counts twice because of what we remember.
             memory.forget();

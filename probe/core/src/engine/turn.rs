@@ -21,23 +21,21 @@ impl Turn {
         let late = u32::try_from(late_us).unwrap_or(u32::MAX);
         self.late_us = if late_us > PUNCTUAL_US { late } else { 0 };
         self.number = self.number.wrapping_add(1);
+        // However short: a long response takes many turns.
+        for slot in self.submitted.drain(..) {
+            flights[slot as usize].credit.needed(self.number, late);
+        }
         if late_us >= STALL_US {
             for flight in flights {
-                flight.credit(self.number, late);
-            }
-        } else {
-            // However short: a long response takes many turns.
-            for &slot in &self.submitted {
-                flights[slot as usize].credit(self.number, late);
+                flight.credit.stalled(self.number, late);
             }
         }
-        self.submitted.clear();
     }
 
     /// Something happened to a flight that we may be late to see.
     #[inline]
     pub(super) const fn credit(&self, flight: &mut Flight) {
-        flight.credit(self.number, self.late_us);
+        flight.credit.needed(self.number, self.late_us);
     }
 
     /// The driver is handed these.

@@ -154,6 +154,37 @@ fn a_busy_thread_still_finds_an_origin_that_hangs() {
     assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
 }
 
+/// One stall may have kept an answer from us; six in a row, between which we looked, cannot.
+#[test]
+fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
+    // Stalls, and the failed and unmeasured probes after them.
+    for (stalls_ms, expected) in [
+        (&[150; 6][..], (0, 0)),
+        (&[150; 7], (1, 0)),
+        (&[150, 900], (0, 1)),
+        (&[450, 300, 300], (0, 1)),
+    ] {
+        let mut world = World::new(16);
+        world.net = Net::Hangs;
+        let (interval, timeout) = (10 * SECOND, Duration::from_millis(500));
+        let draft = CheckDraft {
+            interval,
+            timeout,
+            ..tcp(1)
+        };
+        world.start(&draft, None);
+        while world.starts.is_empty() {
+            world.run(Duration::from_millis(1));
+        }
+        for &ms in stalls_ms {
+            world.stall(Duration::from_millis(ms));
+        }
+        let stats = world.engine.stats();
+        let seen = (stats.failed(), stats.not_measured());
+        assert_eq!(seen, expected, "{stalls_ms:?}");
+    }
+}
+
 /// An event and the deadline share one late turn: its time is given once.
 #[test]
 fn a_late_turn_is_given_back_once() {
