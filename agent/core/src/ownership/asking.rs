@@ -74,7 +74,8 @@ pub(super) struct RoundResult {
 pub(super) struct RoundTerms<'a> {
     pub(super) now: Time,
     pub(super) config: &'a OwnershipConfig,
-    /// This node is late, and answers will be: to ask again soon only makes them later.
+    /// This node is late, and answers will be: they are waited for longer, and to ask again soon
+    /// only makes them later.
     pub(super) late: bool,
     pub(super) peers: Peers<'a>,
 }
@@ -322,7 +323,11 @@ impl OpinionRounds {
         if before == 0 {
             round.asked_at = now;
         }
-        let wait = round.subject.timeout + config.opinion_wait;
+        let wait = if late {
+            config.opinion_bound
+        } else {
+            round.subject.timeout + config.opinion_wait
+        };
         round.ends = (now + wait).min(round.asked_at + config.opinion_bound);
         let times = if late { REPEAT_SLOWER } else { 1 };
         round.due = (now + config.opinion_repeat * times).min(round.ends);
@@ -439,6 +444,23 @@ mod tests {
 
     fn peers_of(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {
         peers(of)
+    }
+
+    #[test]
+    fn a_late_node_waits_for_late_answers() {
+        let (config, peers) = (OwnershipConfig::default(), peers(5));
+        for (late, waits_ms) in [(false, 650), (true, 2_000)] {
+            let terms = |now| RoundTerms {
+                late,
+                ..terms(now, &config, &peers)
+            };
+            let (mut asking, mut now) = (OpinionRounds::numbered_from(0), Time::ZERO);
+            asking.ask(terms(now), SUBJECT);
+            while asking.tick(terms(now)).is_empty() {
+                now = asking.next_timeout();
+            }
+            assert_eq!(now, Time::from_millis(waits_ms));
+        }
     }
 
     #[test]

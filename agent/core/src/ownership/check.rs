@@ -83,7 +83,7 @@ pub(super) struct Probing {
     /// A second opinion has confirmed the Down that is measured now, with so
     /// many agreeing and dissenting.
     pub(super) confirmed: Option<(u8, u8)>,
-    /// Since when a Down has been held back because this node is late.
+    /// When the lateness began for which a Down is held back.
     pub(super) held_since: Option<Time>,
     /// Until then a Down is held because the path loses packets.
     pub(super) waits_until: Option<Time>,

@@ -86,7 +86,7 @@ pub struct OwnershipConfig {
     pub common_trouble: Duration,
     /// A late node looks again after this whether it still is.
     pub late_retry: Duration,
-    /// A late node holds a Down back for this long.
+    /// For so long after it fell behind a node holds Downs back: until a moment's lateness is over.
     pub late_hold: Duration,
     /// A node that has been late for this long gives checks away.
     pub late_long: Duration,
@@ -162,7 +162,7 @@ impl Default for OwnershipConfig {
             retry_max: Duration::from_secs(600),
             common_trouble: Duration::from_secs(60),
             late_retry: Duration::from_millis(200),
-            late_hold: Duration::from_secs(3),
+            late_hold: crate::limits::LATE_HOLD,
             late_long: Duration::from_secs(30),
             late_pace: Duration::from_secs(2),
             opinions: 2,

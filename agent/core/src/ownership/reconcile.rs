@@ -340,23 +340,24 @@ impl Reconciler<'_, '_> {
         self.opinions.ask(self.ctx, panel, ix).then_some((0, 0))
     }
 
-    /// A late node says nothing bad of an origin, and asks nobody to: what it
-    /// saw may be its own lateness. But if all are late the origin may be dead
-    /// all the same, so this lasts only so long. Nor does lateness excuse an origin that
-    /// answered, and wrongly.
+    /// A node that has just been late says nothing bad of an origin, and asks nobody to: what it
+    /// saw may be its own lateness. But lateness that goes on may be everybody's, and the origin
+    /// dead all the same. Nor does it excuse one that answered or refused, or that others saw fail.
     fn holds_back(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
-        let last = self.checks[ix]
-            .probing()
-            .and_then(|it| it.measured?.reason.reason());
-        if !self.ctx.load.late || last.is_some_and(Reason::is_answer) {
+        let Some(probing) = self.checks[ix].probing_mut() else {
+            return false;
+        };
+        let last = probing.measured.and_then(|it| it.reason.reason());
+        let is_certain = last.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
+            || probing.confirmed.is_some_and(|(agreed, _)| agreed > 0);
+        if !self.ctx.load.late || is_certain {
             return false;
         }
-        self.ctx.counters.downs_held += u64::from(since.is_none());
-        let since = since.unwrap_or(self.ctx.now);
-        if let Some(probing) = self.checks[ix].probing_mut() {
-            probing.held_since = Some(since);
-        }
-        self.ctx.now.since(since) < self.ctx.config.late_hold
+        let late_since = since.unwrap_or(self.ctx.load.behind_since);
+        probing.held_since = Some(late_since);
+        let holds = self.ctx.now.since(late_since) < self.ctx.config.late_hold;
+        self.ctx.counters.downs_held += u64::from(holds && since.is_none());
+        holds
     }
 
     fn is_braked(&mut self, ix: CheckIx) -> bool {

@@ -139,7 +139,10 @@ impl Bench {
             n,
             ReportKind::Measured {
                 verdict,
-                reason: Cause::from_code(u8::from(verdict == Verdict::Down)),
+                reason: match verdict {
+                    Verdict::Down => Reason::ConnectTimeout.cause(),
+                    _ => Cause::PASSED,
+                },
                 contrary: 0,
                 latency_us: 1,
             },
@@ -205,7 +208,7 @@ fn a_late_node_holds_a_down_back_and_not_for_ever() {
     assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
     bench.late_since = Some(bench.now);
     bench.measured(0, Verdict::Down);
-    bench.pass(Duration::from_millis(2_900));
+    bench.pass(Duration::from_millis(900));
     assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
     assert_eq!(bench.counters.downs_held, 1);
     bench.pass(Duration::from_millis(200));
@@ -213,18 +216,30 @@ fn a_late_node_holds_a_down_back_and_not_for_ever() {
 }
 
 #[test]
-fn lateness_is_no_excuse_for_an_origin_that_answered() {
+fn lateness_that_has_lasted_holds_no_down() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
     bench.late_since = Some(bench.now);
-    let unavailable = ReportKind::Measured {
-        verdict: Verdict::Down,
-        reason: Reason::BadStatus.cause(),
-        contrary: 0,
-        latency_us: 1,
-    };
-    bench.tell(0, unavailable);
+    bench.pass(Duration::from_secs(1));
+    bench.measured(0, Verdict::Down);
     assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+}
+
+#[test]
+fn lateness_is_no_excuse_for_an_origin_that_answered_or_refused() {
+    for reason in [Reason::BadStatus, Reason::ConnectRefused] {
+        let mut bench = Bench::new(1, 1);
+        bench.measured(0, Verdict::Up);
+        bench.late_since = Some(bench.now);
+        let failed = ReportKind::Measured {
+            verdict: Verdict::Down,
+            reason: reason.cause(),
+            contrary: 0,
+            latency_us: 1,
+        };
+        bench.tell(0, failed);
+        assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+    }
 }
 
 #[test]
@@ -265,7 +280,8 @@ fn a_late_node_asks_nobody_and_does_when_it_is_late_no_more() {
     bench.measured(mine[0], Verdict::Up);
     bench.measured(mine[0], Verdict::Down);
     assert!(bench.ownership.take_questions().is_empty());
-    bench.pass(Duration::from_secs(1));
+    bench.pass(Duration::from_millis(900));
+    assert!(bench.ownership.take_questions().is_empty());
     bench.late_since = None;
     bench.measured(mine[0], Verdict::Down);
     assert_eq!(bench.ownership.take_questions().len(), 2);
