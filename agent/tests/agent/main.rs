@@ -26,6 +26,7 @@ mod doctor;
 mod dual_stack;
 mod everywhere;
 mod evict;
+mod herd;
 mod history;
 mod hysteresis;
 mod mass;
