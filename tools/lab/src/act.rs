@@ -98,6 +98,8 @@ pub(crate) enum Act {
         loops: usize,
         #[serde(rename = "for")]
         length: Length,
+        /// Origins that fail meanwhile. The loops go on until all tables show it.
+        flip: Option<Flip>,
     },
     /// Lets agents have so many percent of a core from now on; 100 or more
     /// takes the limit away.

@@ -255,7 +255,11 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
         }
         _ => {
             let (loops, length) = (2 + lab.below(20), seconds(lab, 8));
-            vec![Act::Busy { loops, length }]
+            vec![Act::Busy {
+                loops,
+                length,
+                flip: None,
+            }]
         }
     }
 }

@@ -59,7 +59,11 @@ pub(crate) fn play(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
         Act::Uplink { how } => world::uplink(lab, *how),
         Act::Cut { agents, way } => world::cut(lab, agents, *way),
         Act::Mend => world::mend(lab),
-        Act::Busy { loops, length } => world::busy(lab, name, *loops, *length),
+        Act::Busy {
+            loops,
+            length,
+            flip,
+        } => world::busy(lab, name, *loops, *length, flip.as_ref()),
         Act::Throttle { agents, percent } => world::throttle(lab, agents, *percent),
         Act::Configure {
             agents,

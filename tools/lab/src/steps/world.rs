@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use crate::act::{UplinkState, Way};
+use super::flips;
+use crate::act::{Flip, UplinkState, Way};
 use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND};
 use crate::faults::Busy;
@@ -55,12 +56,22 @@ pub(super) fn mend(lab: &mut Lab) -> Result<()> {
 
 /// A machine that is busy with something else. The bounds on packets and probes
 /// must hold meanwhile.
-pub(super) fn busy(lab: &mut Lab, name: &str, loops: usize, length: Length) -> Result<()> {
+pub(super) fn busy(
+    lab: &mut Lab,
+    name: &str,
+    loops: usize,
+    length: Length,
+    flip: Option<&Flip>,
+) -> Result<()> {
     let from = clock::now();
     let false_downs = lab.observer.board().false_downs.len();
     let busy = Busy::start(loops)?;
     lab.log(format!("{loops} busy loops for {length}"));
-    lab.pass(length.0)?;
+    if let Some(flip) = flip {
+        flips::flip(lab, name, flip)?;
+    }
+    let passed = Duration::from_micros(clock::now() - from);
+    lab.pass(length.0.saturating_sub(passed))?;
     drop(busy);
     lab.acted = clock::now();
     let span = Stretch {
