@@ -13,6 +13,11 @@ pub(crate) fn now_ns() -> u64 {
     read_ns(ClockId::CLOCK_MONOTONIC)
 }
 
+/// CPU time of the calling thread since its start. Unlike the others this is a system call.
+pub(crate) fn thread_cpu() -> std::time::Duration {
+    std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
+}
+
 /// The wall clock, milliseconds since 1970.
 pub(crate) fn wall_ms() -> u64 {
     read_ns(ClockId::CLOCK_REALTIME) / 1_000_000

@@ -22,27 +22,6 @@ pub(crate) const SERVICE_HOSTS: usize = 16;
 /// Name servers that a configuration may name. More are refused.
 pub(crate) const NAMESERVERS: usize = 8;
 
-/// Datagrams that one turn of the gossip loop reads before it looks at timers
-/// and probe reports again. The rest waits in the socket's buffer.
-pub(crate) const DATAGRAMS_PER_TURN: usize = 256;
-
-/// Names and checks of a changed configuration that the gossip thread takes at once, some
-/// milliseconds' work. The rest is for its next turns.
-pub(crate) const CHANGES_PER_TURN: usize = 250;
-
-/// Time that datagrams, reports or commands may take in one turn, each for itself, before
-/// the loop looks at the others: whether this thread or another had the processor,
-/// they waited. (CPU time would be a system call in every turn.)
-pub(crate) const TIME_PER_TURN: Duration = Duration::from_millis(2);
-
-/// While datagrams are left unread timers are looked at no more often: what
-/// would stop them may be among those datagrams.
-pub(crate) const TICK_WHILE_UNREAD: Duration = Duration::from_millis(10);
-
-/// Probe reports that one turn takes before it looks at the sockets again.
-/// The rest waits in the probe threads' queues, coalesced per check.
-pub(crate) const REPORTS_PER_TURN: usize = 4_096;
-
 /// Receive buffer asked of the kernel for the gossip socket, bytes: what a
 /// large POP sends to one member in about a period, all of it answering a roll
 /// call. What does not fit is lost like any datagram; what waited for longer
@@ -84,14 +63,6 @@ pub(crate) const BULK_FRAME_BYTES: usize = 256 << 10;
 /// Bytes that wait to be sent on one bulk stream. A stream that would need
 /// more is closed; 100,000 slots need about 12 MB.
 pub(crate) const BULK_OUTBOUND_BYTES: usize = 256 << 20;
-
-/// From one heartbeat of the table to the next, at the least. Readers call a table
-/// stale after many of them.
-pub(crate) const TABLE_HEARTBEAT: Duration = Duration::from_millis(100);
-
-/// A heartbeat is a store, and the wake-up for it what it costs: until so long after
-/// the last it waits for a turn that has another reason.
-pub(crate) const TABLE_HEARTBEAT_LATEST: Duration = Duration::from_millis(250);
 
 /// How often it is looked at which member holds which configuration.
 pub(crate) const GENERATIONS_LOOK: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use watchfire_core::gate::Sealing;
+use watchfire_host::limits::CHANGES_PER_TURN;
 use watchfire_host::resolve::NameChange;
 use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Crowds, Trust};
@@ -17,7 +18,6 @@ use super::{crowds, restart};
 use crate::config::{AgentConfig, ConfigErrors, OriginSet};
 use crate::files::{HeldFile, How, OwnOrigins};
 use crate::gossip::command::{Command, CommandSender};
-use crate::limits::CHANGES_PER_TURN;
 use crate::names::{Names, NamesView};
 use crate::remote::Asker;
 

@@ -30,7 +30,7 @@ use mio::{Poll, Waker};
 use tokio::sync::{oneshot, watch};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_host::{Host, OriginChange};
+use watchfire_host::{CpuBudget, Host, OriginChange};
 use watchfire_probe::{Prober, Statistics};
 use watchfire_table::Writer;
 use watchfire_wire::NodeId;
@@ -127,6 +127,7 @@ impl Gossip {
                     udp: Datagrams::new(udp),
                     listener,
                     streams: BulkStreams::new(),
+                    cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu()),
                     prober,
                     host,
                     epoch: epoch_sender,

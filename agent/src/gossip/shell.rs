@@ -6,7 +6,7 @@ use mio::Registry;
 use mio::net::TcpListener;
 use tokio::sync::watch;
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_host::Host;
+use watchfire_host::{CpuBudget, Host};
 use watchfire_probe::Prober;
 use watchfire_table::FileHome;
 use watchfire_wire::Time;
@@ -42,6 +42,7 @@ pub(super) struct Shell {
     pub(super) udp: Datagrams,
     pub(super) listener: TcpListener,
     pub(super) streams: BulkStreams,
+    pub(super) cpu: CpuBudget,
     pub(super) prober: Prober,
     pub(super) host: Host<FileHome>,
     pub(super) epoch: watch::Sender<u64>,

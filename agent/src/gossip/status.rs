@@ -92,6 +92,9 @@ pub(crate) struct Status {
     pub(crate) places_used: u64,
     /// Checks that are due and wait for a place.
     pub(crate) places_waiting: u64,
+    /// CPU time of the gossip thread since the start, microseconds.
+    #[serde(default)]
+    pub(crate) gossip_cpu_us: u64,
     /// The driver in use.
     pub(crate) backend: String,
     /// Table file.
@@ -172,6 +175,7 @@ impl Status {
             slots: node.store().len(),
             places_used: stats.slots,
             places_waiting: stats.waiting,
+            gossip_cpu_us: u64::try_from(clock::thread_cpu().as_micros()).unwrap_or(u64::MAX),
             backend: shell.prober.backend().to_string(),
             counters: counters.collect(),
             generations,
@@ -202,6 +206,11 @@ fn counted(shell: &Shell) -> Vec<Counter> {
             "bulk_refused",
             "Bulk streams closed because there were too many.",
             shell.streams.refused,
+        ),
+        Counter::new(
+            "bulk_paced",
+            "Turns after which bulk streams waited, for the gossip thread had no CPU time left.",
+            shell.cpu.paced_turns(),
         ),
         Counter::new(
             "table_writes_failed",

@@ -9,6 +9,10 @@ use crossbeam::channel::Receiver;
 use mio::{Events, Interest, Poll, Registry, Token};
 use watchfire_core::io::{BulkEvent, Input};
 use watchfire_core::limits::LATE;
+use watchfire_host::limits::{
+    DATAGRAMS_PER_TURN, PIECES_PER_LOOK, REPORTS_PER_TURN, TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST,
+    TICK_WHILE_UNREAD, TIME_PER_TURN,
+};
 use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
@@ -19,10 +23,7 @@ use super::command::Command;
 use super::datagrams::Received;
 use super::shell::{Ending, Flow, Shell};
 use crate::clock;
-use crate::limits::{
-    BULK_FRAME_BYTES, DATAGRAMS_PER_TURN, REPORTS_PER_TURN, TABLE_HEARTBEAT,
-    TABLE_HEARTBEAT_LATEST, TICK_WHILE_UNREAD, TIME_PER_TURN,
-};
+use crate::limits::BULK_FRAME_BYTES;
 
 pub(super) const WAKER: Token = Token(0);
 const UDP: Token = Token(1);
@@ -118,18 +119,21 @@ impl Turn {
         let unread = self.udp_unread
             || self.reports_unread
             || self.commands_unread
-            || !self.arrivals.is_empty()
-            || shell.streams.has_unread()
             || shell.streams.has_unaccepted();
         if unread {
             return Duration::ZERO;
         }
+        let streams_at = if self.arrivals.is_empty() && !shell.streams.has_unread() {
+            shell.streams.next_deadline()
+        } else {
+            now
+        };
         let sleep = shell
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
             .min(shell.recorder.due())
-            .min(shell.streams.next_deadline())
+            .min(streams_at.max(shell.cpu.bulk_at()))
             .since(now);
         if self.unflushed {
             return sleep.min(FLUSH_AGAIN);
@@ -153,6 +157,7 @@ impl Turn {
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
             shell.host.heartbeat(clock::now_ns());
+            shell.cpu.charge(now, clock::thread_cpu());
             if shell.streams.has_missed() {
                 shell.accept(registry);
             }
@@ -219,6 +224,10 @@ impl Turn {
             return Ok(());
         }
         let began = clock::now();
+        if began < shell.cpu.bulk_at() {
+            return Ok(());
+        }
+        shell.cpu.note_bulk_turn(began);
         // Until then more waits in the kernel, and slows its sender down.
         if self.arrivals.is_empty() {
             let mut read = Vec::new();
@@ -302,9 +311,6 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// Pieces of work from one look at the clock to the next.
-    const LOOK_EVERY: usize = 8;
-
     fn new() -> Self {
         Self {
             began: clock::now(),
@@ -314,7 +320,7 @@ impl Allowance {
     /// After so many pieces the rest is for the next turn.
     fn is_used_up(&self, pieces: usize) -> bool {
         pieces > 0
-            && pieces.is_multiple_of(Self::LOOK_EVERY)
+            && pieces.is_multiple_of(PIECES_PER_LOOK)
             && clock::now().since(self.began) >= TIME_PER_TURN
     }
 }

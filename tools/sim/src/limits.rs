@@ -127,6 +127,13 @@ pub const PROBERS: usize = 3;
 /// That time, microseconds: in a mass event a slot takes nine rounds through 168 members.
 pub const PROBERS_NOTICE_US: u64 = 2_000_000;
 
+/// However late agents are, a dead origin is Down in every table so long after the first probe
+/// that meets it, microseconds.
+pub const DOWN_BOUND_US: u64 = 10_000_000;
+
+/// That is asked while at most one origin in so many is dead; more may be the uplink's doing.
+pub const FEW_DEAD_DIVISOR: usize = 10;
+
 /// After the end of a load everything is calm at the latest after this,
 /// microseconds.
 pub const CALM_BOUND_US: u64 = 10_000_000;

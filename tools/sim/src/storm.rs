@@ -195,6 +195,8 @@ const SLOW_US: u64 = 5 * SECOND_US;
 const HOG_US: u64 = 20 * SECOND_US;
 /// How many there are.
 pub const HOGS: usize = 100;
+/// While agents are slow or beside busy loops, one origin in so many dies.
+const DYING_DIVISOR: usize = 200;
 /// One way through a slow network.
 const SLOW_DELAY_US: u64 = 30_000;
 /// How long origins are down, pulls lost, or ports used up.
@@ -210,6 +212,9 @@ pub struct StormResult {
     pub calm_since_s: Option<f64>,
     /// When the trial ended, if there was one.
     pub trial_ended_s: Option<f64>,
+    /// From the first probe of an origin that died under load to its Down in every table,
+    /// seconds at most.
+    pub down_within_s: Option<f64>,
     /// Windows of ten seconds.
     pub rows: Vec<Row>,
     /// Bounds that did not hold.
@@ -295,10 +300,13 @@ fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
             *counters.entry(name).or_default() += count;
         }
     }
+    let threads = world.hosts.iter().filter_map(|it| it.gossip.as_ref());
+    counters.insert("bulk_paced", threads.map(|it| it.cpu.paced_turns()).sum());
     let weathered = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),
         trial_ended_s: load.loaded.and_then(|(_, ended)| ended).map(seconds),
+        down_within_s: load.slowest_down_us.map(seconds),
         rows: load.rows.clone(),
         broken: load.broken.clone(),
         violations: world
@@ -362,10 +370,12 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
                 let hosts = hosts.clone();
                 plan.push((at_us, Action::Slow { hosts, times }));
             }
+            kill_few(storm, rng, plan);
         }
         Trial::Hogs => {
             trial(at_us, at_us + HOG_US);
             plan.push((at_us, Action::Hog { for_us: HOG_US }));
+            kill_few(storm, rng, plan);
         }
         Trial::RestartAll => {
             // Fifteen seconds are for the joining.
@@ -419,6 +429,22 @@ fn reload(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
         let give = (checks..2 * checks).collect();
         let when_us = at_us + rng.below(100_000);
         plan.push((when_us, Action::Reload { host, take, give }));
+    }
+}
+
+/// One origin in [`DYING_DIVISOR`] dies as the load begins; every other one of them hangs.
+fn kill_few(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
+    let checks = storm.options.checks;
+    let dying = rng.sample(checks, checks.div_ceil(DYING_DIVISOR));
+    let ways = [OriginHealth::Hanging, OriginHealth::Refusing];
+    for (check, health) in dying.into_iter().zip(ways.into_iter().cycle()) {
+        let (checks, why) = (vec![check as u32], None);
+        let action = Action::Origins {
+            checks,
+            health,
+            why,
+        };
+        plan.push((storm.at_s * SECOND_US, action));
     }
 }
 

@@ -60,3 +60,19 @@ fn a_processor_that_cannot_keep_up_shows() {
     assert!(weathered.calm_since_s.is_none());
     assert!(last.oldest_ms > 100.0, "{last:?}");
 }
+
+#[test]
+fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
+    let paced = |heartbeat_us| {
+        let mut trial = storm(Trial::Reload, Cores::Own);
+        trial.options.checks = 800;
+        trial.cpu.costs.gossip.heartbeat_us = heartbeat_us;
+        (trial.at_s, trial.until_s) = (30, 50);
+        let weathered = run(&trial);
+        assert_eq!(weathered.complaints(), [""; 0]);
+        let mut counters = weathered.counters.into_iter();
+        counters.find_map(|(name, count)| (name == "bulk_paced").then_some(count))
+    };
+    assert_eq!(paced(5.0), Some(0));
+    assert!(paced(18_000.0) > Some(0));
+}

@@ -535,6 +535,11 @@ impl Page {
             "From the suspicion of a member that died to this agent's first word on a check of its.",
             &self.timings.takeover_gap,
         )?;
+        put.count_seconds(
+            "gossip_cpu",
+            "CPU time of the gossip thread. Beyond 5 % of a core bulk streams are slowed.",
+            microseconds(self.status.gossip_cpu_us),
+        )?;
         put.metric(
             "gossip_turn",
             "One turn of the gossip thread: for so long this agent answers nobody.",

@@ -195,6 +195,9 @@ fn show(weathered: &StormResult) {
     if let Some(ended_s) = weathered.trial_ended_s {
         println!("the trial ended: at {ended_s:.1} s");
     }
+    if let Some(within_s) = weathered.down_within_s {
+        println!("dead origins Down in all tables: within {within_s:.1} s of their first probe");
+    }
     for complaint in weathered.complaints() {
         println!("{complaint}");
     }

@@ -109,16 +109,23 @@ impl Played {
 
 /// A table in Markdown.
 fn show(all: &[Played]) {
-    println!("| trial        | storms | not well |      nodes | calm after, at most |");
-    println!("| ------------ | -----: | -------: | ---------: | ------------------: |");
+    println!(
+        "| trial        | storms | not well |      nodes | calm after, at most | Down within |"
+    );
+    println!(
+        "| ------------ | -----: | -------: | ---------: | ------------------: | ----------: |"
+    );
     for trial in Trial::ALL {
         let played = || all.iter().filter(|it| it.storm.scenario == trial);
         let nodes = || played().map(|it| it.storm.options.nodes);
         let (Some(least), Some(most)) = (nodes().min(), nodes().max()) else {
             continue;
         };
+        let downs = played().filter_map(|it| it.result.down_within_s);
+        let down = downs.reduce(f64::max).map(|s| format!("{s:.1} s"));
+        let down = down.unwrap_or_default();
         println!(
-            "| {:<12} | {:>6} | {:>8} | {least:>3} to {most:>3} | {:>17.1} s |",
+            "| {:<12} | {:>6} | {:>8} | {least:>3} to {most:>3} | {:>17.1} s | {down:>11} |",
             trial.as_str(),
             played().count(),
             played().filter(|it| !it.result.is_well()).count(),

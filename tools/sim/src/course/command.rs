@@ -22,9 +22,8 @@ use crate::world::places::host_addr;
 /// Seeds that every node is configured with.
 const JOIN_SEEDS: usize = 3;
 
-/// Changed definitions that a host takes at once: an agent counts 250 names and checks, and
-/// each of these is a name, a new check and an old one.
-const CHANGES_PER_STEP: usize = 83;
+/// Changed definitions that a host takes at once: each is a name, a new check and an old one.
+const CHANGES_PER_STEP: usize = watchfire_host::limits::CHANGES_PER_TURN / 3;
 
 /// Starts a process.
 pub(crate) fn boot(world: &mut World, host: usize) {
@@ -70,7 +69,8 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
     world.load.refill(host);
     if let Some(cpu) = &world.options.cpu {
-        it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us)));
+        let used = world.cpu.used(gossip_of(host));
+        it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us, used)));
         world.wake(gossip_of(host));
     }
     world.wake(probes_of(host));
@@ -135,6 +135,10 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
         ProcessCommand::Checks { add, remove, more } => {
             let each_us = world.cpu.gossip_costs().configure_us;
             world.cpu.spend((add.len() + remove.len()) as f64 * each_us);
+            // Until now the process went by the definitions that these replace.
+            for &check in add.iter().take(remove.len()) {
+                world.oracles.coverage.excuse(check, world.now_us);
+            }
             feed_checks(world, host, &add, &remove, more);
         }
         ProcessCommand::Capacity(capacity) => feed::input(world, host, Input::Capacity(capacity)),

@@ -2,27 +2,25 @@
 
 use std::time::Duration;
 
-use crate::cpu::turn::{Ready, Work};
-use crate::oracle::bounds;
 use watchfire_core::io::Input;
 use watchfire_core::limits::LATE;
+use watchfire_host::limits::{TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST};
+use watchfire_wire::Time;
 
 use crate::course::{command, feed};
 use crate::cpu::gossip_of;
+use crate::cpu::turn::{Ready, Work};
+use crate::oracle::bounds;
 use crate::world::World;
 use crate::world::event::WorldEvent;
 
-/// From one heartbeat of the table to the next in turns that come anyway, and when
-/// one comes for it alone, microseconds: the agent's.
-const HEARTBEAT_US: u64 = 100_000;
-
-const HEARTBEAT_LATEST_US: u64 = 250_000;
+const HEARTBEAT_US: u64 = TABLE_HEARTBEAT.as_micros() as u64;
+const HEARTBEAT_LATEST_US: u64 = TABLE_HEARTBEAT_LATEST.as_micros() as u64;
 
 /// Lets the thread do its next piece of work; whether there was one.
 pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let ready = ready(world, host);
-    let machines = world.cpu.machines.as_ref();
-    let used = machines.map_or(0, |it| it.used(gossip_of(host)));
+    let used = world.cpu.used(gossip_of(host));
     let now_us = world.now_us;
     let Some(gossip) = &mut world.hosts[host].gossip else {
         return false;
@@ -88,6 +86,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             }
         }
         Work::Stream => {
+            gossip.cpu.note_bulk_turn(Time::from_micros(now_us));
             if let Some((conn, frame)) = gossip.streams.pop_front() {
                 let bytes = frame.as_ref().map_or(0, Vec::len);
                 world.cpu.spend(costs.stream_frame_us);
@@ -110,6 +109,8 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
         Work::Tick => feed::input(world, host, Input::Tick),
         Work::Heartbeat => {
             gossip.last_heartbeat_us = now_us;
+            let used = Duration::from_nanos(world.cpu.used(gossip_of(host)));
+            gossip.cpu.charge(Time::from_micros(now_us), used);
             world.cpu.spend(costs.heartbeat_us);
             feed::with(world, host, |agent, now| agent.heartbeat(now));
             watch_prober(world, host);
@@ -125,6 +126,7 @@ fn ready(world: &World, host: usize) -> Ready {
     Ready {
         datagrams: gossip.socket.len(),
         streams: gossip.streams.len(),
+        streams_wait: world.now_us < gossip.cpu.bulk_at().0,
         reports: gossip.reports.len(),
         commands: gossip.commands.len(),
         tick: agent.next_timeout() <= it.clock.local(world.now_us),
@@ -140,7 +142,13 @@ fn sleep(world: &mut World, host: usize) {
         return;
     };
     let node_us = it.clock.when_us(agent.next_timeout());
+    let streams_us = if gossip.streams.is_empty() {
+        u64::MAX
+    } else {
+        gossip.cpu.bulk_at().0
+    };
     let due_us = node_us
+        .min(streams_us)
         .min(gossip.last_heartbeat_us + HEARTBEAT_LATEST_US)
         .max(world.now_us);
     gossip.wanted_us = due_us;

@@ -139,6 +139,9 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
         }
     }
     world.load.probed(host, check);
+    if world.load.loaded.is_some() && !world.origins.health(check).is_good() {
+        world.load.dead_us.entry(check).or_insert(now_us);
+    }
     count_probe(world);
     let interval_us = world.options.interval_us;
     if let Some(watch) = &mut world.oracles.crash

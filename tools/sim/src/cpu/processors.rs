@@ -1,7 +1,7 @@
 //! The processors of a run, and what the thread at work spends.
 
 use super::costs::{GossipCosts, Nanos, ProbeCosts, nanos};
-use super::machine::{Cores, Machines};
+use super::machine::{Cores, Machines, Task};
 use crate::options::{CpuOptions, Options};
 
 /// Where processors are free there are none, and nothing costs anything.
@@ -32,6 +32,11 @@ impl Processors {
     /// Charges the running thread.
     pub(crate) fn spend(&mut self, us: f64) {
         self.spent += nanos(us);
+    }
+
+    /// What a thread has used so far.
+    pub(crate) fn used(&self, task: Task) -> Nanos {
+        self.machines.as_ref().map_or(0, |it| it.used(task))
     }
 
     /// What work of a gossip thread costs.

@@ -1,12 +1,15 @@
 //! The gossip thread of a process, and what waits for it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::costs::Nanos;
 use super::socket::Socket;
 use super::turn::GossipTurn;
 use watchfire_core::io::ConnId;
+use watchfire_host::CpuBudget;
 use watchfire_probe_core::engine::Report;
+use watchfire_wire::Time;
 
 use crate::options::CpuOptions;
 use crate::world::places::Party;
@@ -19,6 +22,8 @@ pub(crate) struct GossipThread {
     pub(crate) reports: VecDeque<Report>,
     pub(crate) commands: VecDeque<ProcessCommand>,
     pub(crate) turn: GossipTurn,
+    /// It goes by the world's clock.
+    pub(crate) cpu: CpuBudget,
     /// The table's last heartbeat.
     pub(crate) last_heartbeat_us: u64,
     /// The oldest datagram that was read, microseconds.
@@ -68,7 +73,8 @@ pub(crate) struct Charged {
 }
 
 impl GossipThread {
-    pub(crate) fn new(options: &CpuOptions, now_us: u64) -> Self {
+    /// Earlier processes of its host have used so much.
+    pub(crate) fn new(options: &CpuOptions, now_us: u64, used: Nanos) -> Self {
         let machine = options.costs.machine;
         Self {
             socket: Socket::new(machine.socket_bytes, machine.datagram_overhead_bytes),
@@ -76,6 +82,7 @@ impl GossipThread {
             reports: VecDeque::new(),
             commands: VecDeque::new(),
             turn: GossipTurn::new(options.order),
+            cpu: CpuBudget::new(Time::from_micros(now_us), Duration::from_nanos(used)),
             last_heartbeat_us: now_us,
             oldest_us: 0,
             slept: true,

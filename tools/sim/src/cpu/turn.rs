@@ -1,19 +1,11 @@
-//! The order and the length of a gossip thread's turn: those of `gossip::turn`
-//! in the agent. Whoever changes them there changes them here, and sees what
-//! that does.
+//! The order of a gossip thread's turn: that of `gossip::turn` in the agent. Whoever changes it
+//! there changes it here, and sees what that does.
 
-/// Datagrams that one turn reads.
-pub const DATAGRAMS: usize = 256;
-/// Probe reports that one turn takes.
-pub const REPORTS: usize = 4_096;
-/// Time that datagrams, reports or commands may take in one turn, each for itself, whoever
-/// had the processor, microseconds.
-pub const TIME_PER_TURN_US: u64 = 2_000;
-/// Pieces of work from one look at that time to the next.
-const LOOK_EVERY: usize = 8;
-/// While datagrams are left unread timers are looked at no more often,
-/// microseconds.
-pub const TICK_WHILE_UNREAD_US: u64 = 10_000;
+use std::time::Duration;
+
+use watchfire_host::limits::{
+    DATAGRAMS_PER_TURN, PIECES_PER_LOOK, REPORTS_PER_TURN, TICK_WHILE_UNREAD, TIME_PER_TURN,
+};
 
 /// What comes first in a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +25,8 @@ pub struct Ready {
     pub datagrams: usize,
     /// Frames and ends of bulk streams.
     pub streams: usize,
+    /// No CPU time is left for them: a turn that has not begun with them leaves them.
+    pub streams_wait: bool,
     /// Reports of the probe threads.
     pub reports: usize,
     /// Commands of the control thread.
@@ -46,8 +40,16 @@ pub struct Ready {
 }
 
 impl Ready {
+    const fn since(&self, then_us: u64) -> Duration {
+        Duration::from_micros(self.now_us - then_us)
+    }
+
+    const fn streams_due(&self) -> usize {
+        if self.streams_wait { 0 } else { self.streams }
+    }
+
     fn is_any(&self) -> bool {
-        self.datagrams + self.streams + self.reports + self.commands > 0
+        self.datagrams + self.streams_due() + self.reports + self.commands > 0
             || self.tick
             || self.heartbeat
     }
@@ -150,7 +152,7 @@ impl GossipTurn {
             Work::Command => ready.commands > 0,
             Work::Heartbeat => ready.heartbeat,
             Work::Tick => {
-                let often = self.ticked_us + TICK_WHILE_UNREAD_US > ready.now_us;
+                let often = ready.since(self.ticked_us) < TICK_WHILE_UNREAD;
                 let unread = ready.datagrams > 0 && self.order == TurnOrder::LivenessFirst;
                 ready.tick && !(unread && often)
             }
@@ -160,14 +162,14 @@ impl GossipTurn {
 
     fn is_used_up(&self, work: Work, ready: Ready) -> bool {
         let looks_every = match work {
-            Work::Datagram | Work::Report => LOOK_EVERY,
-            Work::Command => 1,
+            Work::Datagram | Work::Report => PIECES_PER_LOOK,
+            Work::Stream | Work::Command => 1,
             _ => return false,
         };
         self.order == TurnOrder::LivenessFirst
             && self.done > 0
             && self.done.is_multiple_of(looks_every)
-            && ready.now_us - self.entered_us >= TIME_PER_TURN_US
+            && ready.since(self.entered_us) >= TIME_PER_TURN
     }
 
     fn enter(&mut self, at: usize, work: Work, ready: Ready) {
@@ -175,9 +177,9 @@ impl GossipTurn {
         self.done = 0;
         self.entered_us = ready.now_us;
         self.most = match work {
-            Work::Datagram => DATAGRAMS,
-            Work::Report => REPORTS,
-            Work::Stream => ready.streams,
+            Work::Datagram => DATAGRAMS_PER_TURN,
+            Work::Report => REPORTS_PER_TURN,
+            Work::Stream => ready.streams_due(),
             Work::Command => ready.commands,
             Work::Tick | Work::Heartbeat => 1,
             Work::Look => 0,
@@ -209,7 +211,7 @@ mod tests {
 
     fn full() -> Ready {
         Ready {
-            datagrams: DATAGRAMS + 7,
+            datagrams: DATAGRAMS_PER_TURN + 7,
             reports: 2,
             streams: 1,
             tick: true,
@@ -234,12 +236,25 @@ mod tests {
     }
 
     #[test]
+    fn streams_yield_too() {
+        let ready = Ready {
+            streams: 5,
+            ..Ready::default()
+        };
+        let done = history(TurnOrder::LivenessFirst, ready, 1_000);
+        assert_eq!(
+            done[..4],
+            [Work::Look, Work::Stream, Work::Stream, Work::Look]
+        );
+    }
+
+    #[test]
     fn sockets_first_reads_all_that_it_may_before_it_looks_elsewhere() {
         let done = history(TurnOrder::SocketsFirst, full(), 100);
-        let first = &done[1..=DATAGRAMS];
+        let first = &done[1..=DATAGRAMS_PER_TURN];
         assert!(first.iter().all(|work| *work == Work::Datagram));
         let rest = [Work::Stream, Work::Report, Work::Report, Work::Tick];
-        assert_eq!(done[DATAGRAMS + 1..DATAGRAMS + 5], rest);
+        assert_eq!(done[DATAGRAMS_PER_TURN + 1..DATAGRAMS_PER_TURN + 5], rest);
     }
 
     #[test]

@@ -36,6 +36,10 @@ pub(crate) struct LoadWatch {
     pub(crate) false_downs: u64,
     /// When a probe of each check last left it without a verdict.
     pub(crate) undecided_us: Vec<u64>,
+    /// Checks whose origins are dead, and when the first probe that met them so began.
+    pub(crate) dead_us: std::collections::BTreeMap<u32, u64>,
+    /// The longest that one of few such was seen missing from some table.
+    pub(crate) slowest_down_us: Option<u64>,
     /// Who probed each check first in this window, and who else did.
     first: Vec<u32>,
     second: Vec<bool>,
@@ -185,6 +189,8 @@ impl LoadWatch {
             died: 0,
             false_downs: 0,
             undecided_us: vec![0; options.checks],
+            dead_us: std::collections::BTreeMap::new(),
+            slowest_down_us: None,
             first: vec![0; options.checks],
             second: vec![false; options.checks],
             by_two: 0,

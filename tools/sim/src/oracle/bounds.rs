@@ -2,6 +2,7 @@
 //! origins see, how many nodes probe one check, and how soon all is calm.
 
 use watchfire_core::limits::LATE;
+use watchfire_wire::Verdict;
 
 use crate::clock::SECOND_US;
 use crate::cpu::Cores;
@@ -13,6 +14,7 @@ use crate::world::World;
 pub(crate) fn judge_load(world: &mut World) {
     judge_crowds(world);
     judge_calm(world);
+    judge_downs(world);
     count_components(world);
     note_held_apart(world);
     if world.now_us.is_multiple_of(SECOND_US) {
@@ -190,6 +192,31 @@ fn judge_calm(world: &mut World) {
     }
 }
 
+/// Load is no excuse for showing a dead origin as anything but Down.
+fn judge_downs(world: &mut World) {
+    let dead = &mut world.load.dead_us;
+    dead.retain(|&check, _| !world.origins.health(check).is_good());
+    if dead.len() * limits::FEW_DEAD_DIVISOR > world.options.checks {
+        return;
+    }
+    let is_missed = |check: u32| {
+        world.living().any(|host| {
+            let says = world.hosts[host].table.verdicts[check as usize];
+            says.is_none_or(|says| says.verdict != Verdict::Down)
+        })
+    };
+    let dead = world.load.dead_us.iter();
+    let missed = dead.filter(|&(&check, _)| is_missed(check));
+    let longest_us = missed.map(|(_, met_us)| world.now_us - met_us).max();
+    world.load.slowest_down_us = world.load.slowest_down_us.max(longest_us);
+    let over_s = longest_us
+        .filter(|&us| us >= limits::DOWN_BOUND_US)
+        .map(|us| us as f64 / SECOND_US as f64);
+    world
+        .load
+        .break_bound(world.now_us, "a dead origin's Down", over_s);
+}
+
 fn close_window(world: &mut World) {
     let now = totals(world);
     let last = std::mem::replace(&mut world.load.last, now.clone());
@@ -254,8 +281,8 @@ fn look_into_a_table(world: &World) -> (usize, usize) {
             continue;
         }
         let says = it.table.verdicts[check].map(|says| says.verdict);
-        found.0 += usize::from(says == Some(watchfire_wire::Verdict::Down));
-        found.1 += usize::from(says != Some(watchfire_wire::Verdict::Up));
+        found.0 += usize::from(says == Some(Verdict::Down));
+        found.1 += usize::from(says != Some(Verdict::Up));
     }
     found
 }

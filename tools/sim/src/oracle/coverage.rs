@@ -2,6 +2,7 @@
 //! in every component that can probe it, and by one node at a time.
 
 use crate::action::Phase;
+use crate::cpu::Cores;
 use crate::faults::Fault;
 use crate::limits;
 use crate::options::Options;
@@ -45,8 +46,21 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
         .filter(|&host| world.net.component(host) == component)
         .count();
     let others_each = (world.hosts.len() / here.max(1)) as u64;
-    let takeover_us = takeover_bound_us(&world.options);
+    let takeover_us = if is_forming_in_turns(world) {
+        limits::TAKEOVER_BOUND_ROUGH_US
+    } else {
+        takeover_bound_us(&world.options)
+    };
     world.options.interval_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
+}
+
+/// Processes still start that wait for each other's processors, or the last has not had the time
+/// for its first probes. Each start is an event that moves checks, and they overlap.
+fn is_forming_in_turns(world: &World) -> bool {
+    let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
+    let first_probes_us = world.options.interval_us + limits::TAKEOVER_BOUND_US;
+    let formed_us = world.load.calm.formed_us;
+    is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
 
 /// Exactly one prober per check, long after the last fault. Only a handover
