@@ -226,8 +226,11 @@ pub(crate) const STALL_US: u64 = 50_000;
 
 /// A probe that ran out of time while we ourselves were late is given that
 /// time again, until it has been in flight for this many times its timeout;
-/// then it measured nothing, unless the origin has had its whole timeout.
+/// then it measured nothing.
 pub(crate) const GRACE_FACTOR: u32 = 2;
+
+/// The same where we were late turn after turn, and looked in between.
+pub(crate) const CHRONIC_GRACE_FACTOR: u32 = 3;
 
 /// Networks that `[probe] allow` or `deny` may name. More are refused at load.
 pub const POLICY_NETWORKS: usize = 256;

@@ -6,17 +6,41 @@ pub(super) struct Credit {
     us: u32,
     /// The late turn that was counted last, so that none counts twice.
     turn: u32,
-    /// Stalls since the probe last needed us, through which it only waited: all, and the longest.
-    waited_us: u32,
+    waited: Stalls,
+}
+
+/// Stalls in a row through which a probe only waited. We looked between them, so two at most can
+/// have cost the origin time: one before its request was out, and the last, which may keep its
+/// answer from us.
+#[derive(Clone, Copy, Debug)]
+struct Stalls {
+    last_us: u32,
+    /// Of those before it.
     longest_us: u32,
+    /// All others together.
+    harmless_us: u32,
+}
+
+impl Stalls {
+    const NONE: Self = Self {
+        last_us: 0,
+        longest_us: 0,
+        harmless_us: 0,
+    };
+
+    fn add(&mut self, us: u32) {
+        let shorter_us = self.last_us.min(self.longest_us);
+        self.harmless_us = self.harmless_us.saturating_add(shorter_us);
+        self.longest_us = self.longest_us.max(self.last_us);
+        self.last_us = us;
+    }
 }
 
 impl Credit {
     pub(super) const NONE: Self = Self {
         us: 0,
         turn: 0,
-        waited_us: 0,
-        longest_us: 0,
+        waited: Stalls::NONE,
     };
 
     /// That of the next probe.
@@ -30,7 +54,7 @@ impl Credit {
     /// The probe needed us in this turn, which was late by so much.
     #[inline]
     pub(super) const fn needed(&mut self, turn: u32, late_us: u32) {
-        (self.waited_us, self.longest_us) = (0, 0);
+        self.waited = Stalls::NONE;
         if late_us > 0 && self.turn != turn {
             self.turn = turn;
             self.us = self.us.saturating_add(late_us);
@@ -42,8 +66,7 @@ impl Credit {
         if self.turn != turn {
             self.turn = turn;
             self.us = self.us.saturating_add(late_us);
-            self.waited_us = self.waited_us.saturating_add(late_us);
-            self.longest_us = self.longest_us.max(late_us);
+            self.waited.add(late_us);
         }
     }
 
@@ -52,9 +75,13 @@ impl Credit {
         self.us
     }
 
-    /// How much of that the origin can have lost. What one stall of the whole host kept from the
-    /// kernel is there when we look after the next, so of many in a row one counts.
+    /// How much of that the origin can have lost.
     pub(super) const fn lost_us(self) -> u32 {
-        self.us - (self.waited_us - self.longest_us)
+        self.us.saturating_sub(self.waited.harmless_us)
+    }
+
+    /// It was not one stall or two: we are late turn after turn.
+    pub(super) const fn is_chronic(self) -> bool {
+        self.waited.harmless_us > 0
     }
 }

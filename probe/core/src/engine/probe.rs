@@ -14,7 +14,7 @@ use super::news::ReportQueue;
 use super::sessions::Sessions;
 use crate::errno::{Blame, Syscall};
 use crate::kind::{AnyExchange, Kind, Next, Transport};
-use crate::limits::{DATAGRAMS, GRACE_FACTOR, TRACED_HEARD_BYTES};
+use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR, TRACED_HEARD_BYTES};
 use crate::outcome::{Outcome, Phases};
 use crate::stream::tls::{Fed, Session, Side};
 use crate::tape::{self, Recorder};
@@ -334,19 +334,20 @@ impl Probe<'_> {
 
     /// Its time is up. What we spent looking elsewhere is given back to
     /// the origin first, within bounds; a probe that has still not ended when
-    /// they are used up measured nothing, unless the origin had its whole timeout all the
-    /// same: a thread that is late in every turn must still find one that hangs. This turn's own lateness excuses
-    /// nothing here, short of a stall: whatever had come was told before.
+    /// they are used up measured nothing. But a thread that is late in every turn must
+    /// still find an origin that hangs: it goes on to give back what that can have lost.
+    /// This turn's own lateness excuses nothing here, short of a stall: whatever had come
+    /// was told before.
     pub(super) fn time_is_up(&mut self) -> TimeUp {
         let flight = &*self.flight;
         let timeout = self.entry.spec.timeout;
         let timeout_us = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         let elapsed_us = flight.elapsed_us(self.now);
-        let has_grace = elapsed_us < timeout_us.saturating_mul(GRACE_FACTOR);
-        let excused_us = if has_grace {
-            flight.credit.us()
+        let is_within = |factor| elapsed_us < timeout_us.saturating_mul(factor);
+        let (excused_us, factor) = if flight.credit.is_chronic() && !is_within(GRACE_FACTOR) {
+            (flight.credit.lost_us(), CHRONIC_GRACE_FACTOR)
         } else {
-            flight.credit.lost_us()
+            (flight.credit.us(), GRACE_FACTOR)
         };
         if elapsed_us.saturating_sub(excused_us) >= timeout_us {
             if flight.socket_mode.is_datagram() {
@@ -357,9 +358,9 @@ impl Probe<'_> {
                 let timeout = Outcome::Fail(self.step().timeout());
                 TimeUp::Ended(self.broke_off().unwrap_or(timeout))
             }
-        } else if has_grace {
+        } else if is_within(factor) {
             let again = flight.started + timeout + Duration::from_micros(u64::from(excused_us));
-            let last = flight.started + timeout * GRACE_FACTOR;
+            let last = flight.started + timeout * factor;
             TimeUp::NotYet(again.min(last))
         } else {
             TimeUp::Ended(Outcome::NotMeasured(Unmeasured::Late))

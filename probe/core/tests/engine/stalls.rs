@@ -154,7 +154,7 @@ fn a_busy_thread_still_finds_an_origin_that_hangs() {
     assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
 }
 
-/// One stall may have kept an answer from us; six in a row, between which we looked, cannot.
+/// One stall may have kept a request back and the last an answer; those between cannot.
 #[test]
 fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
     // Stalls, and the failed and unmeasured probes after them.
@@ -163,6 +163,11 @@ fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
         (&[150; 7], (1, 0)),
         (&[150, 900], (0, 1)),
         (&[450, 300, 300], (0, 1)),
+        (&[50, 450, 100, 450], (0, 0)),
+        (&[50, 450, 100, 450, 450], (1, 0)),
+        (&[250; 4], (0, 0)),
+        (&[250; 5], (1, 0)),
+        (&[400; 4], (0, 1)),
     ] {
         let mut world = World::new(16);
         world.net = Net::Hangs;
