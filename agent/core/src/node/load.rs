@@ -60,6 +60,15 @@ impl LoadMeter {
         }
     }
 
+    /// Since when it knows that; now if it keeps up.
+    pub(super) fn late_since(&self, now: Time) -> Time {
+        if self.is_late(now) {
+            self.late_since
+        } else {
+            now
+        }
+    }
+
     /// 0: on time; 1: late; 2: late for [`LATE_LONG`] or longer.
     pub(super) fn level(&self, now: Time) -> u32 {
         if !self.is_late(now) {
@@ -93,5 +102,13 @@ mod tests {
         assert!(!load.is_late(at(20) + LATE_HOLD));
         assert!(load.note(at(20) + LATE_HOLD, LATE));
         assert_eq!(load.episodes(), 2);
+    }
+
+    #[test]
+    fn after_a_stall_it_is_behind_for_long_and_late_from_now_on() {
+        let (mut load, now) = (LoadMeter::default(), Time::from_millis(5_000));
+        load.note(now, Duration::from_secs(3));
+        assert_eq!(load.behind_since(now), Time::from_millis(2_000));
+        assert_eq!(load.late_since(now), now);
     }
 }

@@ -254,6 +254,7 @@ impl Node {
             load: Load {
                 late: self.load.is_late(now),
                 behind_since: self.load.behind_since(now),
+                late_since: self.load.late_since(now),
             },
             config: &self.config.ownership,
             store: self.replicator.store_mut(),

@@ -83,7 +83,7 @@ pub(super) struct Probing {
     /// A second opinion has confirmed the Down that is measured now, with so
     /// many agreeing and dissenting.
     pub(super) confirmed: Option<(u8, u8)>,
-    /// When the lateness began for which a Down is held back.
+    /// When the lateness was noticed for which a Down is held back.
     pub(super) held_since: Option<Time>,
     /// Until then a Down is held because the path loses packets.
     pub(super) waits_until: Option<Time>,

@@ -86,7 +86,8 @@ pub struct OwnershipConfig {
     pub common_trouble: Duration,
     /// A late node looks again after this whether it still is.
     pub late_retry: Duration,
-    /// For so long after it fell behind a node holds Downs back: until a moment's lateness is over.
+    /// For so long after it finds itself late a node holds Downs back: a moment's lateness is over
+    /// by then.
     pub late_hold: Duration,
     /// A node that has been late for this long gives checks away.
     pub late_long: Duration,

@@ -40,6 +40,8 @@ pub struct Load {
     pub late: bool,
     /// Since when it has not kept up, or now.
     pub behind_since: Time,
+    /// Since when it knows that, or now.
+    pub late_since: Time,
 }
 
 impl Ctx<'_> {

@@ -353,7 +353,7 @@ impl Reconciler<'_, '_> {
         if !self.ctx.load.late || is_certain {
             return false;
         }
-        let late_since = since.unwrap_or(self.ctx.load.behind_since);
+        let late_since = since.unwrap_or(self.ctx.load.late_since);
         probing.held_since = Some(late_since);
         let holds = self.ctx.now.since(late_since) < self.ctx.config.late_hold;
         self.ctx.counters.downs_held += u64::from(holds && since.is_none());

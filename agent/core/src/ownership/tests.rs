@@ -95,6 +95,7 @@ impl Bench {
             load: Load {
                 late: self.late_since.is_some(),
                 behind_since: self.late_since.unwrap_or(self.now),
+                late_since: self.late_since.unwrap_or(self.now),
             },
             config: &self.config,
             store: &mut self.store,
