@@ -123,22 +123,27 @@ impl Turn {
         if unread {
             return Duration::ZERO;
         }
-        let streams_at = if self.arrivals.is_empty() && !shell.streams.has_unread() {
-            shell.streams.next_deadline()
-        } else {
-            now
-        };
         let sleep = shell
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
             .min(shell.recorder.due())
-            .min(streams_at.max(shell.cpu.bulk_at()))
+            .min(self.streams_at(shell))
             .since(now);
         if self.unflushed {
             return sleep.min(FLUSH_AGAIN);
         }
         sleep
+    }
+
+    /// When streams have something to be seen to, and may be.
+    fn streams_at(&self, shell: &Shell) -> Time {
+        let due = if self.arrivals.is_empty() && !shell.streams.has_unread() {
+            shell.streams.next_deadline()
+        } else {
+            Time::ZERO
+        };
+        due.max(shell.cpu.bulk_at())
     }
 
     /// What keeps members alive first: datagrams, acks among them, and timers;
@@ -224,7 +229,7 @@ impl Turn {
             return Ok(());
         }
         let began = clock::now();
-        if began < shell.cpu.bulk_at() {
+        if began < self.streams_at(shell) {
             return Ok(());
         }
         shell.cpu.note_bulk_turn(began);
