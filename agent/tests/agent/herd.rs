@@ -1,68 +1,65 @@
 //! Whatever makes an agent begin with all its checks at once, the origins see them spread
 //! over the interval.
 
-use std::thread::sleep;
 use std::time::Duration;
 
 use crate::support::nginx::{Nginx, Request, wall_s};
-use crate::support::{Pop, origins_toml};
+use crate::support::{Agent, Pop, origins_toml};
 use watchfire_table::TableVerdict::Up;
 
+const PATIENCE: Duration = Duration::from_secs(60);
 const ORIGINS: u32 = 1_000;
-const INTERVAL: Duration = Duration::from_secs(5);
-const CALM_PER_S: usize = 200;
 
 fn origins(port: u16, timeout: &str) -> String {
-    let times = format!(
-        "interval = \"{}s\"\ntimeout = \"{timeout}\"",
-        INTERVAL.as_secs()
-    );
+    let times = format!("interval = \"5s\"\ntimeout = \"{timeout}\"");
     origins_toml(0..ORIGINS, port).replace("interval = \"1s\"", &times)
 }
 
-/// Waits until each origin has been probed since then; gives the most probes of any second.
-fn fullest_second(nginx: &Nginx, from_s: f64) -> usize {
-    loop {
-        sleep(Duration::from_millis(500));
+/// Waits until the agent has probed so many origins since then. A second has a fifth or a quarter
+/// of their first probes, more after a pause of the machine, and nearly all of a herd.
+fn assert_spread(nginx: &Nginx, agent: &Agent, what: &str, from_s: f64, origins: u32) {
+    let is_its = |probe: &&Request| probe.at_s >= from_s && probe.who.contains(&agent.name);
+    let mut firsts_s = Vec::new();
+    agent.wait(what, PATIENCE, || {
+        std::thread::sleep(Duration::from_millis(300));
         let log = nginx.log(0..ORIGINS);
-        let is_probed = |probes: &Vec<_>| probes.iter().any(|it: &Request| it.at_s >= from_s);
-        if log.values().all(is_probed) {
-            let all = log.values().flatten().map(|it| it.at_s);
-            let mut times: Vec<f64> = all.filter(|&at_s| at_s >= from_s).collect();
-            times.sort_by(f64::total_cmp);
-            let within = |(n, at_s)| times[n..].partition_point(|later| later - at_s < 1.0);
-            return times.iter().enumerate().map(within).max().unwrap();
-        }
-        assert!(wall_s() < from_s + 60.0, "some origin is not probed");
-    }
+        let firsts = log.values().filter_map(|all| all.iter().find(is_its));
+        firsts_s = firsts.map(|probe| probe.at_s).collect();
+        firsts_s.len() >= origins as usize
+    });
+    firsts_s.sort_by(f64::total_cmp);
+    let within = |(n, at_s)| firsts_s[n..].partition_point(|later| later - at_s < 1.0);
+    let fullest = firsts_s.iter().enumerate().map(within).max().unwrap();
+    let all = firsts_s.len();
+    assert!(fullest * 3 < all * 2, "{what}: {fullest} of {all} in 1 s");
 }
 
 #[test]
 fn a_start_a_reload_and_an_undrain_are_no_herd() {
     let Some(nginx) = Nginx::start() else { return };
-    let mut pop = Pop::new(1);
-    pop.agents[0].write_origins(&origins(nginx.port, "900ms"));
+    let mut pop = Pop::new(2);
+    let [first, second] = &mut pop.agents[..] else {
+        unreachable!("there are two")
+    };
+    first.write_origins(&origins(nginx.port, "900ms"));
     let from_s = wall_s();
-    pop.agents[0].start();
-    pop.wait_for(Up, ORIGINS as usize, Duration::from_secs(60));
-    // An origin without a verdict gets its second probe after the fast interval.
-    let start = fullest_second(&nginx, from_s);
-    assert!(start < 3 * CALM_PER_S, "{start} in a second of the start");
+    first.start();
+    assert_spread(&nginx, first, "start", from_s, ORIGINS);
+    first.wait("all Up", PATIENCE, || first.count(Up) == ORIGINS as usize);
 
-    let agent = &pop.agents[0];
-    agent.write_origins(&origins(nginx.port, "800ms"));
-    agent.reload();
-    let reload = fullest_second(&nginx, wall_s());
-    assert!(reload < 2 * CALM_PER_S, "{reload} in a second of a reload");
-
-    assert!(agent.ask(&["drain"]).status.success());
-    sleep(INTERVAL);
+    let changed = origins(nginx.port, "800ms");
     let from_s = wall_s();
-    assert!(agent.ask(&["undrain"]).status.success());
-    let undrain = fullest_second(&nginx, from_s);
-    assert!(
-        undrain < 2 * CALM_PER_S,
-        "{undrain} in a second of an undrain"
-    );
-    println!("fullest seconds: {start}, {reload}, {undrain}");
+    first.write_origins(&changed);
+    first.reload();
+    assert_spread(&nginx, first, "reload", from_s, ORIGINS);
+
+    // One that is alone probes on though it drains.
+    second.write_origins(&changed);
+    second.start();
+    second.wait("all Up", PATIENCE, || second.count(Up) == ORIGINS as usize);
+    assert!(first.ask(&["drain"]).status.success());
+    first.wait("drained", PATIENCE, || first.status()["checks_probed"] == 0);
+    let from_s = wall_s();
+    assert!(first.ask(&["undrain"]).status.success());
+    assert_spread(&nginx, first, "undrain", from_s, ORIGINS * 2 / 5);
 }
