@@ -187,9 +187,6 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
         let agent = WITNESSES + lab.below(agents.saturating_sub(WITNESSES));
         Pick::Range(agent, agent)
     };
-    let seconds = |lab: &mut Lab, most: usize| {
-        Length(Duration::from_millis(500 + lab.below(most * 1_000) as u64))
-    };
     let start = Act::Start {
         agents: Pick::All,
         apart: None,
@@ -253,18 +250,23 @@ fn draw(lab: &mut Lab) -> Vec<Act> {
             };
             vec![limit(1.0), sleep(length), limit(100.0)]
         }
-        _ => {
-            let (loops, length) = (2 + lab.below(20), seconds(lab, 8));
-            vec![Act::Busy {
-                loops,
-                length,
-                flip: None,
-            }]
-        }
+        _ => vec![busy(lab)],
     }
 }
 
 /// Up to a quarter of the origins fail in some way, and recover.
+fn seconds(lab: &mut Lab, most: usize) -> Length {
+    Length(Duration::from_millis(500 + lab.below(most * 1_000) as u64))
+}
+
+fn busy(lab: &mut Lab) -> Act {
+    Act::Busy {
+        loops: 2 + lab.below(20),
+        length: seconds(lab, 8),
+        flip: None,
+    }
+}
+
 fn flip(lab: &mut Lab) -> Flip {
     let checks = lab.scenario.pop.checks;
     Flip {

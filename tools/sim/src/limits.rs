@@ -127,8 +127,8 @@ pub const PROBERS: usize = 3;
 /// That time, microseconds: in a mass event a slot takes nine rounds through 168 members.
 pub const PROBERS_NOTICE_US: u64 = 2_000_000;
 
-/// However late agents are, a dead origin is Down in every table so long after the first probe
-/// that meets it, microseconds.
+/// However late agents are, a dead origin is called Down so long after the first probe that meets
+/// it, microseconds; from there [`SPREAD_BOUND_US`] holds.
 pub const DOWN_BOUND_US: u64 = 10_000_000;
 
 /// That is asked while at most one origin in so many is dead; more may be the uplink's doing.

@@ -199,19 +199,21 @@ fn judge_downs(world: &mut World) {
     if dead.len() * limits::FEW_DEAD_DIVISOR > world.options.checks {
         return;
     }
-    let is_missed = |check: u32| {
-        world.living().any(|host| {
+    let mut over_us = None;
+    for (&check, met_us) in &world.load.dead_us {
+        let is_down = |host: usize| {
             let says = world.hosts[host].table.verdicts[check as usize];
-            says.is_none_or(|says| says.verdict != Verdict::Down)
-        })
-    };
-    let dead = world.load.dead_us.iter();
-    let missed = dead.filter(|&(&check, _)| is_missed(check));
-    let longest_us = missed.map(|(_, met_us)| world.now_us - met_us).max();
-    world.load.slowest_down_us = world.load.slowest_down_us.max(longest_us);
-    let over_s = longest_us
-        .filter(|&us| us >= limits::DOWN_BOUND_US)
-        .map(|us| us as f64 / SECOND_US as f64);
+            says.is_some_and(|says| says.verdict == Verdict::Down)
+        };
+        if world.living().all(is_down) {
+            continue;
+        }
+        let spread_us = u64::from(world.living().any(is_down)) * limits::SPREAD_BOUND_US;
+        let long_us = Some(world.now_us - met_us);
+        world.load.slowest_down_us = world.load.slowest_down_us.max(long_us);
+        over_us = over_us.max(long_us.filter(|&us| us >= limits::DOWN_BOUND_US + spread_us));
+    }
+    let over_s = over_us.map(|us| us as f64 / SECOND_US as f64);
     world
         .load
         .break_bound(world.now_us, "a dead origin's Down", over_s);
