@@ -117,9 +117,12 @@ fn no_manner_of_probe_inherits_from_another() {
                 assert_eq!(bench.ask(before).0, Outcome::Pass, "{backend}: {before:?}");
                 assert_eq!(bench.ask(spec).0, Outcome::Pass, "{backend}: {spec:?}");
                 bench.settle();
-                let seen = ends.recv_timeout(Duration::from_secs(5)).unwrap();
-                let seen = [seen].into_iter().chain(ends.try_iter()).last().unwrap();
-                assert_eq!(seen, end, "{backend}: after {before:?}");
+                // The server tells of every connection in turn, and in its own time.
+                let next_end = || ends.recv_timeout(Duration::from_secs(5)).unwrap();
+                if before.target == spec.target {
+                    next_end();
+                }
+                assert_eq!(next_end(), end, "{backend}: after {before:?}");
             }
         }
         drop(bench);
