@@ -5,13 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use watchfire_probe::CheckDraft;
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
+use watchfire_testkit::free_addrs;
 
 /// A server that rustls cannot speak with.
 pub(crate) const BROAD: &str = "-tls1_2 -cipher ECDHE-RSA-AES128-SHA";
@@ -29,7 +29,7 @@ impl Server {
     /// Speaks TLS 1.2, and asks each client for another handshake once it has its request.
     /// Only the second client is answered after that.
     pub(crate) fn asking_anew(dir: &Path, of: &str) -> Self {
-        let addr = free_port();
+        let addr = free_addrs(1)[0];
         let mut child = Command::new("openssl")
             .args(["s_server", "-tls1_2", "-accept"])
             .arg(addr.port().to_string())
@@ -65,7 +65,7 @@ impl Server {
     }
 
     pub(crate) fn start_with(dir: &Path, cert: &str, key: &str, arguments: &str) -> Self {
-        let addr = free_port();
+        let addr = free_addrs(1)[0];
         let child = Command::new("openssl")
             .args(["s_server", "-www", "-quiet", "-accept"])
             .arg(addr.port().to_string())
@@ -101,17 +101,6 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// A port that nobody is given until the server has it: the kernel gives others away, to
-/// clients and to whoever asks for any.
-fn free_port() -> SocketAddr {
-    static NEXT: AtomicU16 = AtomicU16::new(21_000);
-    let next = || SocketAddr::from(([127, 0, 0, 1], NEXT.fetch_add(1, Ordering::Relaxed)));
-    let mut all = std::iter::repeat_with(next);
-    // Not by binding it: a program that another test starts just then would hold it for a moment.
-    let free = all.find(|addr| TcpStream::connect(addr).is_err());
-    free.expect("there is no end of them")
 }
 
 fn await_port(addr: SocketAddr, what: &str) {

@@ -4,7 +4,7 @@
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -38,9 +38,7 @@ pub(crate) fn start(program: &str, line: &str) -> Option<Server> {
     let home = tempfile::tempdir().expect("a folder");
     // Servers that drop root's rights must get there too.
     let _ = Command::new("chmod").arg("777").arg(home.path()).status();
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let addr = free.local_addr().expect("an address");
-    drop(free);
+    let addr = watchfire_testkit::free_addrs(1)[0];
     let line = line
         .replace("HOME", &home.path().display().to_string())
         .replace("PORT", &addr.port().to_string())

@@ -1,22 +1,36 @@
-//! Ports for programs that must be told where to listen. They were free a moment ago; nothing
-//! keeps them so.
+//! Ports for programs that must be told where to listen.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Below those that the kernel gives to clients and to whoever asks for any: one of those could
+/// be taken before the program has it.
+const PORTS: Range<u32> = 20_000..32_000;
+
+/// Processes that run beside each other begin so far apart.
+const PORTS_PER_PROCESS: u32 = 997;
 
 /// So many different TCP addresses on 127.0.0.1. Panics if the host has none left.
 #[must_use]
 pub fn free_addrs(count: usize) -> Vec<SocketAddr> {
-    // All are held at once, or the kernel could name one twice.
-    let held: Vec<_> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
-        .collect();
-    held.iter()
-        .map(|socket| socket.local_addr().expect("it is bound"))
-        .collect()
+    (0..count).map(|_| localhost(free_port())).collect()
 }
 
 /// The port of one such address.
 #[must_use]
 pub fn free_port() -> u16 {
-    free_addrs(1)[0].port()
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    let first = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
+    let next = |_| {
+        let place = first.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
+        u16::try_from(PORTS.start + place % (PORTS.end - PORTS.start)).expect("a port")
+    };
+    // Not by binding it: a program that another test starts just then would hold it for a moment.
+    let is_free = |port: &u16| TcpStream::connect(localhost(*port)).is_err();
+    PORTS.map(next).find(is_free).expect("a free port")
+}
+
+fn localhost(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
 }
