@@ -6,7 +6,7 @@ mod common;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use common::{Bench, backends, options};
+use common::{Bench, UNHURRIED, backends, options};
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
@@ -41,17 +41,18 @@ fn expected(fault: OriginFault) -> Outcome {
 
 fn http(addr: SocketAddr) -> CheckDraft {
     CheckDraft {
-        timeout: Duration::from_millis(250),
+        timeout: UNHURRIED,
         ..CheckDraft::http(addr, "/health")
     }
 }
 
-/// The farm's examples, with a body that no check reads to its end.
+/// The farm's examples, with a body that no check reads to its end and a wait that none bears.
 fn faults() -> Vec<OriginFault> {
     OriginFault::EXAMPLES
         .iter()
         .map(|&fault| match fault {
             OriginFault::BigBody(_) => OriginFault::BigBody(3 << 20),
+            OriginFault::SlowFirstByte(_) => OriginFault::SlowFirstByte(5_000),
             other => other,
         })
         .collect()

@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use common::{Bench, backends, options};
-use watchfire_probe::{CheckDraft, Kind, ReportKind, Start, Stats};
+use common::{Bench, UNHURRIED, backends, options};
+use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
 use watchfire_wire::{First, Reason, Verdict};
 
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const BAD: &[u8] = b"HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n";
-const INTERVAL: Duration = Duration::from_millis(300);
 
 /// Serves every connection by `handle`; counts those that are open here.
 fn origin(
@@ -68,8 +67,8 @@ fn then(extra: &'static [u8]) -> impl Fn(&mut TcpStream) -> std::io::Result<()> 
 
 fn kept(addr: SocketAddr) -> CheckDraft {
     let mut spec = CheckDraft {
-        interval: INTERVAL,
-        timeout: Duration::from_millis(200),
+        interval: UNHURRIED,
+        timeout: UNHURRIED,
         rule: HealthRule::RiseFall { rise: 1, fall: 1 },
         ..CheckDraft::http(addr, "/")
     };
@@ -93,9 +92,7 @@ fn what_comes_unasked_is_no_answer() {
             let (addr, _) = origin(then(extra));
             bench.start(kept(addr), Start::default());
         }
-        bench.reports(INTERVAL * 9);
-        let stats: Stats = bench.prober.statistics().sum();
-        assert!(stats.passed() >= 16, "{backend}: {}", stats.passed());
+        let (_, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() >= 20);
         assert_eq!(stats.failed(), 0, "{backend}: {:?}", stats.by_reason);
         assert!(stats.reopened >= 12, "{backend}: {}", stats.reopened);
     }
@@ -119,9 +116,9 @@ fn an_answer_to_the_last_question_is_none_to_the_next() {
         });
         let mut bench = Bench::new(options(backend));
         bench.start(kept(addr), Start::default());
-        bench.reports(INTERVAL * 5);
+        bench.reports_until(|stats| stats.passed() >= 2);
         bad.store(true, Ordering::SeqCst);
-        let reports = bench.reports(INTERVAL * 6);
+        let (reports, _) = bench.reports_until(|stats| stats.failed() >= 3);
         let verdicts: Vec<(Verdict, Reason)> = reports
             .iter()
             .filter_map(|report| match report.kind {

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use common::{Bench, backends, check_of, options};
+use common::{Bench, UNHURRIED, backends, check_of, options};
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Options, Outcome};
 use watchfire_probe_core::keys::KeyValue;
@@ -35,7 +35,7 @@ fn a_socket_used_again_tells_each_origin_as_it_is() {
         ..CheckDraft::tcp(target)
     };
     let http = |target: SocketAddr| CheckDraft {
-        timeout: Duration::from_millis(120),
+        timeout: UNHURRIED,
         ..CheckDraft::http(target, "/")
     };
     let mut rounds = vec![

@@ -109,17 +109,20 @@ fn postgresql() {
     passes_at("postgresql", &server);
     passes_at("postgresql-login", &server);
     // All sessions are somebody's.
-    let taken: Vec<TcpStream> = (0..4)
-        .map(|_| {
-            let mut session = TcpStream::connect(server.addr).expect("a connection");
-            let login = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
-            session.write_all(login).expect("a login");
-            let mut answer = [0];
-            session.read_exact(&mut answer).expect("an answer");
-            assert_eq!(answer, *b"R");
-            session
-        })
-        .collect();
+    let mut taken = Vec::new();
+    let until = Instant::now() + Duration::from_secs(30);
+    while taken.len() < 4 {
+        // The last probe's may not have ended yet.
+        assert!(Instant::now() < until, "only {} sessions", taken.len());
+        let mut session = TcpStream::connect(server.addr).expect("a connection");
+        let login = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
+        session.write_all(login).expect("a login");
+        let mut answer = [0];
+        session.read_exact(&mut answer).expect("an answer");
+        if answer == *b"R" {
+            taken.push(session);
+        }
+    }
     for backend in backends() {
         let (outcome, _) = Bench::new(options(backend)).ask(&login);
         assert!(

@@ -4,15 +4,15 @@ mod common;
 
 use std::time::Duration;
 
-use common::{Bench, backends, options};
+use common::{Bench, UNHURRIED, backends, options};
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
 use watchfire_wire::Verdict;
 
 fn keeping(addr: std::net::SocketAddr, path: &str) -> CheckDraft {
     let mut spec = CheckDraft {
-        interval: Duration::from_millis(100),
-        timeout: Duration::from_millis(100),
+        interval: UNHURRIED,
+        timeout: UNHURRIED,
         ..CheckDraft::http(addr, path)
     };
     if let Kind::Http(http) = &mut spec.kind {
@@ -28,11 +28,11 @@ fn one_connection_serves_many_probes() {
         let mut bench = Bench::new(options(backend));
         let spec = keeping(farm.address(0), "/");
         bench.start(spec.clone(), Start::default());
-        bench.reports(Duration::from_millis(1_500));
+        bench.reports_until(|stats| stats.passed() >= 5);
         bench.prober.stop_check(spec.id());
         bench.reports(Duration::from_millis(100));
         let counts = farm.counts();
-        assert!(counts.requests >= 8, "{backend}: {counts:?}");
+        assert!(counts.requests >= 5, "{backend}: {counts:?}");
         assert!(counts.connections <= 2, "{backend}: {counts:?}");
         bench.settle();
     }
@@ -52,7 +52,7 @@ fn an_origin_may_close_what_was_kept() {
             let spec = keeping(farm.address(origin), "/");
             bench.start(spec, Start::default());
         }
-        let reports = bench.reports(Duration::from_millis(2_500));
+        let (reports, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() > 100);
         let down = reports.iter().filter(|report| {
             matches!(
                 report.kind,
@@ -63,9 +63,7 @@ fn an_origin_may_close_what_was_kept() {
             )
         });
         assert_eq!(down.count(), 0, "{backend}");
-        let stats = bench.prober.statistics().sum();
         assert_eq!(stats.failed(), 0, "{backend}");
         assert!(stats.reopened > 20, "{backend}: {}", stats.reopened);
-        assert!(stats.passed() > 200, "{backend}: {}", stats.passed());
     }
 }

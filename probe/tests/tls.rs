@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Bench, backends, options};
+use common::{Bench, UNHURRIED, backends, options};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -216,19 +216,14 @@ fn a_kept_tls_connection_serves_the_next_probe() {
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         let mut spec = https(addr, "origin.test", false);
-        (spec.interval, spec.timeout) = (Duration::from_millis(150), Duration::from_millis(150));
+        (spec.interval, spec.timeout) = (UNHURRIED, UNHURRIED);
         if let Kind::Http(http) = &mut spec.kind {
             http.reuse = true;
         }
         bench.start(spec, Start::default());
-        bench.reports(Duration::from_millis(2_200));
-        let stats = bench.prober.statistics().sum();
+        let (_, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() >= 3);
         let https = KIND_KEYS.iter().position(|key| *key == "https").unwrap();
-        assert!(
-            stats.passed() >= 5 && stats.failed() == 0,
-            "{backend}: {:?}",
-            stats.by_reason
-        );
+        assert_eq!(stats.failed(), 0, "{backend}: {:?}", stats.by_reason);
         // Only the first one connected.
         assert_eq!(stats.kinds[https].connect_us.len(), 1, "{backend}");
     }

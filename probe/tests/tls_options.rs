@@ -139,6 +139,8 @@ fn nginx_that_wants_to_know_who_asks_is_told() {
             let refused = Outcome::Fail(Reason::BadStatus);
             assert_eq!(ask(client("one")), refused, "{backend}, {library}");
             assert_eq!(ask(vec![ca()]), refused, "{backend}, {library}");
+            // Or the next backend would take these two lines for its own.
+            nginx.log_beyond(place, before + 2);
         }
     }
 }

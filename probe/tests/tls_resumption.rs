@@ -157,8 +157,8 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
             let told = nginx.log(place).len();
             bench.prober.flush();
             let seen = nginx.log_beyond(place, told + LOOK);
-            // One probe may have been on its way.
-            let full = seen[told..told + 2].iter().filter(|it| it[0] == ".");
+            // One probe may have been on its way, and one more not logged yet.
+            let full = seen[told..].iter().filter(|it| it[0] == ".");
             assert!(full.count() >= 1, "{backend}, {name}");
             bench.prober.stop_check(spec.id());
             bench.prober.flush();

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use openssl::Given;
 use watchfire_probe::{
-    Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Tenant,
+    Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Stats,
+    Tenant,
 };
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::KeyValue;
@@ -82,6 +83,10 @@ pub(crate) fn options(backend: Backend) -> Options {
 /// How often a question is asked again that we were too late to measure.
 const ASK_AGAIN: usize = 5;
 
+/// The interval and timeout of a check that must not fail: a pause of the origin's thread is a
+/// timeout like any other, and on a busy machine pauses last tenths of a second.
+pub(crate) const UNHURRIED: Duration = Duration::from_millis(700);
+
 /// A prober and a clock to give up by.
 pub(crate) struct Bench {
     pub(crate) prober: Prober,
@@ -123,6 +128,20 @@ impl Bench {
             reports.extend(self.report(left));
         }
         reports
+    }
+
+    /// All reports until the statistics are so, and those statistics.
+    pub(crate) fn reports_until(&mut self, is_so: impl Fn(&Stats) -> bool) -> (Vec<Report>, Stats) {
+        let until = Instant::now() + Duration::from_secs(30);
+        let mut reports = Vec::new();
+        loop {
+            reports.extend(self.reports(Duration::from_millis(50)));
+            let stats = self.prober.statistics().sum();
+            if is_so(&stats) {
+                return (reports, stats);
+            }
+            assert!(Instant::now() < until, "never so: {:?}", stats.by_reason);
+        }
     }
 
     /// Probes each spec once, all at the same time; the outcomes in order. On

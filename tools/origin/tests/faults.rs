@@ -204,6 +204,10 @@ fn hang_reads_and_never_answers() {
     for farm in farms(OriginFault::Hang) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
         client.write_all(REQUEST).unwrap();
+        let began = Instant::now();
+        while farm.counts().requests < 2 && began.elapsed() < PATIENCE {
+            std::thread::sleep(Duration::from_millis(5));
+        }
         client
             .set_read_timeout(Some(Duration::from_millis(200)))
             .unwrap();
