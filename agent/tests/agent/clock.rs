@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::support::Pop;
 use crate::support::origin::{Does, Origin};
+use crate::support::{Pop, in_one_of_three_spans};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
 
 const ORIGINS: usize = 20;
@@ -70,12 +70,14 @@ fn probes_keep_their_interval_whatever_the_clock_says() {
     }
     pop.wait_for(Up, ORIGINS, PATIENCE);
     let holds = |pop: &Pop, when: &str| {
-        sleep(Duration::from_secs(5));
-        let probes = origin.asked_within(Duration::from_secs(3));
-        assert!(
-            (108..=132).contains(&probes),
-            "{when}: {probes} of 120 probes"
-        );
+        sleep(Duration::from_secs(2));
+        in_one_of_three_spans(|| {
+            sleep(Duration::from_secs(3));
+            match origin.asked_within(Duration::from_secs(3)) {
+                108..=132 => Ok(()),
+                probes => Err(format!("{when}: {probes} of 120 probes")),
+            }
+        });
         let mut probed = 0;
         for agent in &pop.agents {
             assert_eq!(

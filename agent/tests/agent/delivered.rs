@@ -242,7 +242,8 @@ fn it_is_so_too_where_the_late_sender_has_not_heard_of_the_newest_yet() {
 /// One agent cannot reach the webhook, while another takes its checks over and tells what
 /// comes of them. If the first is stopped meanwhile, it delivers before it hears of that.
 fn deliver_late(is_stopped: bool) {
-    const ORIGINS: u32 = 8;
+    // So many that each agent owns some, whatever port is in their ids.
+    const ORIGINS: u32 = 24;
     let receiver = Receiver::start();
     let late = free_addresses(1)[0];
     let farm = farm(ORIGINS);

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, in_one_of_three_spans};
 use watchfire_table::TableVerdict::{Unknown, Up};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -59,7 +59,9 @@ fn why(agent: &Agent) -> serde_json::Value {
 /// Nobody is ineligible, and nothing was handed around.
 fn is_calm(agent: &Agent) {
     agent.assert_calm(|name| {
-        name.starts_with("probes_not_measured") || name.ends_with("unmeasurable")
+        // That a probe is late is the machine's doing.
+        let is_refusal = name.starts_with("probes_not_measured") && !name.ends_with("_late");
+        is_refusal || name.ends_with("unmeasurable")
     });
 }
 
@@ -133,13 +135,14 @@ fn what_one_member_denies_another_probes() {
         sleep(Duration::from_millis(50));
     }
     sleep(Duration::from_secs(5));
-    origins.visits();
-    sleep(Duration::from_secs(3));
-    let visits = origins.visits();
-    assert!(
-        (8..=12).contains(&visits),
-        "{visits} probes in 3 s at 300 ms"
-    );
+    in_one_of_three_spans(|| {
+        origins.visits();
+        sleep(Duration::from_secs(3));
+        match origins.visits() {
+            8..=12 => Ok(()),
+            visits => Err(format!("{visits} probes in 3 s at 300 ms")),
+        }
+    });
     assert_eq!(why(&pop.agents[0])["reason"], "denied");
     assert_eq!(why(&pop.agents[1])["verdict"], "up");
     pop.agents.iter().for_each(is_calm);

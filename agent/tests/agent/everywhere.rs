@@ -65,7 +65,11 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
         );
         assert!(it["total_us"].as_u64().unwrap() > 0, "{it}");
     }
-    assert_eq!(seen.iter().filter(|it| it["decides"] == true).count(), 1);
+    // While the check is handed to a member that started last, two have it.
+    pop.agents[0].wait("one decides", PATIENCE, || {
+        let (_, seen) = look(&pop.agents[0], "shop");
+        seen.iter().filter(|it| it["decides"] == true).count() == 1
+    });
 
     farm.set_fault(0..1, OriginFault::Status(503)).unwrap();
     let (code, seen) = look(&pop.agents[1], "shop");

@@ -7,7 +7,8 @@ use crate::support::origin::{Does, Origin};
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Up};
 
-const ORIGINS: usize = 12;
+/// So many that each agent owns some, whatever port is in their ids.
+const ORIGINS: usize = 36;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn states(agent: &Agent) -> Vec<String> {
@@ -56,8 +57,11 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         let why = say(&pop.agents[0], &["why", &format!("shop-{n}"), "--json"]);
         why.contains("\"owner\":\"node-2\"") || why.contains("\"owner\": \"node-2\"")
     };
-    let its: Vec<_> = (0..ORIGINS).filter(owned).take(3).collect();
-    assert!(!its.is_empty(), "it has a part of the checks");
+    let mut its = Vec::new();
+    pop.agents[0].wait("it has a part of the checks", PATIENCE, || {
+        its = (0..ORIGINS).filter(owned).take(3).collect();
+        !its.is_empty()
+    });
     *dead.lock().unwrap() = its.iter().map(|n| format!("/{n}")).collect();
     pop.wait_for(Down, its.len(), PATIENCE);
 

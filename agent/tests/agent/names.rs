@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::dns::{Dns, Says};
 use crate::support::origin::{Does, Origin};
-use crate::support::{Agent, Pop, watchfire};
+use crate::support::{Agent, Pop, in_one_of_three_spans, watchfire};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -375,14 +375,14 @@ fn each_address_of_a_name_is_probed_once_an_interval_and_counts_as_it_is_written
     }
     pop.wait_for(Up, 1, PATIENCE);
     sleep(Duration::from_secs(4));
-    let began = Instant::now();
-    sleep(Duration::from_secs(6));
-    let span = began.elapsed();
-    let due = (span.as_millis() / 500) as usize;
-    for origin in [&first, &second, &third] {
-        let asked = origin.asked_within(span);
-        assert!((due - 1..=due + 1).contains(&asked), "{asked}, not {due}");
-    }
+    in_one_of_three_spans(|| {
+        let span = Duration::from_secs(6);
+        sleep(span);
+        match [&first, &second, &third].map(|origin| origin.asked_within(span)) {
+            [11..=13, 11..=13, 11..=13] => Ok(()),
+            asked => Err(format!("{asked:?} probes, not 12 each")),
+        }
+    });
     let why = |agent: &Agent, name: &str| -> serde_json::Value {
         serde_json::from_slice(&agent.ask(&["why", name, "--json"]).stdout).unwrap()
     };

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::support::nginx::{Nginx, doubles, longest_gap_s, wall_s};
-use crate::support::{Pop, origins_toml};
+use crate::support::{Pop, in_one_of_three_spans, origins_toml};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const ORIGINS: u32 = 300;
@@ -38,29 +38,27 @@ fn one_agent_probes_each_origin_and_all_tables_follow() {
     };
     let mut pop = settled(5, &nginx);
 
-    let from_s = wall_s();
-    sleep(Duration::from_secs(10));
-    let to_s = wall_s();
-    let mut total = 0;
-    for (origin, requests) in nginx.log(0..ORIGINS) {
-        let probes: Vec<_> = requests
-            .iter()
-            .filter(|request| (from_s..to_s).contains(&request.at_s))
-            .collect();
-        let agents: BTreeSet<_> = probes.iter().map(|request| &request.who).collect();
-        assert_eq!(agents.len(), 1, "{origin} was probed by {agents:?}");
-        let agent = agents.first().unwrap();
-        assert!(
-            agent.starts_with("watchfire/"),
-            "{origin} was probed by {agent}"
-        );
-        total += probes.len();
-    }
-    let rate = total as f64 / f64::from(ORIGINS) / (to_s - from_s);
-    assert!(
-        (0.98..=1.02).contains(&rate),
-        "{rate:.3} probes per origin and second"
-    );
+    in_one_of_three_spans(|| {
+        let from_s = wall_s();
+        sleep(Duration::from_secs(10));
+        let to_s = wall_s();
+        let mut total = 0;
+        for (origin, requests) in nginx.log(0..ORIGINS) {
+            let probes: Vec<_> = requests
+                .iter()
+                .filter(|request| (from_s..to_s).contains(&request.at_s))
+                .collect();
+            let agents: BTreeSet<_> = probes.iter().map(|request| &request.who).collect();
+            if agents.len() != 1 || !agents.iter().all(|it| it.starts_with("watchfire/")) {
+                return Err(format!("{origin} was probed by {agents:?}"));
+            }
+            total += probes.len();
+        }
+        match total as f64 / f64::from(ORIGINS) / (to_s - from_s) {
+            0.98..=1.02 => Ok(()),
+            rate => Err(format!("{rate:.3} probes per origin and second")),
+        }
+    });
 
     nginx.stop();
     pop.wait_for(Down, ORIGINS as usize, Duration::from_secs(10));

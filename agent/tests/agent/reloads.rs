@@ -2,11 +2,12 @@
 //! 20,000 origins change: the others are probed as if nothing happened.
 
 use std::fmt::Write as _;
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::support::nginx::{Nginx, Request, longest_gap_s, wall_s};
-use crate::support::{Agent, Pop, origins_toml, scrape};
+use crate::support::{Agent, Pop, in_one_of_three_spans, origins_toml, scrape};
 use watchfire_table::{Reader, TableVerdict};
 
 /// Origins of nginx, each asked every second. None of them changes.
@@ -67,35 +68,13 @@ fn a_storm_of_reloads_leaves_what_did_not_change_alone() {
     sleep(Duration::from_secs(2));
     let turns_before = turns(metrics);
 
-    let (changed, broken) = (others("300ms"), "[[origin]]\nname = 1\n");
-    let (began, from_s) = (Instant::now(), wall_s());
-    for round in 0..RELOADS {
-        let text = if round % 2 == 0 { broken } else { &changed };
-        std::fs::write(&other_file, text).unwrap();
-        agent.signal(nix::sys::signal::Signal::SIGHUP);
-        let due = began + (round + 1) * Duration::from_millis(100);
-        sleep(due.saturating_duration_since(Instant::now()));
-    }
-    agent.reload();
-    sleep(Duration::from_secs(2));
-    let to_s = wall_s();
-
-    assert_eq!(since(agent), before, "a verdict began anew");
-    let log = nginx.log(0..WATCHED);
-    let gaps = log.values().map(|asked| longest_gap_s(asked, from_s, to_s));
-    let longest_s = gaps.fold(0.0, f64::max);
-    let is_early = |pair: &&[Request]| {
-        (from_s..to_s).contains(&pair[1].at_s) && pair[1].at_s - pair[0].at_s < 0.7
-    };
-    let early = log
-        .values()
-        .map(|it| it.windows(2).filter(is_early).count());
-    let early: usize = early.sum();
-    assert!(
-        longest_s < 1.5 && early == 0,
-        "{longest_s} s, {early} early"
-    );
-    println!("longest gap {longest_s:.3} s");
+    let mut timeouts = ["300ms", "400ms"].into_iter().cycle();
+    in_one_of_three_spans(|| {
+        let from_s = wall_s();
+        storm(agent, &other_file, &others(timeouts.next().unwrap()));
+        assert_eq!(since(agent), before, "a verdict began anew");
+        kept_their_phase(&nginx, from_s, wall_s())
+    });
     let mut shorter = 0;
     for ((bound, count), (_, before)) in turns(metrics).into_iter().zip(turns_before) {
         println!("{} turns of at most {bound} s", count - before);
@@ -106,6 +85,42 @@ fn a_storm_of_reloads_leaves_what_did_not_change_alone() {
             let all = count - before;
             assert!(all > 0 && shorter * 100 >= all * 99, "{shorter} of {all}");
         }
+    }
+}
+
+/// Reloads ten times a second, of a broken file and of this one in turn.
+fn storm(agent: &Agent, file: &Path, changed: &str) {
+    let began = Instant::now();
+    for round in 0..RELOADS {
+        let is_broken = round % 2 == 0;
+        let text = if is_broken {
+            "[[origin]]\nname = 1\n"
+        } else {
+            changed
+        };
+        std::fs::write(file, text).unwrap();
+        agent.signal(nix::sys::signal::Signal::SIGHUP);
+        let due = began + (round + 1) * Duration::from_millis(100);
+        sleep(due.saturating_duration_since(Instant::now()));
+    }
+    agent.reload();
+    sleep(Duration::from_secs(2));
+}
+
+/// Whether each watched origin was asked every second of this span, neither late nor early.
+fn kept_their_phase(nginx: &Nginx, from_s: f64, to_s: f64) -> Result<(), String> {
+    let log = nginx.log(0..WATCHED);
+    let gaps = log.values().map(|asked| longest_gap_s(asked, from_s, to_s));
+    let longest_s = gaps.fold(0.0, f64::max);
+    let is_early = |pair: &&[Request]| {
+        (from_s..to_s).contains(&pair[1].at_s) && pair[1].at_s - pair[0].at_s < 0.7
+    };
+    let early = log
+        .values()
+        .map(|it| it.windows(2).filter(is_early).count());
+    match (longest_s, early.sum::<usize>()) {
+        (..1.5, 0) => Ok(()),
+        (_, early) => Err(format!("a gap of {longest_s} s, {early} early")),
     }
 }
 

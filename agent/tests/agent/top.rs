@@ -91,6 +91,10 @@ impl Terminal {
     /// Waits until the shell has the terminal again, as it was: lines, echo, and its
     /// own screen.
     fn wait_for_shell(&self) {
+        // What is typed before the prompt is the program's, or is shown in the wrong place.
+        self.wait("a prompt", |screen| {
+            matches!(screen.trim_end().lines().last(), Some("$" | "#"))
+        });
         self.line("stty -a | grep -c ' icanon.* echo '; echo is-back");
         let screen = self.wait_for("\nis-back");
         assert!(screen.contains("\n1\nis-back"), "{screen}");
@@ -146,7 +150,8 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     };
     let farm = farm();
     let mut pop = pop(&farm);
-    terminal.line(&top(&pop.agents[0]));
+    let line = format!("{}; echo status $?", top(&pop.agents[0]));
+    terminal.line(&line);
     terminal.wait_for("4 origins:  ● 4 up");
     terminal.wait_for("node-1");
     terminal.wait_for("live");
@@ -192,10 +197,10 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     pop.agents[0].start();
     terminal.wait_for("live");
     terminal.keys(&["q"]);
+    terminal.wait_for("status 0");
     terminal.wait_for_shell();
 
     // By a signal, too.
-    let line = format!("{}; echo status $?", top(&pop.agents[0]));
     terminal.line(&line);
     terminal.wait_for("live");
     let shell = terminal.tmux(&["display-message", "-p", "#{pane_pid}"]);

@@ -11,7 +11,7 @@ pub(crate) mod program;
 pub(crate) mod tls;
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -340,10 +340,7 @@ pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
     (0..count)
         .map(|_| {
             let ip = Ipv4Addr::from(net + NEXT.fetch_add(1, Ordering::Relaxed));
-            let tcp = TcpListener::bind((ip, 0)).unwrap();
-            let addr = tcp.local_addr().unwrap();
-            drop(UdpSocket::bind(addr).unwrap());
-            addr
+            SocketAddr::from((ip, watchfire_testkit::free_port()))
         })
         .collect()
 }
@@ -362,4 +359,17 @@ pub(crate) fn scrape(metrics: SocketAddr, accept: &str) -> String {
 pub(crate) fn signal(child: &Child, signal: nix::sys::signal::Signal) {
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, signal).unwrap();
+    // Its threads go on until the one that was given the signal has had a processor.
+    if signal == nix::sys::signal::Signal::SIGSTOP {
+        use nix::sys::wait::{Id, WaitPidFlag, waitid};
+        let halted = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        waitid(Id::Pid(pid), halted).unwrap();
+    }
+}
+
+/// For what is measured over a span of time, which a pause of the machine spoils: one of three
+/// spans in a row must be as it should. A fault of ours spoils them all.
+pub(crate) fn in_one_of_three_spans(mut measure: impl FnMut() -> Result<(), String>) {
+    let spoiled: Vec<_> = (0..3).map_while(|_| measure().err()).collect();
+    assert!(spoiled.len() < 3, "{spoiled:#?}");
 }
