@@ -230,7 +230,7 @@ pub(crate) const STALL_US: u64 = 50_000;
 pub(crate) const GRACE_FACTOR: u32 = 2;
 
 /// The same where we were late turn after turn, and looked in between.
-pub(crate) const CHRONIC_GRACE_FACTOR: u32 = 3;
+pub(crate) const CHRONIC_GRACE_FACTOR: u32 = 4;
 
 /// Networks that `[probe] allow` or `deny` may name. More are refused at load.
 pub const POLICY_NETWORKS: usize = 256;

@@ -80,8 +80,8 @@ impl Credit {
         self.us.saturating_sub(self.waited.harmless_us)
     }
 
-    /// It was not one stall or two: we are late turn after turn.
+    /// It was not one stall: we are late turn after turn.
     pub(super) const fn is_chronic(self) -> bool {
-        self.waited.harmless_us > 0
+        self.waited.longest_us > 0
     }
 }
