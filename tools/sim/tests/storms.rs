@@ -76,3 +76,14 @@ fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     assert_eq!(paced(5.0), Some(0));
     assert!(paced(18_000.0) > Some(0));
 }
+
+/// Of a thousand. In 869 checks that many had given up moved twice within ten seconds, each time
+/// for a probe; in 993 two long stalls in a row made a probe of a hanging origin measure nothing.
+#[test]
+fn storms_that_once_broke_a_bound_do_not() {
+    for seed in [869, 993] {
+        let drawn = Storm::drawn(seed, 24..=168, 30);
+        let (weathered, _) = storm::run(&drawn, seed, History::default());
+        assert!(weathered.is_well(), "{seed}: {:?}", weathered.complaints());
+    }
+}

@@ -96,7 +96,7 @@ impl<'a> Case<'a> {
                 let unsuspected = |node| !self.roster.members().is_suspect(node);
                 self.rank_among(|node| self.could(node) && unsuspected(node))
             }),
-            settled_at: self.roster.settled_at(self.config),
+            settled_at: self.settled_at(),
             lead: self.lead(),
             patience: check.meta.timeout + self.config.patience,
             afforded_at,
@@ -170,6 +170,22 @@ impl<'a> Case<'a> {
                 above: self.roster.ranks().is_above(owner, me, self.check.id),
                 suspected: self.roster.members().suspected_since(owner),
             },
+        }
+    }
+
+    /// When the check will have no reason to move again. One who ranks above and has given it up
+    /// will take it back, and each move costs the origin a probe.
+    fn settled_at(&self) -> Time {
+        let (me, ranks) = (self.roster.me(), self.roster.ranks());
+        let comes_back = |&node: &NodeId| {
+            ranks.is_eligible(node)
+                && ranks.is_above(node, me, self.check.id)
+                && self.may_hold(node)
+        };
+        if self.standing.declined.iter().any(comes_back) {
+            Time::NEVER
+        } else {
+            self.roster.settled_at(self.config)
         }
     }
 

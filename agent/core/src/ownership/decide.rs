@@ -58,7 +58,8 @@ pub(super) struct Facts {
     /// While the owner is suspected, or this node is cut off: how many of those who could and are not
     /// suspected rank above this node.
     pub(super) follows: Option<usize>,
-    /// When members will have neither come nor changed for a while.
+    /// When members will have neither come nor changed for a while; never while one that ranks
+    /// above is to take the check back.
     pub(super) settled_at: Time,
     /// When the first of all may probe for the first time, from the loss on.
     pub(super) lead: Duration,
