@@ -11,14 +11,15 @@ mod targets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Parser;
+use nix::time::{ClockId, clock_gettime};
 
 use mutate::Mutator;
 use targets::FuzzTarget;
 
-/// One input may take so long; a slower one is a finding.
+/// One input may take so much CPU time; a slower one is a finding.
 const SLOW: Duration = Duration::from_secs(2);
 
 #[derive(Parser)]
@@ -26,7 +27,7 @@ const SLOW: Duration = Duration::from_secs(2);
 struct Options {
     /// Which targets; all if none is named
     targets: Vec<String>,
-    /// How long for each
+    /// CPU time for each
     #[arg(long, default_value_t = 3)]
     seconds: u64,
     /// Where the inputs begin
@@ -63,16 +64,16 @@ fn main() -> ExitCode {
 /// Whether a target took everything for as long.
 fn run(target: &FuzzTarget, budget: Duration, seed: u64) -> bool {
     let mut mutator = Mutator::new(seed);
-    let begun = Instant::now();
+    let begun = cpu_time();
     let mut inputs = 0_u64;
-    while begun.elapsed() < budget {
+    while cpu_time() - begun < budget {
         let input = match target.corpus.get(inputs as usize) {
             Some(seed) => seed.to_vec(),
             None => mutator.input(target.corpus),
         };
-        let started = Instant::now();
+        let started = cpu_time();
         let whole = catch_unwind(AssertUnwindSafe(|| (target.take)(&input)));
-        let took = started.elapsed();
+        let took = cpu_time() - started;
         if whole.is_err() || took > SLOW {
             println!(
                 "{}: input {inputs} of seed {seed} fails ({took:?}):",
@@ -86,4 +87,10 @@ fn run(target: &FuzzTarget, budget: Duration, seed: u64) -> bool {
     }
     println!("{}: {inputs} inputs, no finding", target.name);
     true
+}
+
+/// What this thread has used: on a busy machine it may wait seconds in the middle of an input.
+fn cpu_time() -> Duration {
+    let used = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
+    used.expect("Linux keeps CPU time").into()
 }
