@@ -28,11 +28,11 @@ fn one_connection_serves_many_probes() {
         let mut bench = Bench::new(options(backend));
         let spec = keeping(farm.address(0), "/");
         bench.start(spec.clone(), Start::default());
-        bench.reports_until(|stats| stats.passed() >= 5);
+        bench.reports_until(|stats| stats.passed() >= 8);
         bench.prober.stop_check(spec.id());
         bench.reports(Duration::from_millis(100));
         let counts = farm.counts();
-        assert!(counts.requests >= 5, "{backend}: {counts:?}");
+        assert!(counts.requests >= 8, "{backend}: {counts:?}");
         assert!(counts.connections <= 2, "{backend}: {counts:?}");
         bench.settle();
     }
@@ -52,7 +52,7 @@ fn an_origin_may_close_what_was_kept() {
             let spec = keeping(farm.address(origin), "/");
             bench.start(spec, Start::default());
         }
-        let (reports, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() > 100);
+        let (reports, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() > 200);
         let down = reports.iter().filter(|report| {
             matches!(
                 report.kind,

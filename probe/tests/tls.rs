@@ -221,7 +221,7 @@ fn a_kept_tls_connection_serves_the_next_probe() {
             http.reuse = true;
         }
         bench.start(spec, Start::default());
-        let (_, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() >= 3);
+        let (_, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() >= 5);
         let https = KIND_KEYS.iter().position(|key| *key == "https").unwrap();
         assert_eq!(stats.failed(), 0, "{backend}: {:?}", stats.by_reason);
         // Only the first one connected.
