@@ -368,7 +368,7 @@ pub(crate) fn signal(child: &Child, signal: nix::sys::signal::Signal) {
 }
 
 /// For what is measured over a span of time, which a pause of the machine spoils: one of three
-/// spans in a row must be as it should. A fault of ours spoils them all.
+/// spans in a row must be as it should. A lasting fault of ours spoils them all.
 pub(crate) fn in_one_of_three_spans(mut measure: impl FnMut() -> Result<(), String>) {
     let spoiled: Vec<_> = (0..3).map_while(|_| measure().err()).collect();
     assert!(spoiled.len() < 3, "{spoiled:#?}");

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::program::{Running, on_free_port};
+use super::program::Running;
 
 /// Makes the files `key` and `cert` in this folder, for a server of these names, like
 /// `DNS:origin.test`. Who trusts it trusts `cert`.
@@ -25,15 +25,15 @@ pub(crate) fn certificate(folder: &Path, subject: &str, names: &str) {
 /// A server with the certificate of this folder, and its port: `-www` answers every request,
 /// `-WWW` with the folder's files.
 pub(crate) fn serve(folder: &Path, arguments: &[&str]) -> (Running, u16) {
-    on_free_port(|port| {
-        Command::new("openssl")
-            .args(["s_server", "-quiet", "-cert", "cert", "-key", "key"])
-            .args(["-accept", &format!("127.0.0.1:{port}")])
-            .args(arguments)
-            .current_dir(folder)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap()
-    })
+    let port = watchfire_testkit::free_port();
+    let server = Command::new("openssl")
+        .args(["s_server", "-quiet", "-cert", "cert", "-key", "key"])
+        .args(["-accept", &format!("127.0.0.1:{port}")])
+        .args(arguments)
+        .current_dir(folder)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    (Running(server).listens(port), port)
 }
