@@ -82,7 +82,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let asker = Asker::start(config.remote.clone(), OwnFiles::of(&config).remote)?;
     let configuration = Configuration::new(sources, reading, names, asker);
     let first = configuration.first();
-    let gossip = Gossip::start(&config, node, &first, recorder.clone(), || {
+    let gossip = Gossip::start(&config, node, first, recorder.clone(), || {
         open_table(&config, actor)
     })?;
     let parts = control::Services {

@@ -88,7 +88,7 @@ impl Gossip {
     pub(crate) fn start(
         config: &AgentConfig,
         node: Node,
-        first: &OriginChange,
+        first: OriginChange,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
     ) -> Result<Self, GossipError> {
@@ -107,7 +107,9 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::queue(waker);
         let mut host = Host::new(node, &config.name, table);
-        host.configure(crate::clock::now(), first);
+        host.configure(crate::clock::now(), &first);
+        // It lists every origin, and would otherwise be kept for the agent's life.
+        drop(first);
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();

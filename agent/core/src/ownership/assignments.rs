@@ -94,7 +94,7 @@ impl Assignments {
         if basis == Basis::Shadow {
             probing.silent_until = Some(now + ctx.config.shadow_silence);
         }
-        check.role = Role::Probing(probing);
+        check.role = Role::Probing(Box::new(probing));
         check.backoff.until = None;
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
@@ -141,7 +141,7 @@ impl Assignments {
 
     /// Probing ends, and the check is released to whoever goes on.
     pub(super) fn stop(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
-        let Role::Probing(probing) = check.role else {
+        let Some(&probing) = check.probing() else {
             return;
         };
         check.role = Role::Standby(Standby::default());

@@ -40,12 +40,13 @@ pub struct Check {
 }
 
 /// What this node is to one check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// It does not probe it.
     Standby(Standby),
-    /// It probes it.
-    Probing(Probing),
+    /// It probes it. That is one check of a hundred in a large POP, and the others do not
+    /// keep room for it.
+    Probing(Box<Probing>),
 }
 
 /// What a node remembers of a check that it does not probe.
@@ -165,14 +166,14 @@ impl Check {
             .is_some_and(|published| published.verdict == Verdict::Down)
     }
 
-    pub(super) const fn probing(&self) -> Option<&Probing> {
+    pub(super) fn probing(&self) -> Option<&Probing> {
         match &self.role {
             Role::Probing(probing) => Some(probing),
             Role::Standby(_) => None,
         }
     }
 
-    pub(super) const fn probing_mut(&mut self) -> Option<&mut Probing> {
+    pub(super) fn probing_mut(&mut self) -> Option<&mut Probing> {
         match &mut self.role {
             Role::Probing(probing) => Some(probing),
             Role::Standby(_) => None,
