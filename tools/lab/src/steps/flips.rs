@@ -25,6 +25,13 @@ struct Spread {
     missed: u64,
 }
 
+impl Spread {
+    /// No change counted: then none was missed either, which is no figure.
+    fn is_empty(&self) -> bool {
+        self.whole.is_empty() && self.missed == 0
+    }
+}
+
 pub(super) fn flip(lab: &mut Lab, name: &str, flip: &Flip) -> Result<()> {
     let (mut down, mut up) = (Spread::default(), Spread::default());
     let mut counted = 0;
@@ -42,9 +49,7 @@ pub(super) fn flip(lab: &mut Lab, name: &str, flip: &Flip) -> Result<()> {
     lab.void |= counted == 0;
     lab.metric(name, "events", counted as f64);
     tell(lab, &format!("{name}.down"), &down);
-    if !up.whole.is_empty() || up.missed > 0 {
-        tell(lab, &format!("{name}.up"), &up);
-    }
+    tell(lab, &format!("{name}.up"), &up);
     Ok(())
 }
 
@@ -121,7 +126,15 @@ fn change(
     }
     let void = lab.voids(span);
     if void {
-        lab.log("the machine stood still meanwhile: this one does not count");
+        // A stall only adds to the time, so that this is a bound from above.
+        let mut stalled = Spread::default();
+        take_down(lab, at, how.is_some(), &mut stalled);
+        let worst = stalled.decided.iter().copied().fold(0.0, f64::max);
+        lab.log(format!(
+            "the machine stood still meanwhile: this one does not count ({} missed, the others \
+             in all tables at most {worst:.0} ms after the deciding probe)",
+            stalled.missed
+        ));
     } else {
         take_down(lab, at, how.is_some(), spread);
     }
@@ -160,6 +173,9 @@ fn take_down(lab: &Lab, at: Us, bad: bool, spread: &mut Spread) {
 }
 
 fn tell(lab: &mut Lab, name: &str, spread: &Spread) {
+    if spread.is_empty() {
+        return;
+    }
     lab.metric(name, "missed", spread.missed as f64);
     lab.sample(name, "from_decision_ms", &spread.decided);
     lab.sample(name, "from_answer_ms", &spread.answered);

@@ -145,7 +145,8 @@ fn probes(lab: &mut Lab, name: &str, span: Stretch) {
         .collect();
     let most = left.iter().map(|part| log.most_probers(*part)).max();
     lab.metric(name, "most_probers", most.unwrap_or(0) as f64);
-    if left.len() == 1 {
+    // A stall is no excuse where the machine ran for two intervals on end.
+    if voided == 0 || left.iter().any(|part| part.length() >= 2 * lab.interval()) {
         let unprobed = log.unprobed(span) as f64 - (lab.scenario.pop.checks as f64 - configured);
         lab.metric(name, "unprobed", unprobed);
     }
