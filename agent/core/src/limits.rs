@@ -454,6 +454,13 @@ pub const REPLAY_LANES: usize = 4_096;
 /// as one that hears nothing, before it begins with what it knows.
 pub const JOIN_PATIENCE_TIMES: u32 = 5;
 
+/// It waits longer by so many times what it took over its first checks: of agents that
+/// start together on a machine that is short of time the last take three times as long.
+pub const JOIN_SETUP_TIMES: u32 = 3;
+
+/// What it took beyond this makes it wait no longer: somebody has to probe.
+pub const JOIN_SETUP_MAX: Duration = Duration::from_secs(40);
+
 /// One that is late waits so many times as long for a further member to come.
 pub const JOIN_CALM_TIMES: u32 = 3;
 

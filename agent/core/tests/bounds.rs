@@ -406,19 +406,22 @@ fn the_last_who_knows_a_check_probes_it_whoever_ranks_above() {
 
 #[test]
 fn who_takes_long_over_its_first_checks_does_not_begin_alone() {
-    let (mut pop, all) = (Pop::settled(HOSTS, 120, 46), checks(120));
-    pop.kill(5);
-    pop.run(secs(10));
-    // What it asks goes out only when it is done.
-    pop.loss_percent = 100;
-    pop.start(5, &all);
-    pop.loss_percent = 0;
-    pop.stand_still(secs(4));
-    pop.run(secs(30));
-    let mut counters = pop.node(5).counters().into_iter();
-    let (_, started) = counters.find(|it| it.0 == "probing_started").unwrap();
-    assert!((1..40).contains(&started), "it began with {started} of 120");
-    pop.assert_settled();
+    // Longer than its patience, and than five times that.
+    for took in [secs(4), secs(30)] {
+        let (mut pop, all) = (Pop::settled(HOSTS, 120, 46), checks(120));
+        pop.kill(5);
+        pop.run(secs(10));
+        // What it asks goes out only when it is done.
+        pop.loss_percent = 100;
+        pop.start(5, &all);
+        pop.loss_percent = 0;
+        pop.stand_still(took);
+        pop.run(secs(30));
+        let mut counters = pop.node(5).counters().into_iter();
+        let (_, started) = counters.find(|it| it.0 == "probing_started").unwrap();
+        assert!((1..40).contains(&started), "{took:?}: {started} of 120");
+        pop.assert_settled();
+    }
 }
 
 #[test]

@@ -5,13 +5,17 @@
 //! nothing is worse for a POP that is short of time than nodes that take late
 //! answers for none: they would keep it short. So a node that somebody answers, or
 //! that is late itself, waits longer. One that is late also waits for those who are still
-//! coming: each check that it began before would have to be handed over.
+//! coming: each check that it began before would have to be handed over. How long they may
+//! take it knows from how long it took itself.
 
 use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, LATE};
+use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, JOIN_SETUP_MAX, JOIN_SETUP_TIMES, LATE};
+
+/// Lateness counts from a timer, and a node's first is due within this.
+const FIRST_TIMER: Duration = Duration::from_secs(1);
 
 /// A node on its way into the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +31,8 @@ pub(super) struct Startup {
     asked: bool,
     /// It was late since its start: the machine is short of time, and others may be too.
     was_late: bool,
+    /// How long it was away over its first checks.
+    setup: Duration,
 }
 
 /// What it knows of the POP.
@@ -48,6 +54,7 @@ impl Startup {
             begin_at: now + patience,
             asked: false,
             was_late: false,
+            setup: Duration::ZERO,
         }
     }
 
@@ -58,6 +65,7 @@ impl Startup {
             *self = Self {
                 asked: true,
                 was_late: self.was_late,
+                setup: self.setup,
                 ..Self::new(now, patience)
             };
         }
@@ -65,8 +73,12 @@ impl Startup {
 
     /// Its own work was late by so much. Nobody was asked or heard meanwhile: taking in thousands
     /// of checks, beside others that do the same, may outlast all patience.
-    pub(super) fn was_late(&mut self, by: Duration) {
+    pub(super) fn was_late(&mut self, now: Time, by: Duration) {
         self.was_late |= by >= LATE;
+        // A stall that began later says nothing of how long a start takes.
+        if now.since(self.started) <= by + FIRST_TIMER {
+            self.setup = self.setup.max(by).min(JOIN_SETUP_MAX);
+        }
     }
 
     /// A further member came.
@@ -90,7 +102,7 @@ impl Startup {
         if now < self.begin_at {
             return false;
         }
-        let last = self.started + patience * JOIN_PATIENCE_TIMES;
+        let last = self.started + patience * JOIN_PATIENCE_TIMES + self.setup * JOIN_SETUP_TIMES;
         let waits = self.was_late || known.answer_expected && !known.all;
         if !waits || now >= last {
             return true;
@@ -148,13 +160,24 @@ mod tests {
     #[test]
     fn who_was_late_does_not_begin_alone_and_waits_for_those_who_still_come() {
         let mut joining = Startup::new(Time::ZERO, PATIENCE);
-        joining.was_late(Duration::from_secs(4));
+        joining.was_late(Time::from_millis(4_000), Duration::from_secs(2));
         assert!(!is_over(&mut joining, 4_000, false, false));
         joining.came(Time::from_millis(6_000));
         assert!(!is_over(&mut joining, 6_900, true, true));
         assert!(is_over(&mut joining, 7_200, true, true));
         joining.came(Time::from_millis(14_900));
         assert!(is_over(&mut joining, 15_000, true, true));
+    }
+
+    #[test]
+    fn who_took_long_over_its_start_gives_the_others_longer_but_not_for_ever() {
+        for (took_s, last_s) in [(1, 18), (30, 105), (100, 135)] {
+            let mut joining = Startup::new(Time::ZERO, PATIENCE);
+            let took = Duration::from_secs(took_s);
+            joining.was_late(Time::ZERO + took, took);
+            assert!(!is_over(&mut joining, last_s * 1_000 - 1, false, false));
+            assert!(is_over(&mut joining, last_s * 1_000, false, false));
+        }
     }
 
     #[test]

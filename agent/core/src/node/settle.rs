@@ -40,7 +40,7 @@ impl Node {
     /// This node's own work was late by so much.
     pub(super) fn note_lateness(&mut self, now: Time, by: Duration) {
         if let Phase::Joining(joining) = &mut self.phase {
-            joining.was_late(by);
+            joining.was_late(now, by);
         }
         if self.load.note(now, by) {
             self.swim.worsen();
@@ -59,7 +59,7 @@ impl Node {
         } else if let Phase::Joining(joining) = &mut self.phase
             && late >= self.config.join_patience / 3
         {
-            joining.was_late(late);
+            joining.was_late(now, late);
         }
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.in_doubt_since(now)
