@@ -454,8 +454,8 @@ pub const REPLAY_LANES: usize = 4_096;
 /// as one that hears nothing, before it begins with what it knows.
 pub const JOIN_PATIENCE_TIMES: u32 = 5;
 
-/// It waits longer by so many times what it took over its first checks: of agents that
-/// start together on a machine that is short of time the last take three times as long.
+/// It waits longer by so many times what it took over its first checks: those that
+/// started with it may be slower. With this 168 agents with 50,000 checks form on two cores.
 pub const JOIN_SETUP_TIMES: u32 = 3;
 
 /// What it took beyond this makes it wait no longer: somebody has to probe.

@@ -44,8 +44,8 @@ pub struct Check {
 pub(super) enum Role {
     /// It does not probe it.
     Standby(Standby),
-    /// It probes it. That is one check of a hundred in a large POP, and the others do not
-    /// keep room for it.
+    /// It probes it. Boxed, for in a large POP that is one check of a hundred, and an
+    /// enum is as large as its largest variant.
     Probing(Box<Probing>),
 }
 
