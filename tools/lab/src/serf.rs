@@ -114,6 +114,9 @@ pub(crate) fn play(
 fn start(lab: &Lab, agent: usize) -> Result<Serf> {
     let address = net::agent_address(agent);
     let log = lab.dir.join(format!("serf-{agent}.log"));
+    let pop = &lab.scenario.pop;
+    let seeds = (0..pop.seeds.min(pop.agents))
+        .map(|seed| format!("-retry-join={}:{GOSSIP_PORT}", net::agent_address(seed)));
     let mut command = net::inside(&lab.net.agent(agent));
     let child = command
         .arg("serf")
@@ -122,10 +125,7 @@ fn start(lab: &Lab, agent: usize) -> Result<Serf> {
         .arg(format!("-rpc-addr={address}:{RPC_PORT}"))
         .arg(format!("-node=n{agent}"))
         .args(["-profile=lan", "-log-level=info"])
-        .arg(format!(
-            "-retry-join={}:{GOSSIP_PORT}",
-            net::agent_address(0)
-        ))
+        .args(seeds)
         .arg("-retry-interval=1s")
         .stdin(Stdio::null())
         .stdout(fs::File::create(&log)?)
