@@ -64,6 +64,11 @@ impl Canary {
         let voids = self.voids.lock().expect("the canary does not panic");
         Stretch::merged(&voids)
     }
+
+    /// Whether it did in a span.
+    pub(crate) fn stood_still(&self, span: Stretch) -> bool {
+        self.voids().iter().any(|void| void.meets(span))
+    }
 }
 
 impl Drop for Canary {

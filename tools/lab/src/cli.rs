@@ -221,7 +221,13 @@ fn play_by(
         fs::write(file, serde_json::to_string_pretty(&reports)?)
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
-    Ok(reports.iter().all(|report| report.passed))
+    // Last, where it is seen in a long log and kept in one that is cut.
+    let passed = reports.iter().filter(|report| report.passed).count();
+    println!("{passed} of {} scenarios passed", reports.len());
+    for failure in reports.iter().flat_map(LabReport::failures) {
+        println!("FAILED {failure}");
+    }
+    Ok(passed == reports.len())
 }
 
 /// The agents' program: the one named, or the one that was built beside this.

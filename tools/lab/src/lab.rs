@@ -74,8 +74,8 @@ pub(crate) struct Lab {
     pub(crate) taken_out: Vec<usize>,
     /// Parts of what was to be measured in which the machine stood still.
     pub(crate) voided: u64,
-    /// Whether a measurement was voided as a whole.
-    pub(crate) void: bool,
+    /// Steps whose figures have a stall of the machine in them, or are missing for one.
+    pub(crate) stalled: BTreeSet<String>,
 }
 
 /// Whether a step that waits is done.
@@ -154,7 +154,7 @@ impl Lab {
             missed: None,
             taken_out: Vec::new(),
             voided: 0,
-            void: false,
+            stalled: BTreeSet::new(),
         })
     }
 
@@ -309,9 +309,14 @@ impl Lab {
 
     /// Whether the machine stood still in a span; counted if it did.
     pub(crate) fn voids(&mut self, span: Stretch) -> bool {
-        let met = self.canary.voids().iter().any(|void| void.meets(span));
+        let met = self.canary.stood_still(span);
         self.voided += u64::from(met);
         met
+    }
+
+    /// Notes that a step's figures say more of the machine than of the agents.
+    pub(crate) fn note_stall(&mut self, step: &str) {
+        self.stalled.insert(step.to_owned());
     }
 
     /// From one probe to the next.

@@ -1,6 +1,6 @@
 //! Plays scenarios and judges them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use crate::cleanup::{self, Reaper};
 use crate::clock::{self, Us};
 use crate::lab::Lab;
 use crate::places::run_id;
+use crate::report::figure;
 use crate::report::series::Timelines;
 use crate::sampler;
 use crate::scenario::Scenario;
 use crate::steps;
 use crate::words::Bound;
 
-/// How often a run is repeated in which the machine stood still.
-const REPEATS: usize = 2;
+/// How often a void run is played again.
+const REPEATS: usize = 4;
 
 /// One run, judged.
 #[derive(Clone, Debug, Serialize)]
@@ -32,8 +33,10 @@ pub(crate) struct Run {
     pub(crate) passed: bool,
     /// Why it ended early, if it did.
     pub(crate) error: Option<String>,
-    /// Whether the machine stood still so long that the run says nothing.
+    /// Whether it missed bounds, but only in steps in which the machine stood still.
     pub(crate) void: bool,
+    /// Void runs that were played before this one.
+    pub(crate) replays: usize,
     /// Every bound and what was measured.
     pub(crate) verdicts: Vec<Judgement>,
     /// Everything that was measured.
@@ -47,6 +50,21 @@ pub(crate) struct Run {
     /// For the plots.
     #[serde(skip)]
     pub(crate) series: Timelines,
+}
+
+impl Run {
+    /// The bounds that it missed, in words.
+    pub(crate) fn missed(&self) -> impl Iterator<Item = String> {
+        let missed = self.verdicts.iter().filter(|verdict| !verdict.holds);
+        missed.map(|it| {
+            format!(
+                "{} is {}, must be {}",
+                it.metric,
+                figure(it.value),
+                it.bound
+            )
+        })
+    }
 }
 
 /// One bound and what was measured.
@@ -73,15 +91,18 @@ pub(crate) struct Options<'a> {
     pub(crate) keep: Option<&'a Path>,
 }
 
-/// Plays a scenario; again if the machine stood still.
+/// Plays a scenario; again while the run is void.
 pub(crate) fn play(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
     let mut run = once(scenario, options, seed);
-    for _ in 0..REPEATS {
-        if !run.void {
-            break;
+    while run.void && run.replays < REPEATS {
+        for missed in run.missed() {
+            eprintln!("  void: {missed}");
         }
         eprintln!("  the machine stood still: playing it again");
-        run = once(scenario, options, seed);
+        run = Run {
+            replays: run.replays + 1,
+            ..once(scenario, options, seed)
+        };
     }
     run
 }
@@ -117,6 +138,7 @@ pub(crate) fn with_lab(
         passed: false,
         error: Some(format!("{error:#}")),
         void: false,
+        replays: 0,
         verdicts: Vec::new(),
         metrics: BTreeMap::new(),
         timeline: Vec::new(),
@@ -143,9 +165,10 @@ fn judge(lab: &mut Lab, scenario: &Scenario, seed: u64, error: Option<String>) -
     let begun = lab.begun;
     Run {
         seed,
-        passed: error.is_none() && !lab.void && verdicts.iter().all(|verdict| verdict.holds),
+        passed: error.is_none() && verdicts.iter().all(|verdict| verdict.holds),
+        void: error.is_none() && is_void(&verdicts, &lab.stalled),
         error,
-        void: lab.void,
+        replays: 0,
         verdicts,
         metrics: lab.metrics.clone(),
         timeline: lab
@@ -175,6 +198,17 @@ fn verdicts(expect: &BTreeMap<String, Bound>, metrics: &BTreeMap<String, f64>) -
         }
     };
     expect.iter().map(verdict).collect()
+}
+
+/// Whether stalls may be to blame for every bound that was missed. They never are for the run's
+/// own: a false Down while the machine stands still is a false Down.
+fn is_void(verdicts: &[Judgement], stalled: &BTreeSet<String>) -> bool {
+    let mut missed = verdicts.iter().filter(|it| !it.holds).peekable();
+    missed.peek().is_some()
+        && missed.all(|it| {
+            let step = it.metric.split_once('.').map(|(step, _)| step);
+            step.is_some_and(|step| stalled.contains(step))
+        })
 }
 
 /// Metrics of the run as a whole.
@@ -266,6 +300,22 @@ mod tests {
         assert!(held(1.0));
         assert!(!held(1.006));
         assert!(!held(0.99));
+    }
+
+    #[test]
+    fn a_stall_excuses_the_step_that_it_met_and_nothing_else() {
+        let bounds = "\"calm.s\" = 0\n\"calm-after.s\" = 0\n\"run.false_downs\" = 0";
+        let expect = scenario(bounds).expect;
+        let void = |missed: &[&str]| {
+            let value = |metric: &String| f64::from(missed.contains(&metric.as_str()));
+            let metrics = expect.keys().map(|it| (it.clone(), value(it))).collect();
+            let stalled = BTreeSet::from(["calm".to_owned()]);
+            is_void(&verdicts(&expect, &metrics), &stalled)
+        };
+        assert!(void(&["calm.s"]));
+        assert!(!void(&[]), "what holds in spite of a stall holds");
+        assert!(!void(&["calm-after.s"]));
+        assert!(!void(&["calm.s", "run.false_downs"]));
     }
 
     #[test]

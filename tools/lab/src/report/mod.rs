@@ -90,11 +90,9 @@ impl LabReport {
             if let Some(error) = &run.error {
                 lines.push(format!("  run {}: {error}", number + 1));
             }
-            if run.void {
-                lines.push(format!(
-                    "  run {}: the machine stood still for too long",
-                    number + 1
-                ));
+            if run.replays > 0 {
+                let replays = run.replays;
+                lines.push(format!("  run {}: after {replays} void", number + 1));
             }
             for verdict in &run.verdicts {
                 let word = if verdict.holds { "ok " } else { "NOT" };
@@ -105,6 +103,24 @@ impl LabReport {
                     figure(verdict.value),
                     verdict.bound
                 ));
+            }
+        }
+        lines
+    }
+
+    /// Why runs failed, a line for each reason.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (number, run) in (1..).zip(&self.runs) {
+            let void = if run.void {
+                " (the machine stood still in every try)"
+            } else {
+                ""
+            };
+            // What was not played was not measured either, which is no news.
+            let missed = run.missed().filter(|_| run.error.is_none());
+            for reason in run.error.clone().into_iter().chain(missed) {
+                lines.push(format!("{}, run {number}: {reason}{void}", self.scenario));
             }
         }
         lines
@@ -220,7 +236,7 @@ impl LabReport {
 }
 
 /// A figure for people.
-fn figure(value: Option<f64>) -> String {
+pub(crate) fn figure(value: Option<f64>) -> String {
     match value {
         None => "not measured".to_owned(),
         Some(value) if value.fract() == 0.0 && value.abs() < 1e12 => format!("{value}"),

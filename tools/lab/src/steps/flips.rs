@@ -3,6 +3,7 @@
 use anyhow::Result;
 use watchfire_table::TableVerdict;
 
+use super::MAKE_UP;
 use crate::act::{Flip, OriginFailure};
 use crate::analysis::span::Stretch;
 use crate::clock::{self, Us};
@@ -34,19 +35,23 @@ impl Spread {
 
 pub(super) fn flip(lab: &mut Lab, name: &str, flip: &Flip) -> Result<()> {
     let (mut down, mut up) = (Spread::default(), Spread::default());
-    let mut counted = 0;
-    for time in 0..flip.times {
+    // Only origins that come back can fail once more.
+    let tries = flip.times * if flip.and_back { MAKE_UP } else { 1 };
+    let (mut downs, mut ups) = (0, 0);
+    for time in 1..=tries {
         let origins = lab.pick_origins(&flip.origins);
-        let clean = change(lab, &origins, Some(flip.how), flip.within, &mut down)?;
-        let back = flip.and_back || time + 1 < flip.times;
-        let clean_back = if back {
-            change(lab, &origins, None, flip.within, &mut up)?
-        } else {
-            true
-        };
-        counted += u64::from(clean && clean_back);
+        let failure = Some(flip.how);
+        downs += usize::from(change(lab, &origins, failure, flip.within, &mut down)?);
+        let stays_bad = !flip.and_back && time == tries;
+        ups += usize::from(stays_bad || change(lab, &origins, None, flip.within, &mut up)?);
+        if downs.min(ups) == flip.times {
+            break;
+        }
     }
-    lab.void |= counted == 0;
+    let counted = downs.min(ups);
+    if counted < flip.times {
+        lab.note_stall(name);
+    }
     lab.metric(name, "events", counted as f64);
     tell(lab, &format!("{name}.down"), &down);
     tell(lab, &format!("{name}.up"), &up);
@@ -137,6 +142,13 @@ fn change(
         ));
     } else {
         take_down(lab, at, how.is_some(), spread);
+        if let ([_], Some(decided), Some(tables)) =
+            (origins, spread.decided.last(), spread.tables.last())
+        {
+            lab.log(format!(
+                "{decided:.0} ms after the deciding probe, {tables:.0} ms after the first table"
+            ));
+        }
     }
     lab.acted = at;
     // Nothing is waited for any more.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
 
-use super::wait;
+use super::{MAKE_UP, wait};
 use crate::analysis::lines::MemberEvent;
 use crate::analysis::probes::Gap;
 use crate::analysis::span::Stretch;
@@ -91,22 +91,17 @@ pub(super) fn kill(
 ) -> Result<()> {
     let victims = running_of(lab, pick);
     let death = strike(lab, victims, within, silent)?;
-    let event = Stretch {
-        from: death.at,
-        to: death.end,
-    };
-    if lab.voids(event) {
-        lab.void = true;
-        lab.log(format!("{name}: the machine stood still meanwhile"));
-    }
     tell(lab, name, &[death]);
     Ok(())
 }
 
-/// Kills one agent after the other, each of which comes back.
+/// Kills one agent after the other, each of which comes back, until so many kills have counted.
 pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Length) -> Result<()> {
     let mut deaths = Vec::new();
-    for _ in 0..times {
+    for _ in 0..times * MAKE_UP {
+        if deaths.len() == times {
+            break;
+        }
         let running = lab.agents.running();
         let place = lab.below(running.len());
         let victim = *running.get(place).context("no agent runs")?;
@@ -123,7 +118,9 @@ pub(super) fn crashes(lab: &mut Lab, name: &str, times: usize, within: Length) -
         bring_back(lab, victim)?;
         lab.pass(SETTLING)?;
     }
-    lab.void |= deaths.is_empty();
+    if deaths.len() < times {
+        lab.note_stall(name);
+    }
     tell(lab, name, &deaths);
     Ok(())
 }
@@ -294,7 +291,9 @@ pub(super) fn rolling(lab: &mut Lab, name: &str, pause: Length) -> Result<()> {
         }
     }
     lab.voided += u64::from(voided > 0);
-    lab.void |= gaps.is_empty();
+    if gaps.is_empty() {
+        lab.note_stall(name);
+    }
     lab.metric(name, "gaps_voided", voided as f64);
     lab.sample(name, "gap_s", &gaps);
     let mut dead: Vec<usize> = lab

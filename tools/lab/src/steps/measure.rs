@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
+use super::MAKE_UP;
 use crate::analysis::span::Stretch;
 use crate::clock::{self, SECOND, Us};
 use crate::faults::relay::Relay;
-use crate::lab::Lab;
+use crate::lab::{Lab, Wait};
 use crate::packets::Traffic;
 use crate::procs::{self, ProcessUsage};
 use crate::words::Length;
@@ -16,9 +17,6 @@ use crate::words::Length;
 /// After the machine stood still, so much more is left out: until then a
 /// takeover that was due to it is over.
 const AFTERMATH: Us = 3 * SECOND;
-
-/// A measurement of which a greater share was left out is none.
-const VOID_SHARE: f64 = 0.3;
 
 /// What is read at both ends.
 pub(super) struct Snapshot {
@@ -50,14 +48,25 @@ impl Snapshot {
 pub(super) fn measure(lab: &mut Lab, name: &str, length: Length) -> Result<()> {
     lab.log(format!("{name}: measuring for {length}"));
     let from = Snapshot::at_all(lab)?;
-    lab.pass(length.0)?;
+    let enough = lab.wait(length.0 * MAKE_UP as u32, |lab| {
+        let so_far = Stretch {
+            from: from.at,
+            to: clock::now(),
+        };
+        let enough = total(&clean_parts(lab, so_far)) >= clock::us(length.0);
+        Ok(if enough { Wait::Done(()) } else { Wait::On })
+    })?;
     let to = Snapshot::at_all(lab)?;
     lab.let_the_log_catch_up()?;
     let span = Stretch {
         from: from.at,
         to: to.at,
     };
-    probes(lab, name, span);
+    if enough.is_some() {
+        probes(lab, name, span);
+    } else {
+        lab.note_stall(name);
+    }
     costs(lab, name, &from, &to);
     if let Some((relayed, lost)) = lab.faults.relay.as_ref().map(Relay::counts) {
         lab.metric(name, "relayed", relayed as f64);
@@ -95,7 +104,6 @@ pub(super) fn coverage(
         to: clock::now(),
     };
     lab.let_the_log_catch_up()?;
-    lab.void |= lab.voids(span);
     let log = lab.access_log().only(first..first + checks);
     lab.metric(name, "unprobed", log.unprobed(span) as f64);
     lab.metric(name, "most_probers", log.most_probers(span) as f64);
@@ -110,24 +118,24 @@ pub(super) fn coverage(
 /// Origins that two probed which are named for each part of a span.
 const BY_TWO_NAMED: usize = 5;
 
+/// What is left of a span without stalls of the machine and their aftermath.
+fn clean_parts(lab: &Lab, span: Stretch) -> Vec<Stretch> {
+    let voids = lab.canary.voids();
+    let voids: Vec<Stretch> = voids.iter().map(|it| it.widened(0, AFTERMATH)).collect();
+    span.without(&Stretch::merged(&voids))
+}
+
+fn total(parts: &[Stretch]) -> Us {
+    parts.iter().map(|part| part.length()).sum()
+}
+
 /// Probes in a span, without the parts in which the machine stood still.
 fn probes(lab: &mut Lab, name: &str, span: Stretch) {
-    let voids: Vec<Stretch> = lab
-        .canary
-        .voids()
-        .iter()
-        .map(|void| void.widened(0, AFTERMATH))
-        .collect();
-    let voids = Stretch::merged(&voids);
-    let left = span.without(&voids);
-    let measured: Us = left.iter().map(|part| part.length()).sum();
+    let left = clean_parts(lab, span);
+    let measured = total(&left);
     let voided = span.length() - measured;
     lab.voided += u64::from(voided > 0);
     lab.metric(name, "voided_s", clock::seconds(voided));
-    if voided as f64 > VOID_SHARE * span.length() as f64 {
-        lab.void = true;
-        return;
-    }
     let log = lab.access_log();
     let configured = {
         let board = lab.observer.board();
@@ -145,11 +153,8 @@ fn probes(lab: &mut Lab, name: &str, span: Stretch) {
         .collect();
     let most = left.iter().map(|part| log.most_probers(*part)).max();
     lab.metric(name, "most_probers", most.unwrap_or(0) as f64);
-    // A stall is no excuse where the machine ran for two intervals on end.
-    if voided == 0 || left.iter().any(|part| part.length() >= 2 * lab.interval()) {
-        let unprobed = log.unprobed(span) as f64 - (lab.scenario.pop.checks as f64 - configured);
-        lab.metric(name, "unprobed", unprobed);
-    }
+    let unprobed = log.unprobed(span) as f64 - (lab.scenario.pop.checks as f64 - configured);
+    lab.metric(name, "unprobed", unprobed);
     let per_second = configured * SECOND as f64 / lab.interval() as f64;
     let seconds = left.iter().flat_map(|part| log.per_second(*part));
     let worst = seconds.max().unwrap_or(0) as f64 / per_second;

@@ -11,21 +11,45 @@ mod world;
 use anyhow::Result;
 
 use crate::act::Act;
+use crate::analysis::span::Stretch;
+use crate::clock;
 use crate::lab::Lab;
 use crate::scenario::ScenarioStep;
 use crate::serf;
+
+/// How many times as long as it is meant to a step may go on, to make up for what stalls of the
+/// machine took from it.
+const MAKE_UP: usize = 3;
 
 /// Plays one step.
 ///
 /// # Errors
 /// The lab cannot do it. That agents fail is no error but a metric.
 pub(crate) fn play(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
-    let name = step
-        .name
-        .clone()
-        .unwrap_or_else(|| kind(&step.act).to_owned());
-    let name = name.as_str();
-    match &step.act {
+    let name = step.name.as_deref().unwrap_or_else(|| kind(&step.act));
+    let from = lab.acted;
+    perform(lab, name, &step.act)?;
+    let to = clock::now();
+    if !leaves_stalls_out(&step.act) && lab.canary.stood_still(Stretch { from, to }) {
+        lab.note_stall(name);
+    }
+    Ok(())
+}
+
+/// Whether a step measures many things, and counts only those that no stall met.
+const fn leaves_stalls_out(act: &Act) -> bool {
+    matches!(
+        act,
+        Act::Measure { .. }
+            | Act::Crashes { .. }
+            | Act::Rolling { .. }
+            | Act::Flip(_)
+            | Act::Override { .. }
+    )
+}
+
+fn perform(lab: &mut Lab, name: &str, act: &Act) -> Result<()> {
+    match act {
         Act::Start { agents, apart } => lives::start(lab, agents, *apart),
         Act::Wait { until, within } => wait::wait(lab, name, *until, *within),
         Act::Sleep { length } => lab.pass(length.0),

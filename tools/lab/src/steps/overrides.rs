@@ -45,7 +45,9 @@ pub(super) fn give(
             }
         }
     }
-    lab.void |= whole.is_empty() && missed == 0;
+    if whole.is_empty() && missed == 0 {
+        lab.note_stall(name);
+    }
     lab.log(format!(
         "{} origins taken out, {missed} missed by some table",
         origins.len()
@@ -76,8 +78,9 @@ fn end(
     let shown = all_show(lab, Length(length.0 + within.0))?;
     let (mut between, mut off) = (Vec::new(), Vec::new());
     if lab.voids(span(begun)) {
-        lab.void = true;
-    } else if shown {
+        lab.note_stall(name);
+    }
+    if shown {
         for ((first, last), &(from, to)) in shown_at(lab).into_iter().zip(given) {
             between.push(ms(first, last));
             // It was decided at some moment between command and answer.
