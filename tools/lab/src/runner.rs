@@ -9,12 +9,11 @@ use serde::Serialize;
 
 use crate::analysis::lines::MemberEvent;
 use crate::analysis::span::Stretch;
-use crate::analysis::stats;
+use crate::analysis::stats::{self, figure};
 use crate::cleanup::{self, Reaper};
 use crate::clock::{self, Us};
 use crate::lab::Lab;
 use crate::places::run_id;
-use crate::report::figure;
 use crate::report::series::Timelines;
 use crate::sampler;
 use crate::scenario::Scenario;

@@ -28,6 +28,16 @@ pub(crate) fn summary(sample: &[f64]) -> Vec<(&'static str, f64)> {
         .collect()
 }
 
+/// A figure for people.
+pub(crate) fn figure(value: Option<f64>) -> String {
+    match value {
+        None => "not measured".to_owned(),
+        Some(value) if value.fract() == 0.0 && value.abs() < 1e12 => format!("{value}"),
+        Some(value) if value.abs() >= 100.0 => format!("{value:.0}"),
+        Some(value) => format!("{value:.3}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

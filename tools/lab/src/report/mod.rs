@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 
-use crate::analysis::stats;
+use crate::analysis::stats::{self, figure};
 use crate::runner::Run;
 use crate::scenario::{Layout, Scenario};
 
@@ -232,15 +232,5 @@ impl LabReport {
             gathered.entry(metric).or_default().push(*value);
         }
         gathered
-    }
-}
-
-/// A figure for people.
-pub(crate) fn figure(value: Option<f64>) -> String {
-    match value {
-        None => "not measured".to_owned(),
-        Some(value) if value.fract() == 0.0 && value.abs() < 1e12 => format!("{value}"),
-        Some(value) if value.abs() >= 100.0 => format!("{value:.0}"),
-        Some(value) => format!("{value:.3}"),
     }
 }

@@ -129,31 +129,41 @@ fn change(
             .board()
             .set_truth(origins.iter().copied(), truth);
     }
-    let void = lab.voids(span);
-    if void {
-        // A stall only adds to the time, so that this is a bound from above.
-        let mut stalled = Spread::default();
-        take_down(lab, at, how.is_some(), &mut stalled);
-        let worst = stalled.decided.iter().copied().fold(0.0, f64::max);
-        lab.log(format!(
-            "the machine stood still meanwhile: this one does not count ({} missed, the others \
-             in all tables at most {worst:.0} ms after the deciding probe)",
-            stalled.missed
-        ));
-    } else {
+    let counts = !lab.voids(span);
+    if counts {
         take_down(lab, at, how.is_some(), spread);
-        if let ([_], Some(decided), Some(tables)) =
-            (origins, spread.decided.last(), spread.tables.last())
-        {
-            lab.log(format!(
-                "{decided:.0} ms after the deciding probe, {tables:.0} ms after the first table"
-            ));
+        if origins.len() == 1 && shown.is_some() {
+            log_last(lab, spread);
         }
+    } else {
+        log_void(lab, at, how.is_some());
     }
     lab.acted = at;
     // Nothing is waited for any more.
     lab.observer.board().await_change(&[], to);
-    Ok(!void)
+    Ok(counts)
+}
+
+/// Says where the time of the last change went.
+fn log_last(lab: &mut Lab, spread: &Spread) {
+    if let Some((decided, tables)) = spread.decided.last().zip(spread.tables.last()) {
+        lab.log(format!(
+            "{decided:.0} ms after the deciding probe, {tables:.0} ms after the first table"
+        ));
+    }
+}
+
+/// Says what a change that does not count took. A stall only adds to the time, so that this is a
+/// bound from above.
+fn log_void(lab: &mut Lab, at: Us, bad: bool) {
+    let mut stalled = Spread::default();
+    take_down(lab, at, bad, &mut stalled);
+    let worst = stalled.decided.iter().copied().fold(0.0, f64::max);
+    lab.log(format!(
+        "the machine stood still meanwhile: this one does not count ({} missed, the others in all \
+         tables at most {worst:.0} ms after the deciding probe)",
+        stalled.missed
+    ));
 }
 
 fn take_down(lab: &Lab, at: Us, bad: bool, spread: &mut Spread) {
