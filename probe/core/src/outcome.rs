@@ -24,6 +24,20 @@ impl Outcome {
         }
     }
 
+    /// Turns a timeout that a full conntrack table on this host can cause into "not measured".
+    /// The kernel never evicts the entry of a connection on which a response has begun.
+    pub(crate) const fn excuse_local_loss(self) -> Self {
+        match self {
+            Self::Fail(
+                Reason::ConnectTimeout
+                | Reason::TlsTimeout
+                | Reason::FirstByteTimeout
+                | Reason::NoAnswer,
+            ) => Self::NotMeasured(Unmeasured::OutOfBuffers),
+            other => other,
+        }
+    }
+
     /// The reason's stable name, for metrics and JSON.
     #[must_use]
     pub const fn key(self) -> &'static str {

@@ -35,6 +35,8 @@ pub(super) struct Dispatcher {
     pub(super) sessions: Sessions,
     pub(super) news: ReportQueue,
     pub(super) stats: Stats,
+    /// Probes that started up to this time may have lost packets on this host.
+    pub(super) local_loss_until: Option<Time>,
     nonces: Nonces,
     /// Questions that have no answer yet.
     asking: usize,
@@ -51,6 +53,7 @@ impl Dispatcher {
             sessions: Sessions::new(config.tls),
             news: ReportQueue::default(),
             stats: Stats::new(),
+            local_loss_until: None,
             nonces: Nonces::new(config.seed),
             asking: 0,
             fired: Vec::new(),
@@ -517,6 +520,10 @@ impl Dispatcher {
             return;
         }
         entry.flight = NONE;
+        let outcome = match self.local_loss_until {
+            Some(until) if flight.started <= until => outcome.excuse_local_loss(),
+            _ => outcome,
+        };
         let found = Found::of(flight, entry, outcome, now);
         if !matches!(found.outcome, Outcome::NotMeasured(_)) {
             self.stats.time(usize::from(entry.kind), &found.phases);

@@ -14,7 +14,6 @@ use crate::limits::{CHECKS, CLEAN_IN_A_ROW};
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::schedule::step;
-use crate::stream::proxy::ProxyHeader;
 use crate::stream::tls::TlsMemory;
 
 /// Unmeasured probes in a row that are each reported; later ones only when
@@ -48,11 +47,8 @@ pub(super) struct RunningCheck {
     pub(super) latency_us: u32,
     pub(super) generation: u32,
     pub(super) health: Health,
-    /// A header that stands before all else on a connection, and then all that
-    /// a probe may send, without TLS.
+    /// Everything that a probe may send, without TLS and without the PROXY header.
     pub(super) prepared: Box<[u8]>,
-    /// Bytes of that header.
-    pub(super) header: u8,
     pub(super) spec: Arc<CheckSpec>,
     pub(super) id: CheckId,
     /// What it keeps of TLS from one probe to the next.
@@ -164,7 +160,6 @@ impl RunningCheck {
         caps: Caps,
         user_agent: &str,
     ) -> Self {
-        let header = spec.proxy.map_or(&[][..], ProxyHeader::bytes);
         Self {
             due: Time::NEVER,
             flight: NONE,
@@ -181,10 +176,7 @@ impl RunningCheck {
             latency_us: 0,
             generation,
             health,
-            prepared: [header, &spec.kind.prepare(user_agent, spec.tls.is_some())]
-                .concat()
-                .into(),
-            header: header.len() as u8,
+            prepared: spec.kind.prepare(user_agent, spec.tls.is_some()),
             spec: Arc::clone(spec),
             id,
             tls: None,

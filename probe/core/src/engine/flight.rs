@@ -38,6 +38,8 @@ pub(super) struct Flight {
     pub(super) sending: bool,
     /// The header that stands before all else has yet to leave.
     pub(super) headed: bool,
+    /// The PROXY header, followed by the first request if both are sent together.
+    pub(super) header: Vec<u8>,
     /// The connection served a probe before this one.
     pub(super) reused: bool,
     /// Its datagram was sent a second time.
@@ -65,6 +67,7 @@ impl Flight {
             socket_mode: SocketMode::Full,
             sending: false,
             headed: false,
+            header: Vec::new(),
             reused: false,
             repeated: false,
             datagrams: 0,
@@ -89,6 +92,7 @@ impl Flight {
         self.exchange = exchange;
         self.sending = false;
         self.headed = false;
+        self.header.clear();
         self.repeated = false;
         self.datagrams = 0;
         self.heard.clear();
@@ -98,18 +102,8 @@ impl Flight {
     pub(super) fn outgoing<'a>(&'a self, entry: &'a RunningCheck) -> &'a [u8] {
         match (&self.tls, &self.exchange) {
             (Some(session), _) => session.outgoing(),
-            (None, Some(exchange)) => {
-                let (header, prepared) = entry.prepared.split_at(usize::from(entry.header));
-                match (self.headed, self.sending) {
-                    (false, _) => exchange.outgoing(prepared),
-                    (true, false) => header,
-                    // What a kind says first stands first.
-                    (true, true) => {
-                        let first = exchange.outgoing(prepared).len();
-                        &entry.prepared[..header.len() + first]
-                    }
-                }
-            }
+            (None, Some(_)) if self.headed => &self.header,
+            (None, Some(exchange)) => exchange.outgoing(&entry.prepared),
             (None, None) => &[],
         }
     }

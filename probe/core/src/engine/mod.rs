@@ -27,6 +27,7 @@ mod slots;
 mod timetable;
 mod turn;
 
+use core::net::SocketAddr;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use crate::egress::Egress;
 use crate::health::Health;
 use crate::rate::Caps;
 use crate::stats::Stats;
+use crate::stream::proxy::{self, ProxyHeader};
 use crate::stream::tls::TlsContext;
 use crate::tape::Recorder;
 use crate::trace::EndedProbe;
@@ -47,6 +49,7 @@ pub use boundary::{
 };
 use dispatcher::Dispatcher;
 use entry::{CheckFlags, RunningCheck};
+use flight::Stage;
 pub use report::{Report, ReportKind};
 
 pub use crate::socket_mode::SocketMode;
@@ -312,6 +315,27 @@ impl Engine {
         let flight = &self.dispatcher.slots[slot];
         let spec = &self.dispatcher.entries[flight.check].spec;
         spec.egress.as_deref()
+    }
+
+    /// Returns whether the probe on `slot` needs [`set_addresses`](Self::set_addresses).
+    #[must_use]
+    pub fn needs_addresses(&self, slot: Slot) -> bool {
+        let flight = &self.dispatcher.slots[slot];
+        self.dispatcher.entries[flight.check].spec.proxy == Some(ProxyHeader::V1)
+    }
+
+    /// Sets the addresses of the connection on `slot`, for its PROXY v1 line. Call it before
+    /// [`Completion::Connected`]; otherwise the line is `PROXY UNKNOWN`.
+    pub fn set_addresses(&mut self, slot: Slot, local: SocketAddr, peer: SocketAddr) {
+        if self.needs_addresses(slot) && self.dispatcher.slots[slot].stage == Stage::Opening {
+            self.dispatcher.slots[slot].header = proxy::v1_line(local, peer);
+        }
+    }
+
+    /// Reports that this host may drop the packets of new connections up to `until`, because
+    /// its conntrack table is full. A probe that started by then and times out is not measured.
+    pub const fn set_local_loss(&mut self, until: Time) {
+        self.dispatcher.local_loss_until = Some(until);
     }
 
     /// What slot `slot` is to send. The bytes stay where they are until the

@@ -79,19 +79,23 @@ impl Probe<'_> {
     #[inline]
     pub(super) fn connected(&mut self) -> Then {
         self.flight.stage = Stage::Exchanging;
-        let header = &self.entry.prepared[..usize::from(self.entry.header)];
+        if let Some(proxy) = self.entry.spec.proxy
+            && self.flight.header.is_empty()
+        {
+            self.flight.header.extend_from_slice(proxy.bytes());
+        }
         if let Some(recorder) = &self.news.recorder {
             tape::begin(recorder);
-            tape::sent(recorder, header);
+            tape::sent(recorder, &self.flight.header);
         }
         if self.entry.spec.tls.is_none() {
-            self.flight.headed = self.entry.header > 0;
+            self.flight.headed = !self.flight.header.is_empty();
             return self.stream_stands();
         }
         let is_watched = self.news.recorder.is_some();
         match self.sessions.begin(self.entry, is_watched, self.now) {
             Ok(mut session) => {
-                session.put_first(&self.entry.prepared[..usize::from(self.entry.header)]);
+                session.put_first(&self.flight.header);
                 self.flight.tls = Some(session);
                 Then::Exchange
             }
@@ -268,7 +272,11 @@ impl Probe<'_> {
         let Some(exchange) = &self.flight.exchange else {
             return Then::Exchange;
         };
-        let prepared = &self.entry.prepared[usize::from(self.entry.header)..];
+        let prepared = &self.entry.prepared;
+        if self.flight.headed {
+            let request = exchange.outgoing(prepared);
+            self.flight.header.extend_from_slice(request);
+        }
         if let Some(recorder) = &self.news.recorder {
             tape::sent(recorder, exchange.outgoing(prepared));
         }

@@ -111,6 +111,7 @@ impl Slots {
         flight.tls = None;
         flight.exchange = None;
         flight.heard = Vec::new();
+        flight.header = Vec::new();
         self.in_use -= 1;
         self.free.push(slot);
         entry.slots -= 1;

@@ -1,12 +1,25 @@
 //! The PROXY protocol: a header before all else on a connection, TLS included,
 //! for origins that take no connection without one.
 //!
-//! A check relays nobody. So the header says what the protocol has for its own
-//! connections of a proxy, health checks by name (PROXY protocol, section 2.1
-//! `UNKNOWN`, section 2.2 `LOCAL`): the origin is to take the connection's own
-//! addresses. HAProxy's checks say the same.
+//! A check relays no client. Version 2 has the `LOCAL` command for that (PROXY protocol,
+//! section 2.2). In version 1 a receiver may reject `UNKNOWN`, so a health check sends a `TCP4`
+//! or `TCP6` line with the addresses of its own connection (section 2.1).
+
+use core::net::SocketAddr;
 
 use crate::keys::{self, KeyError, Keys};
+
+/// Longest version 1 line, in bytes, including CRLF (section 2.1).
+const V1_LINE_BYTES: usize = 107;
+
+/// Returns the version 1 line for a connection from `local` to `peer`.
+pub(crate) fn v1_line(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
+    // A connection between IPv4-mapped addresses is IPv4 on the wire.
+    let (from, to) = (local.ip().to_canonical(), peer.ip().to_canonical());
+    let family = if to.is_ipv4() { "TCP4" } else { "TCP6" };
+    let (from_port, to_port) = (local.port(), peer.port());
+    format!("PROXY {family} {from} {to} {from_port} {to_port}\r\n").into_bytes()
+}
 
 /// Which header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,7 +52,7 @@ impl ProxyHeader {
         }
     }
 
-    /// What is sent.
+    /// Returns the header that names no addresses.
     pub(crate) const fn bytes(self) -> &'static [u8] {
         match self {
             Self::V1 => b"PROXY UNKNOWN\r\n",
@@ -56,7 +69,11 @@ impl ProxyHeader {
                 return (Some(header), rest);
             }
         }
-        (None, bytes)
+        let line = &bytes[..bytes.len().min(V1_LINE_BYTES)];
+        match line.iter().position(|&byte| byte == b'\n') {
+            Some(end) if line.starts_with(b"PROXY TCP") => (Some(Self::V1), &bytes[end + 1..]),
+            _ => (None, bytes),
+        }
     }
 
     pub(crate) const fn number(self) -> u8 {
