@@ -155,7 +155,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
     let (mut passed, mut failed) = (0, 0);
     for (id, called) in several.checks.iter().zip(&several.called) {
         if !format.json {
-            print!("{called}:");
+            say!("{called}:");
         }
         let (mut answer, outcome) = probe_configured(*id, &set, &config, format)?;
         answer["called"] = (**called).into();
@@ -163,7 +163,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));
         if !format.json {
-            print!("");
+            say!("");
         }
     }
     let (count, combine) = (several.checks.len(), several.combine);
@@ -175,7 +175,7 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
             0 => String::new(),
             others => format!(", {others} not measured"),
         };
-        print!("{passed} of {count} checks passed{unmeasured}; {needed} must ({combine})");
+        say!("{passed} of {count} checks passed{unmeasured}; {needed} must ({combine})");
     }
     ends(passed >= needed)
 }
@@ -203,7 +203,7 @@ fn probe_configured(
     }
     let spec = &*spec;
     if !format.json {
-        print!("{spec}");
+        say!("{spec}");
     }
     if let Some(refusal) = refused {
         let words = format!("{}: {}", refusal.reason.words(), refusal.because);
@@ -215,7 +215,7 @@ fn probe_configured(
             tape: Tape::default(),
         };
         if !format.json {
-            print!("not measured: {words}");
+            say!("not measured: {words}");
         }
         let mut answer = as_json(spec, &report);
         answer["because"] = words.into();
@@ -323,8 +323,8 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
         _ => spec.target.to_string(),
     };
     match &spec.name {
-        Some(name) => print!("{} {address} of {name}", spec.kind_key()),
-        None => print!("{} {address}", spec.kind_key()),
+        Some(name) => say!("{} {address} of {name}", spec.kind_key()),
+        None => say!("{} {address}", spec.kind_key()),
     }
     let phases = [
         ("connect", report.phases.connect_us),
@@ -334,14 +334,14 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
     ];
     for (name, us) in phases {
         if let Some(us) = us {
-            print!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
+            say!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
         }
     }
     if let Some(status) = report.phases.status {
-        print!("  status      {status}");
+        say!("  status      {status}");
     }
     if report.phases.degraded {
-        print!("  degraded    by the signs that the check names");
+        say!("  degraded    by the signs that the check names");
     }
     shown::print(&report.tape, &spec.kind);
     let verdict = match report.outcome {
@@ -349,7 +349,7 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
         Outcome::Fail(_) => "failed",
         Outcome::NotMeasured(_) => "not measured",
     };
-    print!("{verdict}: {}", words(report));
+    say!("{verdict}: {}", words(report));
 }
 
 /// Why, to follow "because".

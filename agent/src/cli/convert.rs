@@ -99,9 +99,10 @@ fn say_remarks(options: &Options, remarks: &[Remark]) {
             String::new()
         };
         let (file, lines) = (options.file.display(), lines.join(","));
-        eprintln!(
+        say_to_stderr!(
             "{file}:{lines}{more}: {}\n  help: {}",
-            remark.what, remark.help
+            remark.what,
+            remark.help
         );
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::answer::{Failure, print_json};
 use super::asking::AgentQuery;
-use super::text::columns;
+use super::text::{columns, stdout_closes_within};
 use crate::clock;
 use crate::control::api::{AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnswer};
 use crate::recorder::Record;
@@ -59,9 +59,11 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
         let answer = match options.asking.ask(&verb) {
             Err(Failure::Error(error)) if is_following => {
                 if std::mem::take(&mut is_there) {
-                    eprintln!("waiting for the agent: {error}");
+                    say_to_stderr!("waiting for the agent: {error}");
                 }
-                std::thread::sleep(FOLLOW_EVERY);
+                if stdout_closes_within(FOLLOW_EVERY) {
+                    return Ok(());
+                }
                 continue;
             }
             answer => answer?,
@@ -85,7 +87,7 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
         if !options.follow {
             // People would take what they see for all there is.
             if events.len() == usize::from(options.limit) && !options.asking.format.json {
-                eprintln!(
+                say_to_stderr!(
                     "the newest {}; --limit tells of more, if there are",
                     events.len()
                 );
@@ -93,7 +95,9 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
             return Ok(());
         }
         (after, is_following) = (last, true);
-        std::thread::sleep(FOLLOW_EVERY);
+        if stdout_closes_within(FOLLOW_EVERY) {
+            return Ok(());
+        }
     }
 }
 

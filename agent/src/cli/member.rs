@@ -122,7 +122,7 @@ fn evict(options: &Evict) -> Result<(), Failure> {
     }
     say!("{}: evicted{}", options.name, until(&done));
     if !known.contains(&options.name) {
-        eprintln!("warning: this agent knows no member of that name (it is kept)");
+        say_to_stderr!("warning: this agent knows no member of that name (it is kept)");
     }
     warn(&done);
     Ok(())
@@ -147,7 +147,7 @@ fn forget(options: &Forget) -> Result<(), Failure> {
         options.name
     );
     if !known.contains(&options.name) {
-        eprintln!("warning: this agent knew no member of that name");
+        say_to_stderr!("warning: this agent knew no member of that name");
     }
     warn(&done);
     Ok(())

@@ -1,6 +1,9 @@
 //! The command line: one file per verb, each with `--json` and each error
 //! with a next step.
 
+// The standard macros panic on a closed pipe. Use `say!` and `say_to_stderr!`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 #[macro_use]
 mod text;
 
@@ -151,7 +154,7 @@ pub(crate) fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::No) => ExitCode::from(1),
         Err(Failure::Error(error)) => {
-            eprintln!("error: {error}");
+            say_to_stderr!("error: {error}");
             ExitCode::from(2)
         }
     }

@@ -319,8 +319,8 @@ fn confirm(what: &str, names: &[String]) -> Result<(), Failure> {
         )));
     }
     show(names, SHOWN);
-    eprint!("{} origins: {what}. Go on? [y/N] ", names.len());
-    std::io::stderr().flush()?;
+    let count = names.len();
+    write!(std::io::stderr(), "{count} origins: {what}. Go on? [y/N] ")?;
     let mut line = String::new();
     stdin.lock().read_line(&mut line)?;
     match line.trim() {
@@ -349,14 +349,14 @@ pub(super) fn when(ms: u64) -> String {
 
 pub(super) fn warn(done: &Done) {
     if let Some(warning) = &done.warning {
-        eprintln!("warning: {warning}");
+        say_to_stderr!("warning: {warning}");
     }
     if !done.unknown_here.is_empty() {
         let names = done.unknown_here.join(", ");
-        eprintln!("warning: not configured on this server (it is kept): {names}");
+        say_to_stderr!("warning: not configured on this server (it is kept): {names}");
     }
     if done.until_ms.is_some() && done.clocks < watchfire_core::overrides::CLOCKS {
-        eprintln!(
+        say_to_stderr!(
             "warning: the end rests on {} server's clock(s); with fewer than three nobody can \
              tell a wrong one",
             done.clocks

@@ -79,25 +79,25 @@ pub(super) fn as_json(tape: &Tape, kind: &Kind) -> Value {
 pub(super) fn print(tape: &Tape, kind: &Kind) {
     if tape.connections > 1 {
         let again = "the probe began again on another connection; this is the last one";
-        print!("  connections {} ({again})", tape.connections);
+        say!("  connections {} ({again})", tape.connections);
     }
     if let Some(told) = &tape.tls {
         let known = [&told.version, &told.cipher, &told.alpn];
         let known: Vec<&str> = known.into_iter().flatten().map(String::as_str).collect();
-        print!("  tls         {} by {}", known.join(", "), told.library);
+        say!("  tls         {} by {}", known.join(", "), told.library);
         for (place, it) in told.chain.iter().enumerate() {
             let ends = it.not_after_s.map_or_else(
                 || "at an unknown time".to_owned(),
                 |end_s| super::why::ends(end_s.saturating_mul(1_000)),
             );
-            print!(
+            say!(
                 "  certificate {place}: {}",
                 printable(it.subject.as_bytes())
             );
-            print!("    issuer    {}", printable(it.issuer.as_bytes()));
-            print!("    {ends}");
+            say!("    issuer    {}", printable(it.issuer.as_bytes()));
+            say!("    {ends}");
             if !it.names.is_empty() {
-                print!(
+                say!(
                     "    names     {}",
                     printable(it.names.join(", ").as_bytes())
                 );
@@ -109,9 +109,9 @@ pub(super) fn print(tape: &Tape, kind: &Kind) {
         ("received", &tape.received, Way::Received),
     ] {
         if cut.bytes > 0 {
-            print!("  {what}, {} bytes:", cut.bytes);
+            say!("  {what}, {} bytes:", cut.bytes);
             for line in all_lines(cut, kind, way) {
-                print!("    | {line}");
+                say!("    | {line}");
             }
         }
     }

@@ -11,7 +11,7 @@ use serde_json::json;
 use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
 
 use super::answer::{Failure, Format, print_json};
-use super::text::{ago, columns};
+use super::text::{ago, columns, stdout_closes_within};
 use crate::clock;
 use crate::config::{AgentConfig, TABLE};
 use crate::pattern::fits;
@@ -163,7 +163,7 @@ fn watch(options: &WatchOptions) -> Result<(), Failure> {
         let freshness = reader.freshness(clock::now_ns());
         if freshness.fresh != was_fresh {
             was_fresh = freshness.fresh;
-            eprintln!(
+            say_to_stderr!(
                 "the table is {}",
                 if was_fresh {
                     "fresh again"
@@ -196,14 +196,16 @@ fn watch(options: &WatchOptions) -> Result<(), Failure> {
             }
         }
         known = now;
-        std::thread::sleep(Duration::from_millis(options.every_ms));
+        if stdout_closes_within(Duration::from_millis(options.every_ms)) {
+            return Ok(());
+        }
         // A table that moved or was replaced is followed by the next read; of one that is
         // gone the last word holds, for its agent puts it back.
         let found = reader.refresh();
         if let Err(error) = &found
             && was_there
         {
-            eprintln!("{error}\n  waiting for it");
+            say_to_stderr!("{error}\n  waiting for it");
         }
         was_there = found.is_ok();
     }
@@ -403,6 +405,6 @@ fn owner(reader: &Reader, entry: &Entry) -> String {
 
 fn warn_if_stale(freshness: Freshness) {
     if !freshness.fresh {
-        eprintln!("warning: the table is stale: no agent has written it lately");
+        say_to_stderr!("warning: the table is stale: no agent has written it lately");
     }
 }

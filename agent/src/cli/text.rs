@@ -1,29 +1,68 @@
 //! Tables and times for people.
 
 use std::io::{ErrorKind, Write as _};
+use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::clock;
 
-/// Prints a line to standard output. Whoever reads it may have read enough
-/// (`watchfire table dump | head`): then the program ends in silence. That it cannot be
-/// written for another reason, like a full disk, is an error.
+/// Set once a write to standard output has failed with `EPIPE`.
+static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Prints a line to standard output.
+///
+/// If the reader has closed the pipe (`watchfire check URL | head -1`), the line is discarded.
+/// The subcommand still completes its work and exits with its usual status. Any other write
+/// error, such as a full disk, ends the program with status 2.
 macro_rules! say {
     ($($piece:tt)*) => {
         $crate::cli::text::print_line(format_args!($($piece)*))
     };
 }
 
-/// What [`say`] does.
+/// Prints a line to standard error. A write error is ignored, because it cannot be reported.
+macro_rules! say_to_stderr {
+    ($($piece:tt)*) => {
+        $crate::cli::text::print_diagnostic(format_args!($($piece)*))
+    };
+}
+
+/// Implements [`say`].
 pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
-    let mut out = std::io::stdout().lock();
-    if let Err(error) = writeln!(out, "{line}") {
-        if error.kind() == ErrorKind::BrokenPipe {
-            std::process::exit(0);
-        }
-        eprintln!("error: standard output takes no more: {error}");
-        std::process::exit(2);
+    if STDOUT_CLOSED.load(Ordering::Relaxed) {
+        return;
     }
+    match writeln!(std::io::stdout().lock(), "{line}") {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+            STDOUT_CLOSED.store(true, Ordering::Relaxed);
+        }
+        Err(error) => {
+            say_to_stderr!("error: standard output takes no more: {error}");
+            std::process::exit(2);
+        }
+    }
+}
+
+/// Implements [`say_to_stderr`].
+pub(super) fn print_diagnostic(line: std::fmt::Arguments<'_>) {
+    let _ = writeln!(std::io::stderr().lock(), "{line}");
+}
+
+/// Sleeps for `pause` and returns `false`, or returns `true` as soon as standard output has no
+/// reader. A subcommand that prints indefinitely calls this between polls to know when to exit.
+pub(super) fn stdout_closes_within(pause: Duration) -> bool {
+    if STDOUT_CLOSED.load(Ordering::Relaxed) {
+        return true;
+    }
+    let stdout = std::io::stdout();
+    // The kernel reports `POLLERR` and `POLLHUP` even if no event is requested.
+    let mut watched = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
+    let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::MAX);
+    poll(&mut watched, timeout).is_ok_and(|ready| ready > 0)
 }
 
 /// Rows of cells as aligned columns; the first row is the head.

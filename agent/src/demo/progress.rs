@@ -1,6 +1,7 @@
 //! The demo's progress: one live line on a terminal, a line for each phase
 //! elsewhere.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -29,7 +30,7 @@ impl TimeBar {
                 .println(format!("{:>4}s  {before}", self.bar.elapsed().as_secs()));
         }
         if self.bar.is_hidden() {
-            eprintln!("{:>4}s  {what}", self.bar.elapsed().as_secs());
+            print_to_stderr(&format!("{:>4}s  {what}", self.bar.elapsed().as_secs()));
         }
         self.bar.set_prefix(what.to_owned());
     }
@@ -45,10 +46,16 @@ impl TimeBar {
 
     /// Something that a person should know even without a terminal.
     pub(crate) fn note(&self, what: &str) {
-        self.bar.suspend(|| eprintln!("note: {what}"));
+        self.bar
+            .suspend(|| print_to_stderr(&format!("note: {what}")));
     }
 
     pub(crate) fn finish(&self) {
         self.bar.finish_and_clear();
     }
+}
+
+/// Prints a line of progress. A closed pipe must not end the demonstration.
+fn print_to_stderr(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{line}");
 }
