@@ -13,6 +13,16 @@ pub struct Spec {
     pub(super) steps: Vec<Step>,
 }
 
+impl Spec {
+    /// Returns how many times the steps wait for the origin. Consecutive expectations count once.
+    #[must_use]
+    pub fn round_trips(&self) -> u32 {
+        let is_send = |step: &Step| matches!(step, Step::Send(_));
+        let replies = self.steps.split(is_send).filter(|run| !run.is_empty());
+        u32::try_from(replies.count()).unwrap_or(u32::MAX)
+    }
+}
+
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {
