@@ -27,6 +27,8 @@ pub(crate) enum Act {
         #[serde(rename = "for")]
         length: Length,
     },
+    /// Counts the queries in the resolver's log for `ttls` times the TTL of the origins' names.
+    Queries { ttls: u32 },
     /// Looks who probes some of the checks for a while.
     Coverage {
         first: usize,

@@ -10,9 +10,11 @@ use clap::{Args, Parser, Subcommand};
 use nix::unistd::geteuid;
 
 use crate::cleanup;
+use crate::distance::delay;
+use crate::net::Layout;
 use crate::report::{LabReport, Machine};
 use crate::runner::{self, Options, Run};
-use crate::scenario::{Layout, Scenario};
+use crate::scenario::Scenario;
 use crate::soak;
 
 /// Real POPs in network namespaces of this machine, judged from outside.
@@ -67,6 +69,9 @@ enum LabVerb {
     /// Clean up after a lab once standard input ends
     #[command(hide = true)]
     Reap { id: String },
+    /// Delay the packets of the TUN device on standard input
+    #[command(hide = true)]
+    Delay { microseconds: u64 },
 }
 
 #[derive(Args)]
@@ -107,7 +112,7 @@ struct Common {
     /// Write a page with plots per scenario into this folder
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Keep the agents' text and the origins' log in --out
+    /// Keep the logs of the agents, the origins and the resolver in --out
     #[arg(long, requires = "out")]
     keep: bool,
 }
@@ -131,6 +136,9 @@ pub(crate) fn main() -> ExitCode {
         LabVerb::Reap { id } => {
             cleanup::reap(&id);
             Ok(true)
+        }
+        LabVerb::Delay { microseconds } => {
+            delay::run(Duration::from_micros(microseconds)).map(|()| true)
         }
     };
     match done {
@@ -189,6 +197,7 @@ fn play_by(
     let machine = Machine::here(&program);
     let mut reports = Vec::new();
     for scenario in scenarios {
+        let scenario = &scenario.with_defaults_of(&program)?;
         let mut played = Vec::new();
         for number in 0..runs {
             let seed = common.seed + number;

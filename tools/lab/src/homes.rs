@@ -2,16 +2,20 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use toml::Table;
 use watchfire_wire::keys::KeyRing;
 
 use crate::analysis::lines::CHANGED_PATH;
+use crate::names::certificate::OriginCertificate;
+use crate::names::resolver::NAMESERVER;
 use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT};
 use crate::scenario::PopSpec;
-use crate::shell;
+use crate::{packaged, shell};
 
 /// Size of a table, names per name that is configured.
 const TABLE_ROOM: f64 = 1.25;
@@ -24,6 +28,8 @@ pub(crate) struct Homes {
     program: PathBuf,
     dir: PathBuf,
     pop: PopSpec,
+    /// The configuration that the lab adds its own keys to: the packaged one, or none.
+    base: Table,
     homes: Vec<Home>,
 }
 
@@ -41,6 +47,11 @@ impl Homes {
             program: program.to_owned(),
             dir: dir.to_owned(),
             pop: pop.clone(),
+            base: if pop.packaged {
+                packaged::example(program)?
+            } else {
+                Table::new()
+            },
             homes: Vec::new(),
         };
         homes.write_keys_of(&[1])?;
@@ -63,25 +74,61 @@ impl Homes {
         let join: Vec<String> = (0..self.pop.seeds.min(self.pop.agents))
             .map(|seed| format!("\"{}:{GOSSIP_PORT}\"", net::agent_address(seed)))
             .collect();
-        let roomy = (self.pop.checks as f64 * TABLE_ROOM) as usize;
-        let capacity = self.pop.table_capacity.unwrap_or(roomy.max(LEAST_NAMES));
         let text = format!(
             "[node]\nname = \"{name}\"\nstate_dir = \"state\"\n\n\
              [gossip]\nbind = \"{address}:{GOSSIP_PORT}\"\njoin = [{join}]\nkey_file = \"pop.key\"\n\n\
              [probe]\nsource_addresses = [\"{address}\"]\n{allow}\n\
-             [table]\npath = \"{table}\"\ncapacity = {capacity}\n\n\
+             [table]\npath = \"{table}\"\n\n\
              [admin]\nsocket = \"admin.sock\"\n\n\
-             [origins]\nfiles = [\"origins.toml\"]\nwatch = {watch}\n\
-             removals_max_percent = 100\n\n{more}\n",
+             [origins]\nfiles = [\"origins.toml\"]\n",
             name = home.name,
             join = join.join(", "),
             allow = self.allow(),
             table = self.table(index).display(),
-            watch = self.pop.watch,
-            more = self.pop.agent_toml,
         );
+        let mut config = self.base.clone();
+        for keys in [text, self.profile_keys(address), self.name_keys(address)] {
+            packaged::merge(&mut config, keys.parse()?);
+        }
+        let more = self.pop.agent_toml.parse();
+        packaged::merge(&mut config, more.context("pop.agent_toml is invalid TOML")?);
         let file = home.dir.join("agent.toml");
-        fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))
+        fs::write(&file, config.to_string())
+            .with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    /// Returns the keys that depend on `pop.packaged`, for the agent at `address`.
+    fn profile_keys(&self, address: Ipv4Addr) -> String {
+        if self.pop.packaged {
+            // Agents share a namespace, so each listens on a loopback address of its own.
+            let [_, b, c, d] = address.octets();
+            return format!(
+                "metrics.listen = \"127.{b}.{c}.{d}:9946\"\n\
+                 agent_check.listen = \"127.{b}.{c}.{d}:5777\"\n"
+            );
+        }
+        let roomy = (self.pop.checks as f64 * TABLE_ROOM) as usize;
+        format!(
+            "table.capacity = {}\norigins.watch = {}\norigins.removals_max_percent = 100\n",
+            self.pop.table_capacity.unwrap_or(roomy.max(LEAST_NAMES)),
+            self.pop.watch
+        )
+    }
+
+    /// Returns the keys that the agent at `address` needs for origins that are given by name.
+    fn name_keys(&self, address: Ipv4Addr) -> String {
+        if self.pop.names.is_none() {
+            return String::new();
+        }
+        format!(
+            "[resolver]\nnameservers = [\"{NAMESERVER}\"]\n\
+             [probe]\nsource_addresses = [\"{address}\", \"{}\"]\n\
+             allow = [\"{}\", \"{}\"]\ntls_roots = \"{}\"\n",
+            net::ipv6_of(address),
+            net::ORIGIN_NET,
+            net::ORIGIN_NET_V6,
+            OriginCertificate::in_dir(&self.dir).root.display()
+        )
     }
 
     /// Agents that probe only where they are allowed to are allowed the lab's
@@ -122,24 +169,31 @@ impl Homes {
         let path = dir.join(format!("{file}.toml"));
         let pop = &self.pop;
         let mut text = Vec::with_capacity(checks * 64);
-        write!(
+        let request_path = if changed { CHANGED_PATH } else { "/" };
+        writeln!(
             text,
-            "[defaults]\nkind = \"http\"\ninterval = \"{}\"\ntimeout = \"{}\"\n\
-             fast_interval = \"{}\"\nrise = {}\nfall = {}\npath = \"{}\"\n\n",
-            pop.interval,
-            pop.timeout,
-            pop.fast_interval,
-            pop.rise,
-            pop.fall,
-            if changed { CHANGED_PATH } else { "/" },
+            "[defaults]\nkind = \"http\"\npath = \"{request_path}\""
         )?;
-        for origin in first..(first + checks).min(pop.checks) {
+        if !pop.packaged {
             writeln!(
                 text,
-                "[[origin]]\nname = \"{}\"\naddress = \"{}:{ORIGIN_PORT}\"\n",
-                origin_name(origin),
-                net::origin_address(origin)
+                "interval = \"{}\"\ntimeout = \"{}\"\nfast_interval = \"{}\"\nrise = {}\nfall = {}",
+                pop.interval, pop.timeout, pop.fast_interval, pop.rise, pop.fall,
             )?;
+        }
+        for origin in first..(first + checks).min(pop.checks) {
+            let address = match &pop.names {
+                Some(names) => names.configured_address(origin),
+                None => format!("{}:{ORIGIN_PORT}", net::origin_address(origin)),
+            };
+            let name = origin_name(origin);
+            writeln!(
+                text,
+                "\n[[origin]]\nname = \"{name}\"\naddress = \"{address}\""
+            )?;
+            if pop.names.as_ref().is_some_and(|it| it.uses_https(origin)) {
+                writeln!(text, "kind = \"https\"\nverify = true")?;
+            }
         }
         for reference in 0..pop.references {
             writeln!(

@@ -17,8 +17,10 @@ use crate::analysis::span::Stretch;
 use crate::analysis::stats;
 use crate::canary::Canary;
 use crate::clock::{self, SECOND, Us};
+use crate::distance::DistantPath;
 use crate::faults::Faults;
 use crate::journal::LogReader;
+use crate::names::resolver::PopResolver;
 use crate::net::Namespaces;
 use crate::observe::{TableWatcher, Truth};
 use crate::origins::OriginServer;
@@ -50,6 +52,8 @@ pub(crate) struct Lab {
     pub(crate) faults: Faults,
     pub(crate) agents: Agents,
     pub(crate) origins: OriginServer,
+    pub(crate) resolver: Option<PopResolver>,
+    pub(crate) distance: Option<DistantPath>,
     pub(crate) observer: TableWatcher,
     pub(crate) journal: LogReader,
     pub(crate) canary: Canary,
@@ -98,9 +102,16 @@ impl Lab {
         let dir = Path::new(ROOM).join(id);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let all = pop.agents + SPARE;
-        let net = Namespaces::make(id, pop.layout, all)?;
+        let mut net = Namespaces::make(id, pop.layout, all)?;
+        let mut resolver = None;
+        if let Some(names) = &pop.names {
+            net.add_ipv6(all)?;
+            resolver = Some(PopResolver::start(&net, &dir, names, pop.checks)?);
+        }
+        let distance = pop.distance.map(|it| DistantPath::start(&net, &dir, it));
+        let distance = distance.transpose()?;
         let packets = Packets::start(&net, all)?;
-        let origins = OriginServer::start(&net, &dir, pop.checks)?;
+        let origins = OriginServer::start(&net, &dir, pop)?;
         let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE)?;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for (pick, offset) in &pop.clocks {
@@ -141,6 +152,8 @@ impl Lab {
             faults,
             agents,
             origins,
+            resolver,
+            distance,
             packets,
             silenced: BTreeSet::new(),
             pids,

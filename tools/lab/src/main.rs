@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `scenario` | what is played, and the bounds |
 //! | `runner`, `lab`, `steps` | playing it |
-//! | `net`, `packets`, `agents`, `origins` | the world |
+//! | `net`, `packets`, `agents`, `origins`, `names`, `distance` | the world |
 //! | `observe`, `journal`, `sampler`, `canary`, `procs` | what is written down |
 //! | `analysis` | what follows from it, as pure functions |
 //! | `faults` | what is done on purpose |
@@ -23,13 +23,17 @@ mod canary;
 mod cleanup;
 mod cli;
 mod clock;
+mod daemon;
+mod distance;
 mod faults;
 mod homes;
 mod journal;
 mod lab;
+mod names;
 mod net;
 mod observe;
 mod origins;
+mod packaged;
 mod packets;
 mod places;
 mod procs;

@@ -9,13 +9,13 @@
 //! both, behind a router that only probes pass: the POP's uplink.
 
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 
 use anyhow::Result;
+use serde::Deserialize;
 
 use crate::act::UplinkState;
-use crate::scenario::{CHECKS, Layout};
 use crate::shell;
 
 /// What the names of all namespaces of all labs begin with.
@@ -27,11 +27,18 @@ pub(crate) const GOSSIP_PORT: u16 = 7946;
 /// The port that origins listen on.
 pub(crate) const ORIGIN_PORT: u16 = 8080;
 
+/// The port that origins serve HTTPS on.
+pub(crate) const ORIGIN_TLS_PORT: u16 = 8443;
+
 /// The agents' addresses.
 pub(crate) const AGENT_NET: &str = "10.77.0.0/16";
 
 /// The origins' addresses.
 pub(crate) const ORIGIN_NET: &str = "10.80.0.0/16";
+
+/// The IPv6 counterparts of [`AGENT_NET`] and [`ORIGIN_NET`]; see [`ipv6_of`].
+const AGENT_NET_V6: &str = "fd00:4d::/32";
+pub(crate) const ORIGIN_NET_V6: &str = "fd00:50::/32";
 
 /// The gateway that every agent's namespace has, and its hardware address.
 const GATEWAY: &str = "169.254.1.1";
@@ -43,6 +50,9 @@ const ROUTER_TO_HUB: &str = "10.79.0.2";
 const ROUTER_TO_ORIGINS: &str = "10.79.0.5";
 const ORIGINS_TO_ROUTER: &str = "10.79.0.6";
 
+/// Most checks that a scenario may have: the addresses of the origins.
+pub(crate) const CHECKS: usize = 60_000;
+
 /// Agents per last byte: 1 to 250.
 const PER_BLOCK: usize = 250;
 
@@ -53,11 +63,25 @@ const NETWORKS: usize = 250;
 /// Origins in one of them, at most.
 const PER_NETWORK: usize = CHECKS / NETWORKS;
 
+/// How the namespaces lie.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, serde::Serialize, clap::ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Layout {
+    /// One namespace for all agents, packets over its loopback: the cheapest.
+    #[default]
+    Shared,
+    /// One namespace per agent around a hub: each has a wire of its own.
+    Apart,
+}
+
 /// The namespaces of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespaces {
     id: String,
     layout: Layout,
+    ipv6: bool,
 }
 
 /// The address of an agent.
@@ -83,6 +107,26 @@ pub(crate) fn origin_address(origin: usize) -> Ipv4Addr {
 /// The address of a reference: in a network of its own, past those of the origins.
 pub(crate) fn reference_address(reference: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 80, (NETWORKS + reference) as u8, 1)
+}
+
+/// Returns the IPv6 counterpart of an agent's or an origin's address: `10.B.C.D` becomes
+/// `fd00:B:C::D`, so that each /24 corresponds to a /48.
+pub(crate) fn ipv6_of(address: Ipv4Addr) -> Ipv6Addr {
+    let [_, b, c, d] = address.octets().map(u16::from);
+    Ipv6Addr::new(0xfd00, b, c, 0, 0, 0, 0, d)
+}
+
+/// Reverses [`ipv6_of`]. Returns an IPv4 address unchanged.
+pub(crate) fn ipv4_of(address: IpAddr) -> Option<Ipv4Addr> {
+    let segments = match address {
+        IpAddr::V4(address) => return Some(address),
+        IpAddr::V6(address) => address.segments(),
+    };
+    let [0xfd00, b, c, 0, 0, 0, 0, d] = segments else {
+        return None;
+    };
+    let [b, c, d] = [b, c, d].map(|segment| u8::try_from(segment).ok());
+    Some(Ipv4Addr::new(10, b?, c?, d?))
 }
 
 /// Which agent has this address.
@@ -112,6 +156,7 @@ impl Namespaces {
         let net = Self {
             id: id.to_owned(),
             layout,
+            ipv6: false,
         };
         net.make_core()?;
         match layout {
@@ -121,6 +166,40 @@ impl Namespaces {
         Ok(net)
     }
 
+    /// Adds IPv6 between the first `agents` agents and the origins, in layout "shared".
+    pub(crate) fn add_ipv6(&mut self, agents: usize) -> Result<()> {
+        let (hub, router, origins) = (self.hub(), self.router(), self.origins());
+        sysctl(&router, "net.ipv6.conf.all.forwarding=1")?;
+        sysctl(&origins, "net.ipv6.ip_nonlocal_bind=1")?;
+        // On both links the router is fe80::1 and its neighbour is fe80::2. Duplicate address
+        // detection would leave the addresses unusable for a second.
+        let via_router = |network: &str| {
+            format!(
+                "addr add fe80::2/64 dev uplink nodad\nroute add {network} via fe80::1 dev uplink\n"
+            )
+        };
+        let mut lines = via_router(ORIGIN_NET_V6);
+        for address in (0..agents).map(agent_address).map(ipv6_of) {
+            let _ = writeln!(lines, "addr add {address}/128 dev lo nodad");
+        }
+        batch(&hub, &lines)?;
+        for (link, network) in [("hub", AGENT_NET_V6), ("org", ORIGIN_NET_V6)] {
+            let lines = format!(
+                "addr add fe80::1/64 dev {link} nodad\nroute add {network} via fe80::2 dev {link}\n"
+            );
+            batch(&router, &lines)?;
+        }
+        let local = format!("route add local {ORIGIN_NET_V6} dev lo\n");
+        batch(&origins, &(via_router(AGENT_NET_V6) + &local))?;
+        self.ipv6 = true;
+        Ok(())
+    }
+
+    /// Returns whether the agents reach the origins over IPv6 too.
+    pub(crate) const fn has_ipv6(&self) -> bool {
+        self.ipv6
+    }
+
     /// The namespace whose packets are counted and lost: the agents' own in
     /// layout "shared", the hub in layout "apart".
     pub(crate) fn hub(&self) -> String {
@@ -128,7 +207,7 @@ impl Namespaces {
     }
 
     /// The namespace of the router between agents and origins.
-    fn router(&self) -> String {
+    pub(crate) fn router(&self) -> String {
         format!("{}-rtr", self.id)
     }
 
@@ -190,11 +269,11 @@ impl Namespaces {
         )?;
         // A queue of connections that a mass event fills is the lab's fault,
         // not an origin's. The router tells everybody what it cannot reach.
-        let settings = "sysctl -qw net.ipv4.ip_forward=1 net.core.somaxconn=16384 \
+        let settings = "net.ipv4.ip_forward=1 net.core.somaxconn=16384 \
                         net.ipv4.tcp_max_syn_backlog=16384 net.ipv4.tcp_tw_reuse=1 \
                         net.ipv4.icmp_ratelimit=0";
         for name in [&hub, &router, &origins] {
-            shell::run(&["ip", "netns", "exec", name, "sh", "-c", settings])?;
+            sysctl(name, settings)?;
         }
         Ok(())
     }
@@ -241,10 +320,8 @@ impl Namespaces {
     /// It cannot be set.
     pub(crate) fn uplink(&self, how: UplinkState) -> Result<()> {
         let router = self.router();
-        let inside = ["ip", "netns", "exec", &router];
         let forwards = u8::from(how != UplinkState::Dead);
-        let forward = format!("net.ipv4.ip_forward={forwards}");
-        shell::run(&[&inside[..], &["sysctl", "-qw", &forward]].concat())?;
+        sysctl(&router, &format!("net.ipv4.ip_forward={forwards}"))?;
         let route = if how == UplinkState::Unreachable {
             format!("route replace unreachable {ORIGIN_NET}\n")
         } else {
@@ -261,7 +338,7 @@ impl Namespaces {
              table ip uplink {{\n\
              chain forward {{ type filter hook forward priority 0; {loss}\n}}\n}}\n"
         );
-        shell::feed(&[&inside[..], &["nft", "-f", "-"]].concat(), &rules).map(|_| ())
+        nft(&router, &rules)
     }
 
     /// Removes the namespaces of a run, whatever is left of them.
@@ -308,6 +385,19 @@ pub(crate) fn inside(namespace: &str) -> Command {
 /// Runs `ip` commands in a namespace.
 pub(crate) fn batch(namespace: &str, lines: &str) -> Result<()> {
     shell::feed(&["ip", "-n", namespace, "-batch", "-"], lines).map(|_| ())
+}
+
+/// Applies `settings`, a space-separated list of `KEY=VALUE`, in `namespace`.
+pub(crate) fn sysctl(namespace: &str, settings: &str) -> Result<()> {
+    let mut command = vec!["ip", "netns", "exec", namespace, "sysctl", "-qw"];
+    command.extend(settings.split_whitespace());
+    shell::run(&command).map(drop)
+}
+
+/// Applies the nftables `rules` in `namespace`.
+pub(crate) fn nft(namespace: &str, rules: &str) -> Result<()> {
+    let net = format!("--net=/run/netns/{namespace}");
+    shell::feed(&["nsenter", &net, "nft", "-f", "-"], rules).map(drop)
 }
 
 #[cfg(test)]

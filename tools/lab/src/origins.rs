@@ -1,33 +1,26 @@
 //! The origins: one nginx that listens on every address of a network, and
 //! whose access log says who probed what when.
-//!
-//! It runs at a real-time priority, so that it answers however busy the agents
-//! are: what the lab judges is their verdicts, and an origin that starves on
-//! the agents' processors would be the lab's fault. (Without the right to that
-//! priority it is merely nice.)
 
 use std::fs;
-use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt as _;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 
 use crate::act::OriginFailure;
 use crate::clock::{self, Us};
-use crate::net::{self, Namespaces, ORIGIN_PORT};
-use crate::shell;
-
-/// nginx's priority among real-time threads, below the lab's own.
-const PRIORITY: &str = "5";
+use crate::daemon::LabDaemon;
+use crate::names::certificate::OriginCertificate;
+use crate::names::zone::NamedOrigins;
+use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TLS_PORT};
+use crate::scenario::PopSpec;
 
 /// One nginx and what it makes fail.
 pub(crate) struct OriginServer {
     dir: PathBuf,
     namespace: String,
-    child: Child,
+    daemon: LabDaemon,
+    names: Option<NamedOrigins>,
     /// How each origin fails now.
     failing: Vec<Option<OriginFailure>>,
     /// How many sets of bad origins were made so far.
@@ -39,60 +32,36 @@ impl OriginServer {
     ///
     /// # Errors
     /// nginx is missing or does not start.
-    pub(crate) fn start(net: &Namespaces, dir: &Path, origins: usize) -> Result<Self> {
+    pub(crate) fn start(net: &Namespaces, dir: &Path, pop: &PopSpec) -> Result<Self> {
+        let certificate = pop.names.as_ref().map(|_| OriginCertificate::in_dir(dir));
+        certificate.iter().try_for_each(OriginCertificate::issue)?;
         let dir = dir.join("origins-nginx");
         fs::create_dir_all(dir.join("set-0"))?;
         std::os::unix::fs::symlink("set-0", dir.join("bad"))?;
         let conf = dir.join("nginx.conf");
-        fs::write(&conf, configuration(&dir))?;
+        fs::write(&conf, configuration(&dir, certificate.as_ref()))?;
         let namespace = net.origins();
         let rules = "table inet origins {\n\
-                     set silent { type ipv4_addr; }\nset refuse { type ipv4_addr; }\n\
+                     set silent4 { type ipv4_addr; }\nset refuse4 { type ipv4_addr; }\n\
+                     set silent6 { type ipv6_addr; }\nset refuse6 { type ipv6_addr; }\n\
                      chain in {\ntype filter hook input priority 0; policy accept;\n\
-                     ip daddr @silent drop\n\
-                     ip daddr @refuse meta l4proto tcp reject with tcp reset\n}\n}\n";
-        nft(&namespace, rules)?;
-        let shielded = shell::run(&["chrt", "-f", PRIORITY, "true"]).is_ok();
-        let mut command = net::inside(&namespace);
-        if shielded {
-            command.args(["chrt", "-f", PRIORITY]);
-        } else {
-            command.args(["nice", "-n", "-20"]);
-        }
-        let child = command
-            .args(["nginx", "-c"])
-            .arg(&conf)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(fs::File::create(dir.join("stderr"))?)
-            .process_group(0)
-            .spawn()
-            .context("cannot start nginx: install the package nginx-light")?;
-        let mut started = Self {
+                     ip daddr @silent4 drop\nip6 daddr @silent6 drop\n\
+                     ip daddr @refuse4 meta l4proto tcp reject with tcp reset\n\
+                     ip6 daddr @refuse6 meta l4proto tcp reject with tcp reset\n}\n}\n";
+        net::nft(&namespace, rules)?;
+        let command = ["nginx", "-c", &conf.to_string_lossy()];
+        // nginx writes its pid file once it listens.
+        let daemon = LabDaemon::start(&namespace, &command, &dir.join("stderr"), || {
+            fs::metadata(dir.join("pid")).is_ok_and(|meta| meta.len() > 0)
+        })?;
+        Ok(Self {
             dir,
             namespace,
-            child,
-            failing: vec![None; origins],
+            daemon,
+            names: pop.names.clone(),
+            failing: vec![None; pop.checks],
             sets: 0,
-        };
-        started.wait()?;
-        Ok(started)
-    }
-
-    /// Waits until nginx has made its pid file, which it does when it listens.
-    fn wait(&mut self) -> Result<()> {
-        let until = clock::now() + 5 * clock::SECOND;
-        while clock::now() < until {
-            if let Some(status) = self.child.try_wait()? {
-                let said = fs::read_to_string(self.dir.join("stderr")).unwrap_or_default();
-                bail!("nginx ended at once ({status}): {}", said.trim());
-            }
-            if fs::metadata(self.dir.join("pid")).is_ok_and(|meta| meta.len() > 0) {
-                return Ok(());
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        bail!("nginx did not begin to listen within 5 s")
+        })
     }
 
     /// The access log.
@@ -102,7 +71,7 @@ impl OriginServer {
 
     /// nginx's process.
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.daemon.pid()
     }
 
     /// Makes origins fail, all at one moment, which is returned.
@@ -141,17 +110,20 @@ impl OriginServer {
         let link = self.dir.join("bad.new");
         std::os::unix::fs::symlink(&name, &link)?;
         let mut rules = String::new();
-        for (set, how) in [
-            ("silent", OriginFailure::Silent),
-            ("refuse", OriginFailure::Refuse),
+        for (set, how, ipv6) in [
+            ("silent4", OriginFailure::Silent, false),
+            ("silent6", OriginFailure::Silent, true),
+            ("refuse4", OriginFailure::Refuse, false),
+            ("refuse6", OriginFailure::Refuse, true),
         ] {
             rules += &format!("flush set inet origins {set}\n");
-            let list: Vec<String> = self.addresses(how).map(|a| a.to_string()).collect();
+            let family = self.addresses(how).filter(|it| it.is_ipv6() == ipv6);
+            let list: Vec<String> = family.map(|it| it.to_string()).collect();
             if !list.is_empty() {
                 rules += &format!("add element inet origins {set} {{ {} }}\n", list.join(", "));
             }
         }
-        nft(&self.namespace, &rules)?;
+        net::nft(&self.namespace, &rules)?;
         let at = clock::now();
         fs::rename(&link, self.dir.join("bad"))?;
         let old = self.dir.join(format!("set-{}", self.sets - 1));
@@ -160,40 +132,41 @@ impl OriginServer {
         Ok(at)
     }
 
-    fn addresses(&self, how: OriginFailure) -> impl Iterator<Item = Ipv4Addr> {
+    fn addresses(&self, how: OriginFailure) -> impl Iterator<Item = IpAddr> {
         let failing = self.failing.iter().enumerate();
         failing
             .filter(move |(_, failure)| **failure == Some(how))
-            .map(|(origin, _)| net::origin_address(origin))
+            .map(|(origin, _)| match &self.names {
+                Some(names) => names.ip_address(origin),
+                None => net::origin_address(origin).into(),
+            })
     }
-}
-
-impl Drop for OriginServer {
-    fn drop(&mut self) {
-        // One that is gone already is as dead.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn nft(namespace: &str, rules: &str) -> Result<()> {
-    let net = format!("--net=/run/netns/{namespace}");
-    shell::feed(&["nsenter", &net, "nft", "-f", "-"], rules).map(|_| ())
 }
 
 /// One process (`master_process off`), so that it dies with the lab.
-fn configuration(dir: &Path) -> String {
+/// With a `certificate`, nginx also serves IPv6 and HTTPS.
+fn configuration(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
+    let named = certificate.map_or_else(String::new, |certificate| {
+        format!(
+            "listen [::]:{ORIGIN_PORT} backlog=16384;\n\
+             listen {ORIGIN_TLS_PORT} ssl backlog=16384;\n\
+             listen [::]:{ORIGIN_TLS_PORT} ssl backlog=16384;\n\
+             ssl_protocols TLSv1.2 TLSv1.3;\nssl_certificate {};\nssl_certificate_key {};\n",
+            certificate.leaf.display(),
+            certificate.key.display()
+        )
+    });
     let dir = dir.display();
     format!(
         "daemon off;\nmaster_process off;\npid {dir}/pid;\nerror_log {dir}/error.log crit;\n\
          worker_rlimit_nofile 20000;\n\
          events {{ worker_connections 16000; multi_accept on; }}\n\
          http {{\n\
-         log_format lab '$msec $remote_addr $server_addr $status $request_uri';\n\
+         log_format lab '$msec $remote_addr $server_addr $status $request_uri $scheme';\n\
          access_log {dir}/access.log lab buffer=16k flush=100ms;\n\
          open_file_cache off;\n\
          server {{\n\
-         listen {ORIGIN_PORT} backlog=16384;\n\
+         listen {ORIGIN_PORT} backlog=16384;\n{named}\
          location / {{\n\
          if (-f {dir}/bad/$server_addr) {{ return 503; }}\n\
          return 200 'ok';\n\

@@ -11,8 +11,7 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::act::Way;
-use crate::net::{self, AGENT_NET, Namespaces};
-use crate::scenario::Layout;
+use crate::net::{self, AGENT_NET, Layout, Namespaces};
 use crate::shell;
 
 /// The device that a relay sits behind: what goes into it was sent, what comes
@@ -149,8 +148,7 @@ impl Packets {
     }
 
     fn apply(&self, rules: &str) -> Result<()> {
-        let net = format!("--net=/run/netns/{}", self.namespace);
-        shell::feed(&["nsenter", &net, "nft", "-f", "-"], rules).map(|_| ())
+        net::nft(&self.namespace, rules)
     }
 }
 

@@ -69,6 +69,15 @@ pub(crate) fn cpu_ns(pid: u32) -> Option<u64> {
     u64::try_from(Duration::from(clock.now().ok()?).as_nanos()).ok()
 }
 
+/// Returns whether the process `pid` has an io_uring instance open.
+pub(crate) fn has_io_uring(pid: u32) -> bool {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
+    let descriptors = descriptors.into_iter().flatten().flatten();
+    descriptors
+        .filter_map(|entry| fs::read_link(entry.path()).ok())
+        .any(|target| target.as_os_str() == "anon_inode:[io_uring]")
+}
+
 /// CPU of the calling thread so far, nanoseconds.
 pub(crate) fn own_thread_ns() -> u64 {
     let ran = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();

@@ -223,6 +223,14 @@ fn whole_run(lab: &mut Lab) {
     lab.metric("run", "exits", lab.exits.len() as f64);
     lab.metric("run", "seconds", length);
     lab.metric("run", "voided", lab.voided as f64);
+    let pop = &lab.scenario.pop;
+    for (what, length) in [("interval_s", pop.interval), ("timeout_s", pop.timeout)] {
+        lab.metric("run", what, length.0.as_secs_f64());
+    }
+    let path = lab.distance.as_ref().map(|path| path.meter.metrics());
+    for (what, value) in path.unwrap_or_default() {
+        lab.metric("distance", &what, value);
+    }
     let still: Us = lab.canary.voids().iter().map(|void| void.length()).sum();
     lab.metric("run", "still_s", clock::seconds(still));
     let seconds = sampler::seconds(&lab.sampler.samples());
@@ -258,7 +266,7 @@ fn whole_run(lab: &mut Lab) {
     }
 }
 
-/// Copies the agents' text and the origins' log to where they outlive the run.
+/// Copies the logs of the agents, the origins and the resolver to where they outlive the run.
 fn keep(lab: &Lab, dir: &Path) {
     let copy = |from: &Path, to: String| {
         if let Err(error) = std::fs::copy(from, dir.join(&to)) {
@@ -275,6 +283,9 @@ fn keep(lab: &Lab, dir: &Path) {
         }
     }
     copy(&lab.origins.log(), "access.log".to_owned());
+    if let Some(resolver) = &lab.resolver {
+        copy(resolver.log(), "queries.log".to_owned());
+    }
 }
 
 #[cfg(test)]

@@ -9,16 +9,28 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
 use crate::act::{Act, Whence};
+use crate::distance::DistanceSpec;
+use crate::names::zone::NamedOrigins;
+use crate::net::{CHECKS, Layout};
+use crate::packaged;
 use crate::words::{Bound, Length, Pick};
 
 /// Most agents that a scenario may have: the addresses of one POP.
 pub(crate) const AGENTS: usize = 1_000;
 
-/// Most checks that a scenario may have: the addresses of the origins.
-pub(crate) const CHECKS: usize = 60_000;
-
 /// Most references.
 const REFERENCES: usize = 5;
+
+/// The keys of `[pop]` that the packaged configuration decides if `packaged` is set.
+const PACKAGED_KEYS: [&str; 7] = [
+    "interval",
+    "timeout",
+    "fast_interval",
+    "rise",
+    "fall",
+    "watch",
+    "table_capacity",
+];
 
 /// One scenario.
 #[derive(Clone, Debug, Deserialize)]
@@ -49,7 +61,15 @@ pub(crate) struct PopSpec {
     pub(crate) agents: usize,
     /// How many checks, each of an origin of its own.
     pub(crate) checks: usize,
-    /// From one probe to the next.
+    /// Whether the agents use the packaged configuration, including its timing.
+    #[serde(default)]
+    pub(crate) packaged: bool,
+    /// The origins' DNS records, if the origins are given by name.
+    pub(crate) names: Option<NamedOrigins>,
+    /// The delay and the loss between the agents and the origins.
+    pub(crate) distance: Option<DistanceSpec>,
+    /// From one probe to the next. It is required unless `packaged` is set.
+    #[serde(default)]
     pub(crate) interval: Length,
     /// Longest probe.
     #[serde(default = "default_timeout")]
@@ -90,6 +110,38 @@ pub(crate) struct PopSpec {
     pub(crate) clocks: Vec<(Pick, String)>,
 }
 
+impl PopSpec {
+    /// Copies the timing from `[defaults]` of the agent configuration `example`.
+    fn adopt_timing(&mut self, mut example: toml::Table) -> Result<()> {
+        #[derive(Deserialize)]
+        struct Timing {
+            interval: Length,
+            timeout: Length,
+            fast_interval: Option<Length>,
+            rise: u8,
+            fall: u8,
+        }
+        let defaults = example.remove("defaults").context("the table is missing")?;
+        let timing = Timing::deserialize(defaults)?;
+        (self.interval, self.timeout) = (timing.interval, timing.timeout);
+        self.fast_interval = timing.fast_interval.unwrap_or(timing.interval);
+        (self.rise, self.fall) = (timing.rise, timing.fall);
+        Ok(())
+    }
+
+    /// Rejects invalid timing, names and distance.
+    fn validate_origins(&self) -> Result<()> {
+        if !self.packaged && self.interval.0.is_zero() {
+            bail!("pop.interval is missing or zero: set it, or set pop.packaged = true");
+        }
+        if (self.names.is_some() || self.distance.is_some()) && self.layout != Layout::Shared {
+            bail!("[pop.names] and [pop.distance] need pop.layout = \"shared\"");
+        }
+        self.names.iter().try_for_each(NamedOrigins::validate)?;
+        self.distance.iter().try_for_each(DistanceSpec::validate)
+    }
+}
+
 fn default_timeout() -> Length {
     Length(Duration::from_millis(500))
 }
@@ -108,19 +160,6 @@ const fn default_rise() -> u8 {
 
 const fn default_seeds() -> usize {
     3
-}
-
-/// How the namespaces lie.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, serde::Serialize, clap::ValueEnum,
-)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Layout {
-    /// One namespace for all agents, packets over its loopback: the cheapest.
-    #[default]
-    Shared,
-    /// One namespace per agent around a hub: each has a wire of its own.
-    Apart,
 }
 
 /// One step. Its metrics are called by its name, or by its kind.
@@ -181,7 +220,25 @@ impl Scenario {
         let mut scenario: Self = toml::from_str(text)?;
         let stem = path.file_stem().unwrap_or_default();
         scenario.name = stem.to_string_lossy().into_owned();
+        let written: toml::Table = toml::from_str(text)?;
+        let mut keys = PACKAGED_KEYS.iter();
+        if scenario.pop.packaged
+            && let Some(key) = keys.find(|key| written["pop"].get(key).is_some())
+        {
+            bail!("pop.{key} conflicts with pop.packaged: remove one of them");
+        }
         scenario.check()?;
+        Ok(scenario)
+    }
+
+    /// Returns the scenario as it is played with `program`. If `pop.packaged` is set, the timing
+    /// is taken from the program's example configuration.
+    pub(crate) fn with_defaults_of(&self, program: &Path) -> Result<Self> {
+        let mut scenario = self.clone();
+        if self.pop.packaged {
+            let timing = scenario.pop.adopt_timing(packaged::example(program)?);
+            timing.context("failed to read [defaults] from `watchfire config example`")?;
+        }
         Ok(scenario)
     }
 
@@ -203,7 +260,17 @@ impl Scenario {
                 pop.references
             );
         }
+        pop.validate_origins()?;
         for step in &self.steps {
+            if matches!(step.act, Act::Queries { .. }) && pop.names.is_none() {
+                bail!("the step `queries` needs a resolver: add [pop.names]");
+            }
+            if let Act::Queries { ttls: ttls @ 0..2 } = step.act {
+                bail!("ttls is {ttls}, which is too short for an average: use at least 2");
+            }
+            if matches!(step.act, Act::Uplink { .. }) && pop.names.is_some() {
+                bail!("the step `uplink` affects IPv4 only: remove it or [pop.names]");
+            }
             if matches!(step.act, Act::Relay { .. }) && pop.layout == Layout::Shared {
                 bail!("a relay needs pop.layout = \"apart\": loopback has no wire to sit on");
             }
@@ -233,6 +300,58 @@ mod tests {
     fn every_scenario_that_comes_with_the_lab_can_be_read() {
         let all = Scenario::all().unwrap();
         assert!(all.len() >= 20, "{} scenarios", all.len());
+    }
+
+    fn with_pop(keys: &str, steps: &str) -> Result<Scenario> {
+        let text = format!(
+            "about = 'x'\nstep = [{steps}]\n[pop]\nagents = 1\nchecks = 1\n{keys}\n[expect]\n"
+        );
+        Scenario::parse(&text, Path::new("x.toml"))
+    }
+
+    #[test]
+    fn packaged_timing_comes_from_the_example() {
+        let mut pop = with_pop("packaged = true", "").unwrap().pop;
+        let example =
+            "[defaults]\nkind = 'http'\ninterval = '3s'\ntimeout = '7s'\nrise = 4\nfall = 5";
+        pop.adopt_timing(example.parse().unwrap()).unwrap();
+        let seconds = [pop.interval, pop.fast_interval, pop.timeout].map(|it| it.0.as_secs());
+        assert_eq!((seconds, pop.rise, pop.fall), ([3, 3, 7], 4, 5));
+    }
+
+    #[test]
+    fn contradictory_or_invalid_origins_are_refused() {
+        let names = |keys: &str| format!("packaged = true\nnames = {{ {keys} }}");
+        let valid = names("forms = ['a'], ttl = '5s'");
+        assert!(with_pop(&valid, "{ do = 'queries', ttls = 2 }").is_ok());
+        let lossy = "packaged = true\ndistance = { round_trip = '1s', loss_percent = 101 }";
+        for (keys, steps, cause) in [
+            ("", "", "pop.interval is missing"),
+            (
+                "packaged = true\ntimeout = '9s'",
+                "",
+                "pop.timeout conflicts",
+            ),
+            (
+                "packaged = true",
+                "{ do = 'queries', ttls = 2 }",
+                "add [pop.names]",
+            ),
+            (&valid, "{ do = 'queries', ttls = 1 }", "at least 2"),
+            (&valid, "{ do = 'uplink', how = 'dead' }", "IPv4 only"),
+            (&format!("{valid}\nlayout = 'apart'"), "", "pop.layout"),
+            (&names("forms = [], ttl = '5s'"), "", "forms is empty"),
+            (&names("forms = ['a'], ttl = '1500ms'"), "", "whole number"),
+            (
+                &names("forms = ['a'], ttl = '5s', https_percent = 101"),
+                "",
+                "0 to 100",
+            ),
+            (lossy, "", "less than 100"),
+        ] {
+            let error = with_pop(keys, steps).unwrap_err().to_string();
+            assert!(error.contains(cause), "{keys}: {error}");
+        }
     }
 
     #[test]

@@ -11,6 +11,9 @@ const PACKAGES: &[(&str, &str)] = &[
     ("nft", "nftables"),
     ("ip", "iproute2"),
     ("nginx", "nginx-light"),
+    ("unbound", "unbound"),
+    ("openssl", "openssl"),
+    ("socat", "socat"),
     ("serf", "serf"),
     ("faketime", "faketime"),
     ("nsenter", "util-linux"),
@@ -57,7 +60,7 @@ pub(crate) fn feed(words: &[&str], input: &str) -> Result<String> {
 }
 
 /// What to do about a program that is not there.
-fn missing(program: &str) -> String {
+pub(crate) fn missing(program: &str) -> String {
     match PACKAGES.iter().find(|(name, _)| *name == program) {
         Some((_, package)) => format!("cannot start `{program}`: install the package {package}"),
         None => format!("cannot start `{program}`"),

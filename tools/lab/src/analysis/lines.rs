@@ -1,5 +1,7 @@
 //! Lines of the origins' log and of the agents' text, taken apart.
 
+use std::net::IpAddr;
+
 use super::probes::LoggedProbe;
 use crate::clock::{SECOND, Us};
 use crate::net;
@@ -37,12 +39,13 @@ pub(crate) enum MemberEvent {
     Left,
 }
 
-/// A line of the origins' log: seconds, prober, origin, status, path.
+/// A line of the origins' log: seconds, prober, origin, status, path, scheme.
 pub(crate) fn probe(line: &str) -> Option<LoggedProbe> {
     let mut words = line.split(' ');
     let at = seconds(words.next()?)?;
-    let who = net::agent_of(words.next()?.parse().ok()?)?;
-    let origin = net::origin_of(words.next()?.parse().ok()?)?;
+    let who = net::agent_of(net::ipv4_of(words.next()?.parse().ok()?)?)?;
+    let server: IpAddr = words.next()?.parse().ok()?;
+    let origin = net::origin_of(net::ipv4_of(server)?)?;
     let status = words.next()?.parse().ok()?;
     let changed = words.next()? == CHANGED_PATH;
     Some(LoggedProbe {
@@ -51,6 +54,8 @@ pub(crate) fn probe(line: &str) -> Option<LoggedProbe> {
         who: u16::try_from(who).ok()?,
         status,
         changed,
+        ipv6: server.is_ipv6(),
+        https: words.next() == Some("https"),
     })
 }
 
@@ -114,6 +119,10 @@ mod tests {
         assert_eq!(read.at, 1_795_655_337_414_000);
         assert_eq!((read.who, read.origin, read.status), (2, 251, 200));
         assert!(read.changed);
+        assert!(!read.ipv6 && !read.https);
+        let read = probe("1795655337.414 fd00:4d::3 fd00:50:1::2 200 / https").unwrap();
+        assert_eq!((read.who, read.origin), (2, 251));
+        assert!(read.ipv6 && read.https);
         for broken in [
             "",
             "1795655337.414 10.77.0.3",

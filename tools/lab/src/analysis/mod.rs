@@ -2,5 +2,6 @@
 
 pub(crate) mod lines;
 pub(crate) mod probes;
+pub(crate) mod queries;
 pub(crate) mod span;
 pub(crate) mod stats;

@@ -19,6 +19,10 @@ pub(crate) struct LoggedProbe {
     pub(crate) status: u16,
     /// By the definition that `configure` gives with `changed`.
     pub(crate) changed: bool,
+    /// Whether the request arrived over IPv6.
+    pub(crate) ipv6: bool,
+    /// Whether the request arrived over TLS.
+    pub(crate) https: bool,
 }
 
 /// The probes of a run, by origin and then by time.
@@ -97,6 +101,14 @@ impl AccessLog {
     pub(crate) fn unprobed(&self, span: Stretch) -> u64 {
         let lists = self.by_origin.iter();
         lists.filter(|list| within(list, span).is_empty()).count() as u64
+    }
+
+    /// Returns the percentage of origins that received a request in `span` for which `matches`
+    /// returns `true`.
+    pub(crate) fn percent_probed(&self, span: Stretch, matches: fn(&LoggedProbe) -> bool) -> f64 {
+        let lists = self.by_origin.iter();
+        let probed = lists.filter(|list| within(list, span).iter().any(matches));
+        probed.count() as f64 * 100.0 / self.by_origin.len().max(1) as f64
     }
 
     /// Most agents that probed one origin in a span.
@@ -213,6 +225,8 @@ mod tests {
     const fn probe(at_s: u64, origin: u32, who: u16, status: u16) -> LoggedProbe {
         LoggedProbe {
             changed: false,
+            ipv6: false,
+            https: false,
             at: at_s * SECOND,
             origin,
             who,

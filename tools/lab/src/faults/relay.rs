@@ -24,7 +24,6 @@ use crate::canary;
 use crate::clock::{self, SECOND, Us};
 use crate::net::{self, GOSSIP_PORT, Namespaces};
 use crate::packets::RELAY;
-use crate::shell;
 
 /// The relay's priority among real-time threads: what it adds to a delay should
 /// not depend on what else runs.
@@ -150,12 +149,11 @@ impl Drop for Relay {
 /// comes out of it takes the ordinary way.
 fn route(net: &Namespaces) -> Result<()> {
     let hub = net.hub();
-    let namespace = format!("--net=/run/netns/{hub}");
     let rules = format!(
         "table inet relay {{\nchain divert {{\ntype filter hook prerouting priority -150; policy accept;\n\
          iifname != \"{RELAY}\" udp dport {GOSSIP_PORT} meta mark set 7\n}}\n}}\n"
     );
-    shell::feed(&["nsenter", &namespace, "nft", "-f", "-"], &rules)?;
+    net::nft(&hub, &rules)?;
     net::batch(
         &hub,
         &format!("rule add fwmark 7 lookup 100\nroute add default dev {RELAY} table 100\n"),

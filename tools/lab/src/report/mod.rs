@@ -12,8 +12,9 @@ use anyhow::{Context as _, Result};
 use serde::Serialize;
 
 use crate::analysis::stats::{self, figure};
+use crate::net::Layout;
 use crate::runner::Run;
-use crate::scenario::{Layout, Scenario};
+use crate::scenario::Scenario;
 
 /// A scenario and its runs.
 #[derive(Debug, Serialize)]

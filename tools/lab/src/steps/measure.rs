@@ -26,6 +26,7 @@ pub(super) struct Snapshot {
     observer_ns: u64,
     own_ns: u64,
     nginx_ns: u64,
+    delay_line_ns: Option<u64>,
 }
 
 impl Snapshot {
@@ -39,6 +40,7 @@ impl Snapshot {
             observer_ns: lab.observer.cpu_ns(),
             own_ns: procs::own_ns(),
             nginx_ns: procs::cpu_ns(lab.origins.pid()).unwrap_or(0),
+            delay_line_ns: (lab.distance.as_ref()).and_then(|path| procs::cpu_ns(path.pid())),
             traffic: lab.packets.read()?,
             at: clock::now(),
         })
@@ -68,6 +70,9 @@ pub(super) fn measure(lab: &mut Lab, name: &str, length: Length) -> Result<()> {
         lab.note_stall(name);
     }
     costs(lab, name, &from, &to);
+    let pids = to.usage.values().map(|(pid, _)| *pid);
+    let without = pids.filter(|&pid| !procs::has_io_uring(pid)).count();
+    lab.metric(name, "agents_without_io_uring", without as f64);
     if let Some((relayed, lost)) = lab.faults.relay.as_ref().map(Relay::counts) {
         lab.metric(name, "relayed", relayed as f64);
         lab.metric(name, "relay_lost", lost as f64);
@@ -155,6 +160,12 @@ fn probes(lab: &mut Lab, name: &str, span: Stretch) {
     lab.metric(name, "most_probers", most.unwrap_or(0) as f64);
     let unprobed = log.unprobed(span) as f64 - (lab.scenario.pop.checks as f64 - configured);
     lab.metric(name, "unprobed", unprobed);
+    lab.metric(
+        name,
+        "https_percent",
+        log.percent_probed(span, |it| it.https),
+    );
+    lab.metric(name, "ipv6_percent", log.percent_probed(span, |it| it.ipv6));
     let per_second = configured * SECOND as f64 / lab.interval() as f64;
     let seconds = left.iter().flat_map(|part| log.per_second(*part));
     let worst = seconds.max().unwrap_or(0) as f64 / per_second;
@@ -230,4 +241,7 @@ pub(super) fn costs(lab: &mut Lab, name: &str, from: &Snapshot, to: &Snapshot) {
     );
     lab.metric(name, "lab_percent", percent(from.own_ns, to.own_ns));
     lab.metric(name, "nginx_percent", percent(from.nginx_ns, to.nginx_ns));
+    if let Some((from, to)) = from.delay_line_ns.zip(to.delay_line_ns) {
+        lab.metric(name, "delay_line_percent", percent(from, to));
+    }
 }

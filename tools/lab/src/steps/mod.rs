@@ -5,6 +5,7 @@ mod flood;
 mod lives;
 mod measure;
 mod overrides;
+mod queries;
 mod wait;
 mod world;
 
@@ -54,6 +55,7 @@ fn perform(lab: &mut Lab, name: &str, act: &Act) -> Result<()> {
         Act::Wait { until, within } => wait::wait(lab, name, *until, *within),
         Act::Sleep { length } => lab.pass(length.0),
         Act::Measure { length } => measure::measure(lab, name, *length),
+        Act::Queries { ttls } => queries::count(lab, name, *ttls),
         Act::Coverage {
             first,
             checks,
@@ -126,6 +128,7 @@ const fn kind(act: &Act) -> &'static str {
         Act::Wait { .. } => "wait",
         Act::Sleep { .. } => "sleep",
         Act::Measure { .. } => "measure",
+        Act::Queries { .. } => "queries",
         Act::Coverage { .. } => "coverage",
         Act::Kill { .. } => "kill",
         Act::Crashes { .. } => "crashes",

@@ -1,0 +1,81 @@
+//! The servers that agents depend on: nginx, unbound and the delay line.
+//!
+//! They run at a real-time priority, so that they respond however busy the agents are. The lab
+//! evaluates the agents, and a server that starves on their processors would be the lab's fault.
+//! Without permission for that priority, they run at the lowest nice value.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+
+use crate::{clock, net, shell};
+
+/// The servers' real-time priority, which is below that of the lab's own threads.
+const PRIORITY: &str = "5";
+
+/// How long a server may take to become ready.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A server process. It is killed when this value is dropped.
+pub(crate) struct LabDaemon(Child);
+
+impl LabDaemon {
+    /// Runs `command` in `namespace` with its standard error in the file `stderr`, and waits until
+    /// `is_ready` returns `true`.
+    pub(crate) fn start(
+        namespace: &str,
+        command: &[&str],
+        stderr: &Path,
+        is_ready: impl Fn() -> bool,
+    ) -> Result<Self> {
+        let program = command[0];
+        let mut launcher = net::inside(namespace);
+        if shell::run(&["chrt", "-f", PRIORITY, "true"]).is_ok() {
+            launcher.args(["chrt", "-f", PRIORITY]);
+        } else {
+            launcher.args(["nice", "-n", "-20"]);
+        }
+        let child = launcher
+            .args(command)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(fs::File::create(stderr)?)
+            .process_group(0)
+            .spawn()
+            .with_context(|| shell::missing("nsenter"))?;
+        let mut daemon = Self(child);
+        let deadline = clock::now() + clock::us(START_TIMEOUT);
+        while !is_ready() {
+            if let Some(status) = daemon.0.try_wait()? {
+                // chrt and nice exit with 127 if the program is not installed.
+                if status.code() == Some(127) {
+                    bail!(shell::missing(program));
+                }
+                let output = fs::read_to_string(stderr).unwrap_or_default();
+                bail!("{program} exited at startup ({status}): {}", output.trim());
+            }
+            if clock::now() > deadline {
+                bail!("{program} did not become ready within {START_TIMEOUT:?}");
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(daemon)
+    }
+
+    /// Returns the process id.
+    pub(crate) fn pid(&self) -> u32 {
+        self.0.id()
+    }
+}
+
+impl Drop for LabDaemon {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
