@@ -213,6 +213,7 @@ fn ownership_ms() -> (f64, f64, f64) {
         now: Time::from_millis(1_000),
         wall_ms: 1,
         silence: Duration::ZERO,
+        last_silence: None,
         load: Load::default(),
         config: &config,
         store: &mut store,

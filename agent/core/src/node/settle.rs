@@ -251,6 +251,7 @@ impl Node {
             now,
             wall_ms: self.wall_ms(now),
             silence: self.swim.silence(now),
+            last_silence: self.swim.last_silence(now),
             load: Load {
                 late: self.load.is_late(now),
                 behind_since: self.load.behind_since(now),

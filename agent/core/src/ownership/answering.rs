@@ -17,8 +17,8 @@ use crate::rate::Rate;
 pub(super) struct Answering {
     pending: BTreeMap<u64, Pending>,
     /// With the answer, once there is one: the datagram that carried it may be
-    /// lost, and then the question comes again. A peer may also be called late,
-    /// so these outlive the question by the longest life of a round.
+    /// lost, and then the question comes again. A request may also arrive late,
+    /// so these outlive the question for a while.
     known: BTreeMap<(Actor, u64), Option<Vote>>,
     /// Of each asker's present life the greatest question that has expired.
     /// Lives number their questions upwards, so nothing up to it is news: it
@@ -84,7 +84,7 @@ impl Answering {
     }
 
     /// A living member asks. `able` says that this node could probe the check,
-    /// `linger` how long the asker may go on to call peers.
+    /// `linger` how long the question is remembered after it expires.
     pub(super) fn asked(
         &mut self,
         now: Time,
@@ -201,8 +201,8 @@ impl Answering {
         if let Some(asker) = pending.asker {
             self.known.insert(asker, None);
             self.askers.insert(id, asker);
-            // Its number is spent only when no round that began before it can
-            // still be calling peers.
+            // Its number is spent only when requests with lower numbers can no longer be on
+            // their way.
             until += linger;
         }
         self.by_time.insert((until, id), ());

@@ -87,9 +87,11 @@ pub(super) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) 
 #[derive(Clone, Debug)]
 struct Round {
     subject: Subject,
-    ask: u64,
     /// All that were asked, and what they said.
     peers: SmallVec<[(NodeId, Option<Vote>); limits::PEERS_ASKED]>,
+    /// The request number of each of `peers`. A peer ignores numbers below one that has expired
+    /// there, so a peer that is called late in a long round needs a new number.
+    asks: SmallVec<[u64; limits::PEERS_ASKED]>,
     asked_at: Time,
     ends: Time,
     due: Time,
@@ -158,7 +160,7 @@ impl OpinionRounds {
             return RoundStart::Out { new: false };
         }
         let RoundTerms { now, config, .. } = terms;
-        let mut round = self.empty(now, subject, config.opinion_bound, config);
+        let mut round = Self::empty(now, subject, config.opinion_bound, config);
         if !self.call(terms, &mut round) {
             return RoundStart::Nobody;
         }
@@ -169,7 +171,7 @@ impl OpinionRounds {
     /// Asks again in a moment: there was nobody, or nobody answered.
     pub(super) fn ask_later(&mut self, now: Time, subject: Subject, config: &OwnershipConfig) {
         if !self.rounds.contains_key(&subject.ix) {
-            let round = self.empty(now, subject, config.opinion_repeat, config);
+            let round = Self::empty(now, subject, config.opinion_repeat, config);
             self.put(round);
         }
     }
@@ -258,17 +260,10 @@ impl OpinionRounds {
         core::mem::take(&mut self.questions)
     }
 
-    fn empty(
-        &mut self,
-        now: Time,
-        subject: Subject,
-        lasts: Duration,
-        config: &OwnershipConfig,
-    ) -> Round {
-        self.next_ask += 1;
+    fn empty(now: Time, subject: Subject, lasts: Duration, config: &OwnershipConfig) -> Round {
         Round {
             subject,
-            ask: self.next_ask,
+            asks: SmallVec::new(),
             peers: SmallVec::new(),
             asked_at: now,
             ends: now + lasts,
@@ -279,14 +274,16 @@ impl OpinionRounds {
 
     fn take(&mut self, ix: CheckIx) -> Option<Round> {
         let round = self.rounds.remove(&ix)?;
-        self.by_ask.remove(&round.ask);
+        for ask in &round.asks {
+            self.by_ask.remove(ask);
+        }
         self.by_time.remove(&(round.due, ix));
         Some(round)
     }
 
     fn put(&mut self, round: Round) {
         let ix = round.subject.ix;
-        self.by_ask.insert(round.ask, ix);
+        self.by_ask.extend(round.asks.iter().map(|&ask| (ask, ix)));
         self.by_time.insert((round.due, ix), ());
         self.rounds.insert(ix, round);
     }
@@ -323,12 +320,11 @@ impl OpinionRounds {
         if before == 0 {
             round.asked_at = now;
         }
-        let wait = if late {
-            config.opinion_bound
-        } else {
-            round.subject.timeout + config.opinion_wait
-        };
-        round.ends = (now + wait).min(round.asked_at + config.opinion_bound);
+        self.next_ask += 1;
+        round.asks.resize(round.peers.len(), self.next_ask);
+        let timeout = round.subject.timeout;
+        round.ends = (now + config.opinion_deadline(timeout, late))
+            .min(round.asked_at + config.round_deadline(timeout));
         let times = if late { REPEAT_SLOWER } else { 1 };
         round.due = (now + config.opinion_repeat * times).min(round.ends);
         self.question(now, round, before);
@@ -362,13 +358,13 @@ impl OpinionRounds {
     /// Puts the question to the peers from number `from` on that have not
     /// answered.
     fn question(&mut self, now: Time, round: &Round, from: usize) {
-        let question = Question {
-            ask: round.ask,
-            check: round.subject.check,
-            wait_ms: to_ms(round.ends.since(now)),
-        };
-        for &(peer, given) in &round.peers[from..] {
+        for (&(peer, given), &ask) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
+                let question = Question {
+                    ask,
+                    check: round.subject.check,
+                    wait_ms: to_ms(round.ends.since(now)),
+                };
                 let questions = self.questions.entry(peer).or_default();
                 // One that still waits is not put twice.
                 questions.retain(|other| other.ask != question.ask);
@@ -449,18 +445,44 @@ mod tests {
     #[test]
     fn a_late_node_waits_for_late_answers() {
         let (config, peers) = (OwnershipConfig::default(), peers(5));
-        for (late, waits_ms) in [(false, 650), (true, 2_000)] {
+        for (timeout_ms, late, waits_ms) in [
+            (500, false, 650),
+            (500, true, 2_000),
+            (10_000, false, 10_150),
+            (10_000, true, 11_500),
+        ] {
+            let timeout = Duration::from_millis(timeout_ms);
             let terms = |now| RoundTerms {
                 late,
                 ..terms(now, &config, &peers)
             };
             let (mut asking, mut now) = (OpinionRounds::numbered_from(0), Time::ZERO);
-            asking.ask(terms(now), SUBJECT);
+            asking.ask(terms(now), Subject { timeout, ..SUBJECT });
             while asking.tick(terms(now)).is_empty() {
                 now = asking.next_timeout();
             }
             assert_eq!(now, Time::from_millis(waits_ms));
         }
+    }
+
+    #[test]
+    fn a_tie_breaker_gets_a_whole_timeout_and_a_number_that_has_not_expired() {
+        let (config, peers) = (OwnershipConfig::default(), peers(5));
+        let at = |ms| terms(Time::from_millis(ms), &config, &peers);
+        let timeout = Duration::from_secs(10);
+        let mut asking = OpinionRounds::numbered_from(0);
+        asking.ask(at(0), Subject { timeout, ..SUBJECT });
+        let (pass, fail) = (opinion(&asking, Vote::Pass), opinion(&asking, Vote::Fail));
+        asking.ask(at(1), Subject { ix: 8, ..SUBJECT });
+        let short_round = asking.next_ask;
+        assert_eq!(asking.answer(at(5), NodeId(1), pass), None);
+        assert_eq!(asking.answer(at(10_000), NodeId(2), fail), None);
+        let question = asking.take_questions()[&NodeId(3)][0];
+        assert_eq!(question.wait_ms, 10_150);
+        assert!(question.ask > short_round);
+        let last = opinion(&asking, Vote::Pass);
+        let heard = asking.answer(at(19_000), NodeId(3), last).unwrap();
+        assert_eq!((heard.agreed, heard.dissented), (1, 2));
     }
 
     #[test]

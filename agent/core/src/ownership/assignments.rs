@@ -80,6 +80,10 @@ impl Assignments {
         self.budgets.account(now, meta.interval, None, Some(basis));
         let (cost, paid_for) = match basis {
             Basis::Owner => (0, Duration::ZERO),
+            // Stopping before the first outcome would cancel the probe, and no slot would follow.
+            Basis::Backup if meta.timeout > meta.interval => {
+                (BACKUP_START, meta.timeout + meta.interval)
+            }
             Basis::Backup => (BACKUP_START, meta.interval),
             Basis::Shadow => (SHADOW_START, meta.interval / 2),
         };

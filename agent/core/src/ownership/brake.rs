@@ -32,6 +32,7 @@ use self::survey::{SurveyWindow, any_answers};
 use super::check::Check;
 use super::checks::Checks;
 use super::config::BrakeConfig;
+use super::windows::brake_extension;
 
 /// What a node has heard of others' probes, and its own holds.
 #[derive(Clone, Debug, Default)]
@@ -130,7 +131,8 @@ impl Brake {
             let first = self.hold(now, family, survey.config);
             return Clearance::Shut { first };
         };
-        let until = since.map_or(now, |since| since + survey.config.isolated);
+        let isolated = survey.config.isolated + brake_extension(path.took.min(check.meta.timeout));
+        let until = since.map_or(now, |since| since + isolated);
         if until > now && free.lossy {
             Clearance::OpensAt(until)
         } else {

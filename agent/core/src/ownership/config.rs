@@ -4,7 +4,8 @@ use core::time::Duration;
 
 use crate::mutations::{Mutation, Mutations};
 
-/// The knobs of ownership.
+/// The knobs of ownership. Windows that must span a probe are given for a timeout of up to
+/// 500 ms, and grow with a longer one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnershipConfig {
     /// What the patience of a rank adds to the check's timeout: the time for

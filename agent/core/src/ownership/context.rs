@@ -20,6 +20,8 @@ pub struct Ctx<'a> {
     /// For how long no member was heard, see
     /// [`Membership::silence`](crate::swim::Membership::silence).
     pub silence: Duration,
+    /// When the last such silence ended, and how long it lasted.
+    pub last_silence: Option<(Time, Duration)>,
     /// How this node fares.
     pub load: Load,
     /// The knobs.

@@ -13,6 +13,7 @@ use watchfire_wire::{CheckId, Time, Vote};
 
 use super::asking::RoundResult;
 use super::config::OwnershipConfig;
+use super::windows::excess;
 
 /// What this node knows of its own sight.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +40,33 @@ pub(super) struct PopSignals {
     pub(super) living: usize,
     /// Those of them that are suspected.
     pub(super) suspects: usize,
+}
+
+/// How long each reason for self-doubt lasts, for the check that is being decided.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DoubtWindows {
+    /// See [`UNANSWERED_MAX`].
+    unanswered: Duration,
+    /// See [`UNHEARD_AFTER`].
+    unheard: Duration,
+    /// See [`FORGOTTEN_AFTER`].
+    forgotten: Duration,
+    /// See [`blind_window`](OwnershipConfig::blind_window).
+    overruled: Duration,
+}
+
+impl DoubtWindows {
+    /// Returns the windows for a check with this `timeout`. Each has room for two rounds of second
+    /// opinions, so that one round starts after a network outage has ended.
+    pub(super) fn new(timeout: Duration, config: &OwnershipConfig) -> Self {
+        let extension = 2 * excess(timeout);
+        Self {
+            unanswered: UNANSWERED_MAX + extension,
+            unheard: UNHEARD_AFTER + extension,
+            forgotten: FORGOTTEN_AFTER + config.round_deadline(timeout) - config.opinion_bound,
+            overruled: config.blind_window + extension,
+        }
+    }
 }
 
 /// What a second opinion means for a Down.
@@ -134,10 +162,10 @@ impl Doubt {
     }
 
     /// A round is over, in which nobody said anything of an origin that was first asked about then.
-    pub(super) fn unanswered(&mut self, now: Time, asked_at: Time) {
+    pub(super) fn unanswered(&mut self, now: Time, asked_at: Time, windows: DoubtWindows) {
         self.unanswered = match self.unanswered {
-            _ if self.is_vouched_for(now, asked_at) => None,
-            Some((since, last)) if now.since(last) < FORGOTTEN_AFTER => Some((since, now)),
+            _ if self.is_vouched_for(now, asked_at, windows) => None,
+            Some((since, last)) if now.since(last) < windows.forgotten => Some((since, now)),
             _ => Some((now, now)),
         };
     }
@@ -145,8 +173,8 @@ impl Doubt {
     /// Others confirm this node's other Downs, and still did after `asked_at`: what they said
     /// before may be from before its network failed. It takes a mass of them, until the question
     /// has waited its time; then one does, or answers about other checks would hold it for ever.
-    fn is_vouched_for(&self, now: Time, asked_at: Time) -> bool {
-        let has_waited = now.since(asked_at) >= UNANSWERED_MAX;
+    fn is_vouched_for(&self, now: Time, asked_at: Time, windows: DoubtWindows) -> bool {
+        let has_waited = now.since(asked_at) >= windows.unanswered;
         let wanted = if has_waited { 1 } else { MASS_AGREEMENTS };
         let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
         self.agreements.iter().filter(is_recent).count() >= wanted
@@ -171,18 +199,18 @@ impl Doubt {
         now: Time,
         pop: PopSignals,
         deaf_after: Duration,
-        config: &OwnershipConfig,
+        windows: DoubtWindows,
     ) -> bool {
         let reachable = pop.living.saturating_sub(1) > pop.suspects;
         let unanswered = self.unanswered.map(|(since, _)| now.since(since));
-        if reachable && unanswered.is_some_and(|long| long < UNANSWERED_MAX) {
+        if reachable && unanswered.is_some_and(|long| long < windows.unanswered) {
             return true;
         }
         let mut overruled = self.overruled.iter();
-        if overruled.any(|&(at, _)| now.since(at) < config.blind_window) {
+        if overruled.any(|&(at, _)| now.since(at) < windows.overruled) {
             return true;
         }
-        let is_heard = unanswered.is_none_or(|long| long < UNHEARD_AFTER || pop.silence >= long);
+        let is_heard = unanswered.is_none_or(|long| long < windows.unheard || pop.silence >= long);
         if !is_heard {
             return false;
         }
@@ -209,8 +237,9 @@ impl Doubt {
         Some(self.overruled.iter().map(|&(_, check)| check))
     }
 
-    /// So many of them are being probed.
-    pub(super) const fn rechecks(&mut self, checks: usize) {
+    /// Records that `checks` of them are being probed, and that the results are due by `until`.
+    pub(super) const fn rechecks(&mut self, checks: usize, until: Time) {
+        self.recheck_at = Some(until);
         self.rechecked = checks;
     }
 
@@ -229,6 +258,27 @@ impl Doubt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn windows() -> DoubtWindows {
+        DoubtWindows::new(Duration::from_millis(500), &OwnershipConfig::default())
+    }
+
+    #[test]
+    fn a_long_timeout_gets_two_more_rounds_before_a_node_decides_alone() {
+        let pop = PopSignals {
+            silence: Duration::ZERO,
+            living: 5,
+            suspects: 0,
+        };
+        let (config, timeout) = (OwnershipConfig::default(), Duration::from_secs(30));
+        let (windows, mut doubt) = (DoubtWindows::new(timeout, &config), Doubt::default());
+        let doubts = [1, 2, 3, 4].map(|round| {
+            let now = Time::ZERO + config.opinion_deadline(timeout, false) * round;
+            doubt.unanswered(now, Time::ZERO, windows);
+            doubt.has_reason(now, pop, Duration::MAX, windows)
+        });
+        assert_eq!(doubts, [true, true, true, false]);
+    }
 
     #[test]
     fn the_majority_decides_and_a_tie_changes_nothing() {
@@ -266,24 +316,24 @@ mod tests {
             living: 5,
             suspects: 0,
         };
-        assert!(!doubt.has_reason(now, pop, Duration::MAX, &config));
+        assert!(!doubt.has_reason(now, pop, Duration::MAX, windows()));
         for n in 1..config.blind_checks {
             let check = CheckId([u8::try_from(n).unwrap(); 16]);
             assert!(!doubt.overruled(now, check, 20, &config));
             assert!(!doubt.overruled(now, check, 20, &config), "it counts once");
         }
-        assert!(doubt.has_reason(now, pop, Duration::MAX, &config));
+        assert!(doubt.has_reason(now, pop, Duration::MAX, windows()));
         assert!(doubt.overruled(now, CheckId([9; 16]), 20, &config));
         let later = doubt.next_timeout();
         let checks = doubt.recheck(later, &config).map(Iterator::count);
         assert_eq!(checks, Some(config.blind_checks));
-        doubt.rechecks(3);
+        doubt.rechecks(3, later + config.blind_retry);
         assert!(!doubt.saw(Vote::Pass));
         assert!(!doubt.saw(Vote::Fail));
         assert!(doubt.saw(Vote::Pass));
         doubt.end();
         assert!(!doubt.is_blind());
-        assert!(!doubt.has_reason(later, pop, Duration::MAX, &config));
+        assert!(!doubt.has_reason(later, pop, Duration::MAX, windows()));
     }
 
     #[test]
@@ -293,16 +343,16 @@ mod tests {
             living: 5,
             suspects: 0,
         };
-        let (config, later) = (OwnershipConfig::default(), Time::ZERO + UNANSWERED_MAX);
+        let later = Time::ZERO + UNANSWERED_MAX;
         for contradicted in [false, true] {
             let mut doubt = Doubt::default();
-            doubt.unanswered(Time::ZERO, Time::ZERO);
+            doubt.unanswered(Time::ZERO, Time::ZERO, windows());
             if contradicted {
                 doubt.contradicted();
             }
-            doubt.unanswered(later, later);
+            doubt.unanswered(later, later, windows());
             assert_eq!(
-                doubt.has_reason(later, pop, Duration::MAX, &config),
+                doubt.has_reason(later, pop, Duration::MAX, windows()),
                 contradicted
             );
         }
@@ -325,20 +375,19 @@ mod tests {
             (1, 2_000, 8_000, false),
         ];
         for row @ (confirmed, asked_ms, over_ms, expected) in rows {
-            let (mut doubt, config) = (Doubt::default(), OwnershipConfig::default());
+            let mut doubt = Doubt::default();
             for _ in 0..confirmed {
                 doubt.answered(Time::from_millis(7_000), true);
             }
             let now = Time::from_millis(over_ms);
-            doubt.unanswered(now, Time::from_millis(asked_ms));
-            let doubts = doubt.has_reason(now, pop, Duration::MAX, &config);
+            doubt.unanswered(now, Time::from_millis(asked_ms), windows());
+            let doubts = doubt.has_reason(now, pop, Duration::MAX, windows());
             assert_eq!(doubts, expected, "{row:?}");
         }
     }
 
     #[test]
     fn silence_of_all_and_suspicion_of_most_are_reasons() {
-        let config = OwnershipConfig::default();
         let doubt = Doubt::default();
         let of = |silence_ms, living, suspects| {
             let pop = PopSignals {
@@ -346,7 +395,7 @@ mod tests {
                 living,
                 suspects,
             };
-            doubt.has_reason(Time::ZERO, pop, Duration::from_millis(300), &config)
+            doubt.has_reason(Time::ZERO, pop, Duration::from_millis(300), windows())
         };
         assert!(!of(0, 6, 2));
         assert!(of(400, 6, 0));
@@ -356,7 +405,6 @@ mod tests {
 
     #[test]
     fn whoever_hears_and_is_never_answered_decides_in_the_end() {
-        let config = OwnershipConfig::default();
         let mut doubt = Doubt::default();
         let mut doubts = |now: u64, silence: u64| {
             let pop = PopSignals {
@@ -365,8 +413,8 @@ mod tests {
                 suspects: 5,
             };
             let now = Time::from_millis(now * 1_000);
-            doubt.unanswered(now, now);
-            doubt.has_reason(now, pop, Duration::from_secs(1), &config)
+            doubt.unanswered(now, now, windows());
+            doubt.has_reason(now, pop, Duration::from_secs(1), windows())
         };
         assert!(doubts(1, 2));
         assert!(doubts(12, 2));

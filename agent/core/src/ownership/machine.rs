@@ -24,6 +24,7 @@ use super::reconcile::Reconciler;
 use super::roster::Roster;
 use super::standing::reading;
 use super::timers::Timers;
+use super::windows::excess;
 use crate::holdings::Holdings;
 use crate::io::{CheckMeta, Event, Output, Released, Report, ReportKind};
 use crate::limits;
@@ -441,8 +442,10 @@ impl Ownership {
             // Nothing is left to be wrong about.
             return self.see_again(ctx);
         }
-        self.opinions.rechecks(up.len());
-        let expires = ctx.now + ctx.config.blind_retry;
+        let known = up.iter().filter_map(|&id| self.checks.ix(id));
+        let timeout = known.map(|ix| self.checks[ix].meta.timeout).max();
+        let expires = ctx.now + ctx.config.blind_retry + excess(timeout.unwrap_or_default());
+        self.opinions.rechecks(up.len(), expires);
         for check in up {
             let ask = self.answering.ask_self(check, expires);
             ctx.out.push_back(Output::Ask { check, ask });
@@ -511,8 +514,9 @@ impl Ownership {
             tell_released(ctx, why);
         }
         if freed == Freed::Passing {
-            self.brake
-                .begins_anew(family, ctx.now + ctx.config.blind_window);
+            let timeout = self.checks.own().map(|check| check.meta.timeout).max();
+            let window = ctx.config.blind_window + excess(timeout.unwrap_or_default());
+            self.brake.begins_anew(family, ctx.now + window);
         }
         let held_for = ctx.now.since(hold.since);
         let mut going_on = Vec::new();

@@ -18,6 +18,7 @@
 //! | `assignments` | starts and stops probes, and pays for them |
 //! | `opinions`, `answering` | asking others whether an origin is Down, and answering them |
 //! | `brake` | whether so much fails that it may be the POP's own uplink |
+//! | `windows` | deadlines and windows that grow with a check's timeout |
 
 mod answering;
 mod asking;
@@ -43,12 +44,14 @@ mod reconcile;
 mod roster;
 mod standing;
 mod timers;
+mod windows;
 mod write;
 
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
 pub use self::machine::Ownership;
 pub use self::members::Candidacy;
+pub use self::windows::timeout_period;
 
 #[cfg(test)]
 mod tests;

@@ -10,11 +10,13 @@ use watchfire_wire::{CheckId, NodeId, Time, Vote};
 use super::asking::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
 use super::checks::Checks;
 use super::context::Ctx;
-use super::doubt::{Confirmation, Doubt, PopSignals, judge};
+use super::doubt::{Confirmation, Doubt, DoubtWindows, PopSignals, judge};
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::declined;
+use super::windows::excess;
 use crate::io::Event;
+use crate::swim::limits::DEAF_ECHO;
 
 /// The questions that are out, and this node's doubts.
 #[derive(Clone, Debug)]
@@ -68,7 +70,7 @@ impl Opinions {
                 ctx.counters.second_opinions += u64::from(new);
                 false
             }
-            RoundStart::Nobody if self.doubts(ctx, panel.roster, ctx.config.patience) => {
+            RoundStart::Nobody if self.doubts(ctx, panel.roster, subject, ctx.config.patience) => {
                 self.asking.ask_later(ctx.now, subject, ctx.config);
                 false
             }
@@ -133,15 +135,17 @@ impl Opinions {
             // A member that was heard just after the question says nothing of the time since.
             (ctx.now.since(heard.asked_at) / 2).max(ctx.config.patience)
         };
-        if has_said || heard.complete && !sees_nothing && ctx.silence < deaf_after {
+        let silence = silence_during(ctx, subject.timeout);
+        if has_said || heard.complete && !sees_nothing && silence < deaf_after {
             self.doubt.answered(ctx.now, heard.agreed > 0);
         } else {
-            self.doubt.unanswered(ctx.now, heard.since);
+            let windows = DoubtWindows::new(subject.timeout, ctx.config);
+            self.doubt.unanswered(ctx.now, heard.since, windows);
         }
         if heard.dissented > 0 {
             ctx.tell(Event::Dissent(subject.check));
         }
-        let finding = judge(&heard, self.doubts(ctx, panel.roster, deaf_after));
+        let finding = judge(&heard, self.doubts(ctx, panel.roster, subject, deaf_after));
         match finding {
             Confirmation::Held => {
                 ctx.counters.downs_held += 1;
@@ -167,9 +171,9 @@ impl Opinions {
         Some(wrong.collect())
     }
 
-    /// So many of them are being probed.
-    pub(super) const fn rechecks(&mut self, checks: usize) {
-        self.doubt.rechecks(checks);
+    /// Records that `checks` of them are being probed, and that the results are due by `until`.
+    pub(super) const fn rechecks(&mut self, checks: usize, until: Time) {
+        self.doubt.rechecks(checks, until);
     }
 
     /// One of those probes ended. True if this node sees again.
@@ -183,13 +187,31 @@ impl Opinions {
         ctx.tell(Event::Blind(false));
     }
 
-    fn doubts(&self, ctx: &Ctx<'_>, roster: &Roster, deaf_after: Duration) -> bool {
+    fn doubts(
+        &self,
+        ctx: &Ctx<'_>,
+        roster: &Roster,
+        subject: Subject,
+        deaf_after: Duration,
+    ) -> bool {
         let pop = PopSignals {
-            silence: ctx.silence,
+            silence: silence_during(ctx, subject.timeout),
             living: roster.members().living(),
             suspects: roster.members().suspects(),
         };
-        self.doubt.has_reason(ctx.now, pop, deaf_after, ctx.config)
+        let windows = DoubtWindows::new(subject.timeout, ctx.config);
+        self.doubt.has_reason(ctx.now, pop, deaf_after, windows)
+    }
+}
+
+/// Returns for how long no member was heard, counting a silence that ended so recently that it
+/// may have failed a probe with this `timeout`.
+fn silence_during(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
+    match ctx.last_silence {
+        Some((ended, lasted)) if ctx.now.since(ended) < DEAF_ECHO + excess(timeout) => {
+            ctx.silence.max(lasted)
+        }
+        _ => ctx.silence,
     }
 }
 

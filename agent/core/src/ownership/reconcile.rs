@@ -19,6 +19,7 @@ use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::{Standing, reading};
 use super::timers::Timers;
+use super::windows::excess;
 use super::write::{self, Stamp, WriteFacts, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
 use crate::limits::{LATE, QUICK_DECLINES};
@@ -85,12 +86,14 @@ impl Reconciler<'_, '_> {
         let now = self.ctx.now;
         let check = &mut self.checks[ix];
         let (current, good) = (check.generation == report.generation, !check.is_down());
-        let wait = check.meta.interval + check.meta.timeout;
+        let (interval, timeout) = (check.meta.interval, check.meta.timeout);
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
             return;
         };
         probing.outcome_graced = false;
+        // A backup's start pays for its first probe, however long that takes, and for one more.
+        probing.paid_until = probing.paid_until.min(now + interval);
         match report.kind {
             ReportKind::Measured {
                 verdict,
@@ -120,7 +123,7 @@ impl Reconciler<'_, '_> {
             }
             ReportKind::Unmeasured { reason, in_a_row } => {
                 if probing.outcome_due != Time::NEVER {
-                    probing.outcome_due = now + wait + self.ctx.config.outcome_slack;
+                    probing.outcome_due = now + interval + timeout + self.ctx.config.outcome_slack;
                 }
                 self.take_unmeasured(ix, reason, in_a_row);
             }
@@ -425,7 +428,9 @@ impl Reconciler<'_, '_> {
             authored.slot.hold == Hold::Live && members.is_current(authored.actor)
         });
         let check = &mut self.checks[ix];
-        let deserted = check.deserted_until(now, is_held, config.unknown_after);
+        // The next owner writes its first slot only after a probe of its own.
+        let grace = config.unknown_after + excess(check.meta.timeout);
+        let deserted = check.deserted_until(now, is_held, grace);
         if let Some(until) = deserted.filter(|&until| until > now) {
             self.timers.set(now, ix, until);
         }

@@ -1,5 +1,7 @@
 //! Ownership of one node, driven by hand.
 
+mod long_timeouts;
+
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -92,6 +94,7 @@ impl Bench {
             now: self.now,
             wall_ms: self.now.as_millis(),
             silence: Duration::ZERO,
+            last_silence: None,
             load: Load {
                 late: self.late_since.is_some(),
                 behind_since: self.late_since.unwrap_or(self.now),

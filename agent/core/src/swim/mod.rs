@@ -301,6 +301,12 @@ impl Membership {
         self.router.detector.hearing.silence(now, self.living())
     }
 
+    /// Returns when the last [`silence`](Self::silence) ended, and how long it lasted.
+    #[must_use]
+    pub fn last_silence(&self, now: Time) -> Option<(Time, Duration)> {
+        (self.router.detector.hearing).last_silence(now, self.living())
+    }
+
     /// Either this node is deaf since then or they are all gone: whether origins answer
     /// it meanwhile would tell.
     pub(crate) fn in_doubt_since(&self, now: Time) -> Option<Time> {

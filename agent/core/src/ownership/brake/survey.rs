@@ -15,6 +15,7 @@ use crate::ownership::context::Ctx;
 use crate::ownership::path::PathState;
 use crate::ownership::roster::Roster;
 use crate::ownership::standing::reading;
+use crate::ownership::windows::{brake_extension, excess, timeout_period};
 use crate::replica::Store;
 
 /// So many answers say that this node's network lives.
@@ -62,6 +63,8 @@ struct Failures {
     oldest: Option<(Time, usize)>,
     /// How long all of them took to show.
     took: Duration,
+    /// By how much the slowest of them extends the window.
+    extension: Duration,
     of_family: Families<u32>,
 }
 
@@ -136,7 +139,7 @@ impl<'a> Survey<'a> {
             SurveyWindow::Since(since) => self.now.since(since),
             SurveyWindow::Lately(heard) => {
                 let longest = since_oldest.max(heard);
-                longest.clamp(self.config.telling, self.config.window)
+                longest.clamp(self.config.telling, self.config.window + failures.extension)
             }
         };
         // Probes that began later may still be under way.
@@ -165,10 +168,13 @@ impl<'a> Survey<'a> {
     }
 
     /// When a check first failed, if that lies within the span.
-    fn first_failure(&self, span: SurveyWindow, path: &PathState) -> Option<Time> {
+    fn first_failure(&self, span: SurveyWindow, seen: &Seen<'_>) -> Option<Time> {
+        let path = seen.path;
         let reach = match span {
             SurveyWindow::Since(since) => self.now.since(since),
-            SurveyWindow::Lately(_) | SurveyWindow::Held(_) => self.config.window + path.took,
+            SurveyWindow::Lately(_) | SurveyWindow::Held(_) => {
+                self.config.window + path.took + seen.extension()
+            }
         };
         path.failed_at.filter(|&at| self.now.since(at) <= reach)
     }
@@ -176,27 +182,50 @@ impl<'a> Survey<'a> {
     fn failures(&self, span: SurveyWindow) -> Failures {
         let mut failures = Failures::default();
         for seen in self.checks.own().filter_map(counts) {
-            if let Some(at) = self.first_failure(span, seen.path) {
+            if let Some(at) = self.first_failure(span, &seen) {
                 let this = (at, seen.family());
                 let oldest = failures.oldest.map_or(this, |oldest| oldest.min(this));
                 failures.oldest = Some(oldest);
                 failures.took += seen.path.took;
+                let extension = excess(seen.took()) + seen.extension();
+                failures.extension = failures.extension.max(extension);
                 failures.of_family[seen.family()] += 1;
             }
         }
         failures
     }
 
+    /// Returns the mean timeout of the failing checks, if most of them fail by timing out.
+    fn expired_timeout(&self) -> Option<Duration> {
+        let (mut failing, mut expired, mut sum) = (0, 0, Duration::ZERO);
+        for seen in self.checks.own().filter_map(counts) {
+            failing += u32::from(seen.path.failing);
+            if seen.path.failing && seen.path.took >= seen.check.meta.timeout {
+                expired += 1;
+                sum += seen.check.meta.timeout;
+            }
+        }
+        (2 * expired > failing).then(|| sum / expired)
+    }
+
     fn networks(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
+        let expired = self.expired_timeout();
         let mut networks: BTreeMap<u64, Network> = BTreeMap::new();
         for seen in self.checks.own().filter_map(counts) {
             let network = networks.entry(seen.check.meta.network).or_default();
-            let part = part_of(window, seen.check.meta.interval);
+            // While probes time out, a check with a longer timeout shows the same fault later.
+            // Until then its probe is in flight, and must not count as a pass.
+            let meta = &seen.check.meta;
+            let pending = (expired.filter(|_| !seen.path.failing))
+                .map_or(Duration::ZERO, |expired| {
+                    meta.timeout.saturating_sub(expired)
+                });
+            let part = part_of(window.saturating_sub(pending), meta.interval);
             network.checks += 1;
             network.probed += part;
             if matches!(span, SurveyWindow::Held(_)) {
                 network.failed += if seen.path.failing { part } else { 0 };
-            } else if self.first_failure(span, seen.path).is_some() {
+            } else if self.first_failure(span, &seen).is_some() {
                 network.failed += 1_000;
             }
         }
@@ -221,8 +250,9 @@ impl<'a> Survey<'a> {
     /// three failures in a row, and a second opinion.
     pub(super) fn reference_wait(&self) -> Duration {
         let metas = self.checks.references().map(|check| &check.meta);
-        let fails = metas.map(|meta| 4 * meta.interval + meta.timeout).max();
-        fails.unwrap_or_default() + self.config.reference_spread
+        let fails =
+            metas.map(|meta| 4 * timeout_period(meta.interval, meta.timeout) + meta.timeout);
+        fails.max().unwrap_or_default() + self.config.reference_spread
     }
 
     /// What they say, all or those of a family.
@@ -251,6 +281,17 @@ impl<'a> Survey<'a> {
 impl Seen<'_> {
     const fn family(&self) -> usize {
         family_of(self.check.meta.network)
+    }
+
+    /// Returns how long its first failing probe took, without this node's own stalls.
+    fn took(&self) -> Duration {
+        self.path.took.min(self.check.meta.timeout)
+    }
+
+    /// Returns how much longer its first failure counts. Slow failures take longer to make a Down,
+    /// and the brake must still know of them then.
+    fn extension(&self) -> Duration {
+        brake_extension(self.took()) * u32::from(self.path.failing)
     }
 }
 

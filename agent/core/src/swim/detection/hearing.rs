@@ -100,6 +100,13 @@ impl Hearing {
         }
     }
 
+    /// Returns when the last silence of a few periods ended, and how long it lasted. Returns `None`
+    /// in the cases in which [`silence`](Self::silence) does not count.
+    pub(crate) fn last_silence(&self, now: Time, living: usize) -> Option<(Time, Duration)> {
+        self.deafness
+            .filter(|_| living > 1 && !self.has_lost_all(now))
+    }
+
     /// After so much silence it is the others that are gone; sooner where origins answer.
     pub(crate) fn has_lost_all(&self, now: Time) -> bool {
         let most = if self.reaches_origins {
