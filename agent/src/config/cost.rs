@@ -4,15 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
+use watchfire_core::ownership::{OwnershipConfig, timeout_period};
 use watchfire_host::Origins;
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::policy::Network;
-
-/// What the other members are given to answer a question for a second opinion
-/// beyond the probe itself, and the bound of the whole question.
-const OPINION_WAIT: Duration = Duration::from_millis(150);
-const OPINION_BOUND: Duration = Duration::from_secs(2);
 
 /// Origins of one network share a fate and often a firewall.
 const NETWORK_BITS_V4: u8 = 24;
@@ -108,13 +104,12 @@ fn class(spec: &CheckSpec, period: Duration) -> CostClass {
 }
 
 /// The next probe may be an interval away; each but the last fail brings
-/// another after the fast interval; the last one may take the whole timeout,
+/// another at the next free tick of the fast interval; the last one may take the whole timeout,
 /// and so may the others' second opinion; then a period to tell everybody.
 fn fault_to_table(spec: &CheckSpec, fails: u8, period: Duration) -> Duration {
     let fast = spec.fast_interval.unwrap_or(spec.interval);
-    // A probe ends before the next one begins.
-    let between = fast.max(spec.timeout);
-    let opinion = (spec.timeout + OPINION_WAIT).min(OPINION_BOUND);
+    let between = timeout_period(fast, spec.timeout);
+    let opinion = OwnershipConfig::default().opinion_deadline(spec.timeout, false);
     spec.interval + between * u32::from(fails.saturating_sub(1)) + spec.timeout + opinion + period
 }
 
@@ -138,12 +133,18 @@ mod tests {
         let ms = |spec: &CheckSpec, fails| fault_to_table(spec, fails, period).as_millis();
         assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_000 + 500 + 650 + 200);
         let fast = CheckDraft {
-            fast_interval: Some(spec.timeout),
+            fast_interval: Some(Duration::from_millis(600)),
             ..spec.to_draft()
         }
         .build()
         .unwrap();
-        assert_eq!(ms(&fast, 3), 1_000 + 2 * 500 + 500 + 650 + 200);
+        assert_eq!(ms(&fast, 3), 1_000 + 2 * 600 + 500 + 650 + 200);
+        for (timeout, between) in [(1_000, 2_000), (2_000, 3_000), (9_500, 10_000)] {
+            let mut slow = spec.to_draft();
+            slow.timeout = Duration::from_millis(timeout);
+            let expected = 1_000 + 2 * between + timeout + (timeout + 150) + 200;
+            assert_eq!(ms(&slow.build().unwrap(), 3), u128::from(expected));
+        }
 
         let other = CheckDraft {
             target: ([192, 0, 2, 2], 80).into(),

@@ -108,21 +108,19 @@ impl KeyValues {
         ];
         for (key, wanted) in intervals {
             let Some(wanted) = wanted else { continue };
-            // A shorter timeout would call an origin Down that is Up there; a longer
-            // interval only notices later.
-            let given = wanted.clamp(INTERVAL_MIN.max(timeout), INTERVAL_MAX);
+            let given = wanted.clamp(INTERVAL_MIN, INTERVAL_MAX);
             if given != wanted {
                 said.push(Remark::new(
                     line,
                     format!(
-                        "an interval of {} becomes {key} = \"{}\", for a probe may take {}",
+                        "an interval of {} becomes {key} = \"{}\"",
                         span(wanted),
-                        span(given),
-                        span(timeout)
+                        span(given)
                     ),
                     format!(
-                        "if its answers come sooner, write timeout and {key} = \"{}\"",
-                        span(wanted.clamp(INTERVAL_MIN, INTERVAL_MAX))
+                        "{key} must be between {} and {}",
+                        span(INTERVAL_MIN),
+                        span(INTERVAL_MAX)
                     ),
                 ));
             }

@@ -8,8 +8,8 @@ pub const SWEEP_US: u64 = 250_000;
 /// Winners that one sweep reads, over all nodes; the next sweep reads others.
 pub const WINNERS_PER_SWEEP: usize = 5_000;
 
-/// Beyond its interval, no check goes unprobed for longer than this after one
-/// fault on a network that delivers, microseconds.
+/// Beyond its period (the interval and the ticks that a timeout skips), no check goes unprobed
+/// for longer than this after one fault on a network that delivers, microseconds.
 pub const TAKEOVER_BOUND_US: u64 = 4_000_000;
 
 /// The same while faults overlap: the successor may be the next to die, and
@@ -39,7 +39,7 @@ pub const FORMING_US: u64 = 40_000_000;
 pub const SPREAD_BOUND_US: u64 = 10_000_000;
 
 /// A Down (or Up) is excused if the origin was bad (or good) within so many
-/// intervals before it was written: probing to fall, a second opinion, and a
+/// periods before it was written: probing to fall, a second opinion, and a
 /// writer that was stopped in between.
 pub const TRUTH_INTERVALS: u64 = 8;
 
@@ -48,7 +48,7 @@ pub const TRUTH_INTERVALS: u64 = 8;
 pub const QUIET_DUPLICATES: f64 = 0.001;
 
 /// A handover overlaps until the taker's first outcome is known to the other:
-/// no longer than so many intervals.
+/// no longer than so many periods.
 pub const HANDOVER_INTERVALS: u64 = 2;
 
 /// In the quiet minute a check is written at most once in so many seconds: a

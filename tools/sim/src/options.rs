@@ -30,6 +30,8 @@ pub struct Options {
     /// The longest that a probe may take, microseconds; half of the interval
     /// unless said.
     pub timeout_us: Option<u64>,
+    /// Every fifth check has a timeout of 500 ms, or `timeout_us` if that is shorter.
+    pub mixed_timeouts: bool,
     /// The interval of checks in doubt, microseconds.
     pub fast_us: Option<u64>,
     /// What processors cost; nothing unless said.
@@ -67,6 +69,21 @@ impl Options {
     pub fn timeout_us(&self) -> u64 {
         self.timeout_us.unwrap_or(self.interval_us / 2)
     }
+
+    /// Returns the timeout of `check`, in microseconds.
+    pub(crate) fn timeout_us_of(&self, check: u32) -> u64 {
+        if self.mixed_timeouts && check.is_multiple_of(5) {
+            self.timeout_us().min(SECOND_US / 2)
+        } else {
+            self.timeout_us()
+        }
+    }
+
+    /// Returns the longest time between the starts of two probes of a check, in microseconds:
+    /// the interval, plus the ticks that fall inside a probe that times out.
+    pub(crate) fn period_us(&self) -> u64 {
+        (self.timeout_us() / self.interval_us + 1) * self.interval_us
+    }
 }
 
 impl Default for Options {
@@ -81,6 +98,7 @@ impl Default for Options {
             sealed: false,
             mutation: None,
             timeout_us: None,
+            mixed_timeouts: false,
             fast_us: None,
             cpu: None,
             names: None,

@@ -198,6 +198,11 @@ pub fn replay(options: &Options, seed: u64) -> String {
         format!(" --interval-ms {}", options.interval_us / 1_000),
     );
     option(
+        options.timeout_us.is_some(),
+        format!(" --timeout-ms {}", options.timeout_us() / 1_000),
+    );
+    option(options.mixed_timeouts, " --mixed-timeouts".to_owned());
+    option(
         options.quiet_s != defaults.quiet_s,
         format!(" --quiet-s {}", options.quiet_s),
     );

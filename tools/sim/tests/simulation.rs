@@ -4,6 +4,7 @@ use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::options::Options;
 use watchfire_sim::run::{self, SeedResult};
 use watchfire_sim::trace::History;
+use watchfire_sim::uplink::Uplink;
 
 fn small() -> Options {
     Options {
@@ -95,4 +96,55 @@ fn sealed_frames_live_through_the_same() {
         ..small()
     };
     expect_peace(options, 5);
+}
+
+/// The example's timing: an interval of 1 s and a timeout of 2 s.
+fn distant() -> Options {
+    Options {
+        timeout_us: Some(2_000_000),
+        ..small()
+    }
+}
+
+#[test]
+fn a_timeout_above_the_interval_survives_all_faults() {
+    for (seed, timeout_us) in [(0, 2_000_000), (1, 2_000_000), (2, 5_000_000)] {
+        let options = Options {
+            faults: FaultSet::ALL,
+            timeout_us: Some(timeout_us),
+            ..small()
+        };
+        assert_eq!(expect_peace(options, seed).measures.false_downs, 0);
+    }
+}
+
+#[test]
+fn the_brake_tells_the_uplink_from_origins_with_long_timeouts() {
+    for uplink in [
+        Uplink::Dead,
+        Uplink::Lossy,
+        Uplink::HalfOfPop,
+        Uplink::Third,
+    ] {
+        let options = Options {
+            nodes: 8,
+            checks: 160,
+            uplink: Some(uplink),
+            ..distant()
+        };
+        expect_peace(options, 1);
+    }
+}
+
+#[test]
+fn probes_still_in_flight_do_not_hide_a_dead_uplink() {
+    let options = Options {
+        nodes: 8,
+        checks: 240,
+        uplink: Some(Uplink::Dead),
+        timeout_us: Some(10_000_000),
+        mixed_timeouts: true,
+        ..small()
+    };
+    expect_peace(options, 1);
 }

@@ -107,7 +107,7 @@ fn mistakes_are_named_with_their_lines() {
     refused(&format!("{GOOD}intervall = \"1s\"\n"), 4, "intervall");
     refused(&format!("{GOOD}interval = \"0s\"\n"), 4, "too short");
     refused(&format!("{GOOD}interval = \"-1s\"\n"), 4, "negative");
-    refused(&format!("{GOOD}timeout = \"2s\"\n"), 4, "timeout");
+    refused(&format!("{GOOD}timeout = \"31s\"\n"), 4, "timeout");
     refused(&GOOD.replace(":80", ""), 3, "not an address and port");
     refused(&format!("{GOOD}expect = \"2yy\"\n"), 4, "expect");
     refused(&format!("{GOOD}expect = 200\n"), 4, "a text in quotes");

@@ -94,6 +94,11 @@ fn lines_become_keys() {
             "timeout=\"3s\" fast_interval=\"3s\" down_interval=\"1m\"",
         ),
         (
+            "timeout check 10s\nserver s a:80 check fastinter 500ms",
+            &["interval", "timeout", "fast_interval"],
+            "interval=\"2s\" timeout=\"10s\" fast_interval=\"500ms\"",
+        ),
+        (
             "server s 2001:db8::1:80 check",
             &["address"],
             "address=\"[2001:db8::1]:80\"",
@@ -130,7 +135,7 @@ fn nothing_is_left_out_in_silence() {
         ),
         ("server s a:80 check brand-new-word", 2, "brand-new-word"),
         (
-            "server s a:80 check inter 1s fastinter 100ms",
+            "server s a:80 check inter 1s fastinter 1ms",
             2,
             "becomes fast_interval",
         ),

@@ -40,7 +40,8 @@ pub struct CheckDraft {
     pub egress: Option<Box<Egress>>,
     /// From one scheduled probe to the next.
     pub interval: Duration,
-    /// A probe that takes longer has failed. Never above any interval.
+    /// A probe that takes longer has failed. It may exceed any interval: a check has at most one
+    /// probe in flight, and due times that fall inside a running probe are skipped.
     pub timeout: Duration,
     /// The interval while outcomes contradict the verdict, or while the
     /// verdict is Unknown; `interval` if there is none.

@@ -9,6 +9,7 @@ mod canonical;
 mod draft;
 pub(crate) mod encoding;
 mod name;
+mod round_trips;
 pub(crate) mod rule;
 mod spec;
 #[cfg(test)]

@@ -14,8 +14,8 @@ use super::validate::SpecError;
 ///
 /// let check = CheckDraft::tcp(([192, 0, 2, 10], 80).into()).build()?;
 /// let mut hasty = check.to_draft();
-/// hasty.interval = check.timeout / 2;
-/// assert!(hasty.build().is_err(), "a probe would outlast its interval");
+/// hasty.timeout = std::time::Duration::ZERO;
+/// assert!(hasty.build().is_err(), "no probe could meet this timeout");
 /// # Ok::<(), watchfire_probe_core::check::SpecError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -340,17 +340,17 @@ fn times_out_of_bounds_are_refused() {
     );
     assert!(
         refused(CheckDraft {
-            timeout: Duration::from_secs(2),
+            timeout: Duration::from_secs(31),
             ..base.clone()
         })
-        .contains("longer than the interval")
+        .contains("too long")
     );
     assert!(
         refused(CheckDraft {
-            fast_interval: Some(Duration::from_millis(100)),
+            fast_interval: Some(Duration::from_millis(1)),
             ..base.clone()
         })
-        .contains("longer than the fast interval")
+        .contains("the fast interval of 1ms is out of bounds")
     );
     assert!(
         refused(CheckDraft {
@@ -436,4 +436,15 @@ fn people_can_read_it() {
         "GET http://192.0.2.7:8080/health (host 192.0.2.7:8080, expects 200-299) \
          every 1s, timeout 500ms, rise 2 fall 3"
     );
+}
+
+#[test]
+fn a_timeout_may_exceed_every_interval() {
+    let check = CheckDraft {
+        timeout: Duration::from_secs(30),
+        fast_interval: Some(Duration::from_millis(100)),
+        down_interval: Some(Duration::from_secs(5)),
+        ..CheckDraft::tcp(target())
+    };
+    assert_eq!(check.build().unwrap().timeout, Duration::from_secs(30));
 }

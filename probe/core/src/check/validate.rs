@@ -42,7 +42,8 @@ pub enum SpecError {
     /// A timeout for which a probe would hold its place too long.
     #[error("a timeout of {0:?} is too long; choose at most {TIMEOUT_MAX:?}")]
     TimeoutTooLong(Duration),
-    /// A probe could still run when the next one is due.
+    /// Never returned: a timeout may exceed any interval. The variant exists so that programs
+    /// that match on it keep compiling.
     #[error(
         "the timeout of {timeout:?} is longer than {name} of {interval:?}; shorten the one or lengthen the other"
     )]
@@ -181,13 +182,6 @@ impl CheckDraft {
                 });
             }
             whole_micros(name, interval)?;
-            if self.timeout > interval {
-                return Err(SpecError::TimeoutAboveInterval {
-                    timeout: self.timeout,
-                    name,
-                    interval,
-                });
-            }
         }
         Ok(())
     }

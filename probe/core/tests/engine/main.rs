@@ -1,5 +1,6 @@
 //! The engine in virtual time: schedule, health, truthfulness, reports, slots.
 
+mod long_timeouts;
 mod properties;
 mod stalls;
 #[path = "../world/mod.rs"]

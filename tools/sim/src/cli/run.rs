@@ -46,6 +46,12 @@ pub(crate) struct RunVerb {
     /// From one probe of a check to the next, milliseconds.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..=600_000))]
     interval_ms: u64,
+    /// The timeout of a probe, milliseconds; it may exceed the interval [default: half of it].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(10..=30_000))]
+    timeout_ms: Option<u64>,
+    /// Give every fifth check a timeout of at most 500 ms.
+    #[arg(long, requires = "timeout_ms")]
+    mixed_timeouts: bool,
     /// The length of the quiet minute, seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=3_600))]
     quiet_s: u64,
@@ -95,6 +101,8 @@ impl RunVerb {
             faults: self.faults,
             loss: self.loss,
             interval_us: self.interval_ms * 1_000,
+            timeout_us: self.timeout_ms.map(|ms| ms * 1_000),
+            mixed_timeouts: self.mixed_timeouts,
             quiet_s: self.quiet_s,
             sealed: self.sealed,
             mutation: self.mutation,

@@ -56,7 +56,7 @@ pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &Ch
 /// What a probe that starts now finds, and how long that takes.
 pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
     let it = &world.hosts[host];
-    let timeout_us = world.options.timeout_us();
+    let timeout_us = world.options.timeout_us_of(check);
     if it.sick {
         return (SimOutcome::NotMeasured(Unmeasured::OutOfFiles), 10);
     }

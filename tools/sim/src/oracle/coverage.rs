@@ -51,14 +51,14 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
     } else {
         takeover_bound_us(&world.options)
     };
-    world.options.interval_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
+    world.options.period_us() + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
 }
 
 /// Processes still start that wait for each other's processors, or the last has not had the time
 /// for its first probes. Each start is an event that moves checks, and they overlap.
 fn is_forming_in_turns(world: &World) -> bool {
     let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
-    let first_probes_us = world.options.interval_us + limits::TAKEOVER_BOUND_US;
+    let first_probes_us = world.options.period_us() + limits::TAKEOVER_BOUND_US;
     let formed_us = world.load.calm.formed_us;
     is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
@@ -80,7 +80,7 @@ pub(crate) fn judge_single_prober(world: &mut World) {
         }
         let now_us = world.now_us;
         let since_us = *world.oracles.overlaps.entry(check).or_insert(now_us);
-        if now_us - since_us > limits::HANDOVER_INTERVALS * world.options.interval_us {
+        if now_us - since_us > limits::HANDOVER_INTERVALS * world.options.period_us() {
             let probing: Vec<usize> = world.probing(check).collect();
             world.violate(Some(probing[0]), "budget", || {
                 format!("check {check} is probed by nodes {probing:?} long after calm")
@@ -104,7 +104,7 @@ pub(crate) fn judge_budget(world: &mut World) {
 /// Running nodes of a component that have had the time to join and can
 /// measure a check.
 fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usize> + '_ {
-    let limit_us = world.options.interval_us + takeover_bound_us(&world.options);
+    let limit_us = world.options.period_us() + takeover_bound_us(&world.options);
     let long_ago = move |at_us: u64| at_us + limits::JOIN_BOUND_US + limit_us < world.now_us;
     world.living().filter(move |&host| {
         let it = &world.hosts[host];

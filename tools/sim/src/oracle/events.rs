@@ -25,7 +25,7 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     let check = world.catalog.number(id);
     // A reference that is Down speaks of the uplink.
     if new == Verdict::Down && check >= world.options.references() {
-        let reach_us = limits::TRUTH_INTERVALS * world.options.interval_us;
+        let reach_us = limits::TRUTH_INTERVALS * world.options.period_us();
         let since_us = world.now_us.saturating_sub(reach_us);
         world.load.false_downs += u64::from(!world.origins.was_bad_since(check, since_us));
         if !is_isolated(world, host, since_us) && !world.origins.was_bad_since(check, since_us) {

@@ -92,13 +92,13 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
 
 /// From an origin's death until it is Down in all tables, at most.
 pub(super) fn down_within_us(options: &Options) -> u64 {
-    3 * options.interval_us + 2 * options.timeout_us() + DOWN_WITHIN_US
+    3 * options.period_us() + 2 * options.timeout_us() + DOWN_WITHIN_US
 }
 
 /// How long so many Downs are held at most.
 fn held_us(uplink: Uplink, options: &Options) -> u64 {
     match uplink {
-        Uplink::Half => 4 * options.interval_us + options.timeout_us() + 2 * SECOND_US,
+        Uplink::Half => 4 * options.period_us() + options.timeout_us() + 2 * SECOND_US,
         Uplink::HalfUnknown => 301 * SECOND_US,
         _ => 0,
     }

@@ -66,7 +66,7 @@ fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
     let spec = |check: usize| {
         let mut spec = CheckDraft::tcp(origin_addr(check as u32, options));
         spec.interval = Duration::from_micros(options.interval_us);
-        spec.timeout = Duration::from_micros(options.timeout_us());
+        spec.timeout = Duration::from_micros(options.timeout_us_of(check as u32));
         spec.fast_interval = options.fast_us.map(Duration::from_micros);
         if options.by_name {
             spec.name = Some(dns::name(check as u32));
