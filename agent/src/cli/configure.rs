@@ -114,6 +114,7 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
             "by_url": by_url,
             "sealed": sealed,
             "cost": cost,
+            "warnings": origins.warnings,
         }));
     }
     say!(
@@ -138,6 +139,9 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
     }
     say_cost(&cost);
     origins.log_denied(None, |line| say!("{line}"));
+    for warning in &origins.warnings {
+        say!("{warning}");
+    }
     Ok(())
 }
 

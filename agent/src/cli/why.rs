@@ -9,7 +9,7 @@ use super::probes;
 use super::text::{ago, because, columns, until};
 use crate::clock;
 use crate::control::api::{AdminCall, WhyAsked};
-use crate::gossip::why::Why;
+use crate::gossip::why::{CheckWhy, Why};
 use crate::names::{AddressStatus, NameStatus};
 use crate::recorder::Record;
 
@@ -120,6 +120,7 @@ pub(super) fn story(why: &Why, most: Most) -> Vec<String> {
     if !decides.shared_with.is_empty() {
         lines.push(fact("shared with", &decides.shared_with.join(", ")));
     }
+    lines.extend(timeouts(decides));
     lines.push(runbook(&decides.reason));
     lines.extend(probes::story(decides, most.probes));
     lines.extend(transitions(&why.history, most.transitions));
@@ -202,8 +203,9 @@ fn then(why: &Why, at_ms: u64) -> Vec<String> {
         ),
         fact("since", &time(last.since_ms)),
         fact("decided by", or_nobody(&last.owner)),
-        runbook(&last.reason),
     ];
+    lines.extend(timeouts(last));
+    lines.push(runbook(&last.reason));
     if let Some(it) = &why.operator {
         let by = format!(
             "{} by {}, since {}{}{}",
@@ -232,6 +234,13 @@ fn then(why: &Why, at_ms: u64) -> Vec<String> {
 
 fn fact(what: &str, value: &str) -> String {
     format!("  {what:<13} {value}")
+}
+
+/// Returns the lines that explain why probes time out, if they do.
+fn timeouts(why: &CheckWhy) -> impl Iterator<Item = String> {
+    let lines = (why.timeout_advice.iter()).flat_map(|advice| advice.explanation.lines());
+    let labels = std::iter::once("timeouts").chain(std::iter::repeat(""));
+    labels.zip(lines).map(|(label, line)| fact(label, line))
 }
 
 fn runbook(reason: &str) -> String {

@@ -11,6 +11,7 @@ mod file;
 mod spec;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -29,6 +30,7 @@ use super::source::ConfigError;
 pub(crate) use expand::expand;
 use file::twice;
 pub(crate) use file::{FileOrigin, FileOrigins, parse};
+use warnings::ConfigWarning;
 
 /// Origins that one agent may be given. More are refused at load.
 pub(crate) const ORIGINS: usize = 500_000;
@@ -43,6 +45,8 @@ pub(crate) struct OriginSet {
     /// Origins that are not probed by what the agent's own file says, or for
     /// what this server lacks.
     pub(crate) denied: Vec<Denied>,
+    /// Settings that are valid but likely to give wrong verdicts.
+    pub(crate) warnings: Vec<ConfigWarning>,
     /// Checks of addresses that want a way of their own, or the right to ping: this server
     /// may gain or lose it.
     ways: Vec<CheckId>,
@@ -194,6 +198,7 @@ pub(crate) fn merge(
             all.push(entry);
         }
         set.files.push(file.path.clone());
+        set.warnings.extend(warnings::builtin_tls_timeout(file));
     }
     set.origins = origins_of(&all);
     let places = |name: &Arc<str>| {

@@ -11,6 +11,7 @@ use crate::clock;
 use crate::config::Chosen;
 use crate::gossip::Timings;
 use crate::gossip::status::Status;
+use crate::gossip::timeout_advice::TimeoutAdvice;
 use crate::gossip::why::{CheckWhy, Why};
 use crate::names::{NameStatus, NamesStatus, NamesView};
 use crate::recorder::{self, Recorder};
@@ -64,12 +65,16 @@ impl Inspector {
         let zero_ms = clock::wall_at_zero().at_zero_ms;
         for id in probed {
             if let Some(traced) = self.statistics.trace(id) {
-                let (probes, answers) = recorder::told(traced, zero_ms);
+                let (mut probes, answers) = recorder::told(traced, zero_ms);
+                probes.retain(|it| it.at_ms <= until_ms);
+                // Each address has a round trip of its own.
+                if why.timeout_advice.is_none() {
+                    why.timeout_advice = TimeoutAdvice::new(spec, &probes);
+                }
                 why.probes.extend(probes);
                 why.answers.extend(answers);
             }
         }
-        why.probes.retain(|it| it.at_ms <= until_ms);
         why.probes.sort_by_key(|it| it.at_ms);
         why.answers.retain(|it| it.at_ms <= until_ms);
         why.answers.sort_by_key(|it| it.at_ms);

@@ -19,6 +19,7 @@ mod queries;
 mod shell;
 mod sockets;
 pub(crate) mod status;
+pub(crate) mod timeout_advice;
 mod turn;
 mod upkeep;
 pub(crate) mod why;

@@ -13,6 +13,7 @@ use watchfire_wire::{CheckId, Unmeasured, Verdict};
 use super::members::name_of;
 use super::overrides::OverrideStatus;
 use super::shell::Shell;
+use super::timeout_advice::TimeoutAdvice;
 use crate::names::NameStatus;
 use crate::recorder::{AnswerRecord, DecisionHistory, ProbeRecord, Record};
 
@@ -120,6 +121,9 @@ pub(crate) struct CheckWhy {
     /// What came when its last probes turned the verdict, the oldest first.
     #[serde(default)]
     pub(crate) answers: Vec<AnswerRecord>,
+    /// Set if recent probes of this agent timed out although the origin accepted the connection.
+    #[serde(default)]
+    pub(crate) timeout_advice: Option<TimeoutAdvice>,
     /// Its check, for who looks further.
     #[serde(skip)]
     pub(crate) spec: Option<Arc<CheckSpec>>,
@@ -251,6 +255,7 @@ fn of_check(name: &str, check: CheckId, shell: &Shell) -> Option<CheckWhy> {
         sent: None,
         probes: Vec::new(),
         answers: Vec::new(),
+        timeout_advice: None,
         spec: Some(Arc::clone(spec)),
     })
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, WATCHFIRE};
+use crate::support::{Agent, Pop, WATCHFIRE, watchfire};
 use nix::sys::signal::Signal::SIGHUP;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -325,4 +325,43 @@ fn both_refuse_a_table_that_has_no_room() {
     let checked = said(&["config", "check"]);
     assert!(checked.contains("65536 free"), "{checked}");
     assert_eq!(said(&["run", "--config"]), checked);
+}
+
+#[test]
+fn check_warns_of_tls_checks_on_the_built_in_timeout() {
+    let pop = Pop::new(1);
+    let agent = &pop.agents[0];
+    let origin = |name: &str, keys: &str| {
+        format!("[[origin]]\nname = \"{name}\"\naddress = \"127.0.0.1:9\"\n{keys}\n")
+    };
+    let several = "[[origin.check]]\nkind = \"grpc-tls\"\n[[origin.check]]\nkind = \"tcp\"";
+    let origins = [
+        origin("plain", "kind = \"http\""),
+        origin("shop", "kind = \"https\""),
+        origin("explicit", "kind = \"tls\"\ntimeout = \"500ms\""),
+        origin("several", several),
+    ];
+    agent.write_origins(&origins.concat());
+    let output = check(agent);
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let expected = "origins.toml:6: origin \"shop\" and 1 more in this file have a TLS check";
+    assert!(text.contains(expected), "{text}");
+    assert!(text.contains("help: set timeout = \"2s\""), "{text}");
+    let warnings = || {
+        let config = agent.config();
+        let output = watchfire(&["config", "check", "--json", config.to_str().unwrap()]);
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        json["warnings"].as_array().unwrap().clone()
+    };
+    let [warning] = &warnings()[..] else {
+        panic!("expected one warning: {text}");
+    };
+    assert_eq!(warning["key"], "builtin_tls_timeout");
+    assert_eq!(
+        (&warning["line"], &warning["origins"]),
+        (&6.into(), &2.into())
+    );
+    agent.edit("[origins]", "[defaults]\ntimeout = \"2s\"\n[origins]");
+    assert!(warnings().is_empty());
 }

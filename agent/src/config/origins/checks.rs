@@ -12,8 +12,14 @@ use super::super::source::{ConfigError, Source};
 use super::spec;
 use crate::limits::CHECKS_PER_ORIGIN;
 
-/// Which they are, and the definition of each in the same order.
-pub(super) type Read = (OriginChecks, Box<[Arc<CheckSpec>]>);
+/// The checks of one origin.
+pub(super) struct ParsedChecks {
+    pub(super) checks: OriginChecks,
+    /// The definition of each, in the same order.
+    pub(super) specs: Box<[Arc<CheckSpec>]>,
+    /// At least one of them is a TLS check that relies on the built-in timeout.
+    pub(super) lacks_tls_timeout: bool,
+}
 
 /// The checks of an origin, whose own keys are `layers`.
 pub(super) fn read(
@@ -21,7 +27,7 @@ pub(super) fn read(
     origin: &Spanned<RawOrigin>,
     beside: Beside<'_>,
     mut layers: Layers<'_>,
-) -> Result<Read, ConfigError> {
+) -> Result<ParsedChecks, ConfigError> {
     let raw = origin.get_ref();
     if raw.checks.is_empty() {
         if let Some(combine) = raw.keys.get("combine") {
@@ -32,7 +38,11 @@ pub(super) fn read(
             ));
         }
         let spec = spec::read(&mut layers, &mut Taken::default(), true)?;
-        return Ok((spec.id().into(), Box::new([Arc::new(spec)])));
+        return Ok(ParsedChecks {
+            lacks_tls_timeout: is_tls_without_timeout(&spec, &layers),
+            checks: spec.id().into(),
+            specs: Box::new([Arc::new(spec)]),
+        });
     }
     if let Some(over) = raw.checks.get(CHECKS_PER_ORIGIN) {
         return Err(source.error(
@@ -42,6 +52,7 @@ pub(super) fn read(
         ));
     }
     let mut taken = Taken::default();
+    let mut lacks_tls_timeout = false;
     let (mut ids, mut specs, mut called) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
@@ -59,6 +70,7 @@ pub(super) fn read(
             true => format!("{name} #{}", place + 1).into(),
             false => name.into(),
         });
+        lacks_tls_timeout |= is_tls_without_timeout(&spec, &layers);
         ids.push(id);
         specs.push(Arc::new(spec));
     }
@@ -71,7 +83,15 @@ pub(super) fn read(
             called: called.into(),
         })),
     };
-    Ok((checks, specs.into()))
+    Ok(ParsedChecks {
+        checks,
+        specs: specs.into(),
+        lacks_tls_timeout,
+    })
+}
+
+fn is_tls_without_timeout(spec: &CheckSpec, layers: &Layers<'_>) -> bool {
+    spec.tls.is_some() && layers.nearest(&["timeout"]).is_none()
 }
 
 /// How many must pass: all, unless it is written.

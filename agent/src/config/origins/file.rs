@@ -49,6 +49,8 @@ pub(crate) struct FileOrigin {
     /// The definition of each, in the same order.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
     pub(super) is_reference: bool,
+    /// It has a TLS check that relies on the built-in timeout.
+    pub(super) lacks_tls_timeout: bool,
     /// Who answers for it: the file, unless it says so.
     pub(crate) tenant: Arc<str>,
 }
@@ -209,7 +211,7 @@ impl<'a> OriginReader<'a> {
             Layers::new(source, table, None, beside)?
         };
         let tenant = tenant(&mut layers)?;
-        let (checks, specs) = checks::read(source, table, beside, layers)?;
+        let read = checks::read(source, table, beside, layers)?;
         if self.holds_too_much() {
             return Err(source.error(
                 table.span(),
@@ -222,8 +224,10 @@ impl<'a> OriginReader<'a> {
         Ok(FileOrigin {
             name,
             line: source.line(at..at),
-            checks,
-            specs,
+            checks: read.checks,
+            specs: read.specs,
+            // A reference has a default of its own.
+            lacks_tls_timeout: read.lacks_tls_timeout && !is_reference,
             is_reference,
             tenant: tenant.map_or_else(|| Arc::clone(&self.own), Arc::from),
         })

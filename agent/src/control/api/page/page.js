@@ -444,6 +444,7 @@ function story(why) {
     if (it.failing) fact("resolver", "fails, and what was known stays: " + it.failing);
   }
   if (why.certificate_ends_ms) fact("certificate", "ends " + new Date(why.certificate_ends_ms).toISOString());
+  if (why.timeout_advice) fact("timeouts", why.timeout_advice.explanation);
   if (why.shared_with.length) fact("shared with", why.shared_with.join(", "));
   fact("runbook", "docs/runbook.md, \"" + why.reason + "\"");
   parts.push(facts);
