@@ -95,6 +95,15 @@ int watchfire_lookup(const watchfire_table *table, const void *name,
                      size_t name_bytes, uint64_t now_ns,
                      watchfire_answer *answer);
 
+/* The same as watchfire_lookup. The hash is ignored, because each table file
+ * hashes names with its own seed. New programs should call watchfire_lookup. */
+int watchfire_lookup_hashed(const watchfire_table *table, uint64_t hash,
+                            const void *name, size_t name_bytes,
+                            uint64_t now_ns, watchfire_answer *answer);
+
+/* Returns a hash of a name that is the same in every process and never 0. */
+uint64_t watchfire_hash(const void *name, size_t name_bytes);
+
 /* What to do with an origin: WATCHFIRE_DO_NOT_USE, TRY_LAST or USE.
  *
  *   up                                   use

@@ -16,6 +16,7 @@ use std::slice;
 
 use nix::errno::Errno;
 use watchfire_table::answer::Answer;
+use watchfire_table::layout::hash_name;
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{Cursor, Lookup, Moved, PoolRule, Reader, Usage, WhenStale, rule};
 use watchfire_wire::NodeId;
@@ -89,6 +90,36 @@ pub unsafe extern "C" fn watchfire_lookup(
     let found = unsafe { &*table }.get(name, now_ns);
     // SAFETY: by the caller's word.
     unsafe { give(found.into(), answer) }
+}
+
+/// Looks a name up like [`watchfire_lookup`].
+///
+/// The hash is ignored: each table file has its own seed, so a hash that was computed in
+/// advance cannot locate the name.
+///
+/// # Safety
+/// As for [`watchfire_lookup`].
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_lookup_hashed(
+    table: *const Reader,
+    _hash: u64,
+    name: *const c_void,
+    name_bytes: usize,
+    now_ns: u64,
+    answer: *mut Answer,
+) -> c_int {
+    // SAFETY: the caller meets the requirements of `watchfire_lookup`.
+    unsafe { watchfire_lookup(table, name, name_bytes, now_ns, answer) }
+}
+
+/// Returns the hash of a name with seed 0, which is the hash of table layout 1.
+///
+/// # Safety
+/// `name` has `name_bytes` readable bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_hash(name: *const c_void, name_bytes: usize) -> u64 {
+    // SAFETY: the caller guarantees that these bytes are readable.
+    hash_name(0, unsafe { bytes(name, name_bytes) })
 }
 
 /// What to do with an origin.

@@ -31,7 +31,7 @@ enum Link {
 /// Compiles one of the C programs; the finished program's path.
 fn compile(folder: &Path, program: &str, link: Link, flags: &[&str]) -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let out = folder.join(program);
+    let out = folder.join(program.replace('/', "-"));
     let mut cc = Command::new("cc");
     cc.args([
         "-std=c11",
@@ -155,10 +155,42 @@ absent 4 0 0 0 0 1 1000  the origin answered as expected
 4 names of 21 bytes, end 0
 ";
     for link in [Link::Static, Link::Shared] {
-        let program = compile(folder.path(), "behaviour", link, &[]);
-        let output = Command::new(program).arg(&path).output().expect("it runs");
-        assert_eq!(words(&output), expected);
+        // `layout1/` holds an unchanged program and header from the time of table layout 1.
+        for source in ["behaviour", "layout1/behaviour"] {
+            let program = compile(folder.path(), source, link, &[]);
+            let output = Command::new(program).arg(&path).output().expect("it runs");
+            assert_eq!(words(&output), expected, "{source}");
+        }
     }
+}
+
+#[test]
+fn a_hashed_lookup_ignores_its_hash() {
+    let folder = folder();
+    let path = folder.path().join("table");
+    let mut writer = Writer::open(&path, &options(64), 1_000).expect("writable");
+    let down = Entry {
+        verdict: TableVerdict::Down,
+        ..entry(0)
+    };
+    writer.set(b"shop", &down).expect("it fits");
+    let program = compile(folder.path(), "hashed", Link::Shared, &[]);
+    let run = |name| {
+        let output = Command::new(&program).arg(&path).arg(name).output();
+        words(&output.expect("it runs"))
+    };
+    // The first number is XXH3-64 of no bytes with seed 0.
+    assert_eq!(run("shop"), "2d06800538d394c2 2 2 2");
+    assert_eq!(run("absent"), "2d06800538d394c2 4 4 4");
+}
+
+#[test]
+fn a_linked_program_needs_the_library_by_its_soname() {
+    let folder = folder();
+    let program = compile(folder.path(), "hashed", Link::Shared, &[]);
+    let readelf = Command::new("readelf").arg("-d").arg(program).output();
+    let dynamic = words(&readelf.expect("binutils come with the C compiler"));
+    assert!(dynamic.contains("[libwatchfire_table.so.0]"), "{dynamic}");
 }
 
 /// Every case of the rule, asked through the header.
