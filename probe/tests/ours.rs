@@ -27,6 +27,9 @@ const SCENE: &str = "WATCHFIRE_TEST_SCENE";
 const BACKEND: &str = "WATCHFIRE_TEST_BACKEND";
 
 fn main() -> ExitCode {
+    if common::listing::list_if_requested() {
+        return ExitCode::SUCCESS;
+    }
     if let (Ok(scene), Ok(backend)) = (std::env::var(SCENE), std::env::var(BACKEND)) {
         play(&scene, backend.parse().expect("a backend"));
         return ExitCode::SUCCESS;

@@ -17,6 +17,9 @@ use watchfire_wire::{Reason, Unmeasured};
 const SCENE: &str = "WATCHFIRE_TEST_SCENE";
 
 fn main() -> ExitCode {
+    if common::listing::list_if_requested() {
+        return ExitCode::SUCCESS;
+    }
     match std::env::var(SCENE).as_deref() {
         Ok("ways") => ways(),
         Ok("powerless") => backends().into_iter().for_each(without_the_right),

@@ -180,7 +180,7 @@ impl Agent {
                 "{what}: not within {patience:?}\n{}",
                 self.log()
             );
-            std::thread::sleep(Duration::from_millis(20));
+            pause_between_polls(began);
         }
         began.elapsed()
     }
@@ -297,9 +297,16 @@ impl Pop {
                 "{counts:?} origins are {verdict} after {patience:?}, not {count}\n{}",
                 self.agents[0].log()
             );
-            std::thread::sleep(Duration::from_millis(20));
+            pause_between_polls(started);
         }
     }
+}
+
+/// Sleeps between two polls of a wait that started at `began`. A poll maps a table or starts a
+/// process, and many tests poll at once, so a long wait polls less often.
+fn pause_between_polls(began: Instant) {
+    let (shortest, longest) = (Duration::from_millis(20), Duration::from_millis(100));
+    std::thread::sleep((began.elapsed() / 10).clamp(shortest, longest));
 }
 
 pub(crate) fn agent_toml(name: &str, gossip: SocketAddr, join: &[SocketAddr]) -> String {

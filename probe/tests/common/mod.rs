@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
+pub(crate) mod listing;
 pub(crate) mod namespace;
 pub(crate) mod nginx;
 pub(crate) mod openssl;

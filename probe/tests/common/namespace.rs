@@ -8,6 +8,9 @@ const INSIDE: &str = "WATCHFIRE_TEST_NAMESPACE";
 
 /// Plays scenes in a network namespace of their own.
 pub(crate) fn in_namespace(play: fn()) -> ExitCode {
+    if super::listing::list_if_requested() {
+        return ExitCode::SUCCESS;
+    }
     if std::env::var_os(INSIDE).is_some() {
         play();
         return ExitCode::SUCCESS;

@@ -6,6 +6,7 @@
 //!   whom there. Neither reads a clock or opens a socket.
 //! - [`ProxyProcess`] is a real nginx or HAProxy that ends with its test. [`has_nginx`] and its
 //!   like say whether there is one, [`free_addrs`] where it may listen.
+//! - [`in_sandbox`] runs a test in its own network, where it can use fixed ports.
 //!
 //! ```
 //! use watchfire_testkit::{CutLinks, EventQueue, SeededRng};
@@ -34,6 +35,7 @@ mod ports;
 mod proxy;
 mod queue;
 mod rng;
+mod sandbox;
 
 pub use installed::{has_haproxy, has_nginx, has_nginx_with_lua, program};
 pub use links::CutLinks;
@@ -41,3 +43,4 @@ pub use ports::{free_addrs, free_port};
 pub use proxy::{ProxyProcess, nginx_lua_config, nginx_user};
 pub use queue::EventQueue;
 pub use rng::SeededRng;
+pub use sandbox::{can_sandbox, in_sandbox};

@@ -1,0 +1,62 @@
+//! Runs a test in its own namespaces, where it can use fixed ports and paths.
+
+use std::env;
+use std::process::Command;
+
+/// Set in the process that runs inside the namespaces.
+const INSIDE: &str = "WATCHFIRE_TEST_SANDBOX";
+
+/// Runs `test` with a private loopback network and an empty `/dev/shm`. Every process that it
+/// starts ends with it.
+///
+/// The test binary runs the calling test again in a child process, so this call must be the whole
+/// body of a `#[test]` function.
+///
+/// # Panics
+/// Panics if `test` fails. If the host does not allow user namespaces, the test is skipped with a
+/// notice, or fails under `CI=true`.
+pub fn in_sandbox(test: impl FnOnce()) {
+    if env::var_os(INSIDE).is_some() {
+        return test();
+    }
+    if !can_sandbox() {
+        return;
+    }
+    let thread = std::thread::current();
+    let name = thread.name().expect("the harness names a test's thread");
+    let output = unshare()
+        .arg(env::current_exe().expect("the test binary has a path"))
+        .args(["--exact", name, "--nocapture"])
+        .env(INSIDE, "1")
+        .output()
+        .expect("unshare has just run");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    // The harness also succeeds if the name matches no test.
+    let passed = output.status.success() && stdout.contains(" 1 passed;");
+    assert!(passed, "{stdout}{stderr}");
+}
+
+/// Returns whether this host allows the namespaces of [`in_sandbox`]. If it does not, reports that
+/// the test is skipped, or panics under `CI=true`.
+#[must_use]
+pub fn can_sandbox() -> bool {
+    let trial = unshare().arg("true").output();
+    let works = trial.as_ref().is_ok_and(|it| it.status.success());
+    if !works {
+        let in_ci = env::var_os("CI").is_some_and(|ci| ci == "true");
+        assert!(!in_ci, "this test needs namespaces: {trial:?}");
+        eprintln!("skipped: this test needs namespaces: {trial:?}");
+    }
+    works
+}
+
+fn unshare() -> Command {
+    let prepare = "mount -t tmpfs none /dev/shm && ip link set lo up && \"$@\"";
+    let mut command = Command::new("unshare");
+    command
+        .args(["--map-root-user", "--net", "--mount", "--mount-proc"])
+        .args(["--pid", "--fork", "--kill-child"])
+        .args(["sh", "-c", prepare, "sh"]);
+    command
+}
