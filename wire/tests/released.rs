@@ -3,8 +3,7 @@
 //! Equal bytes hold in both directions: it reads what this build says, and this build what
 //! it says. Whoever must change a message makes a new protocol version and lets the old one
 //! be spoken beside it (see `PROTOCOL_MIN`). A release is recorded with
-//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test released`; until there is a first
-//! one the record is what was said last, and is made again with a message that changes.
+//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test released`, never to accept a change.
 
 use core::net::SocketAddr;
 

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use public_api::{Builder, PublicItem};
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
@@ -59,8 +59,20 @@ impl Api {
         })
     }
 
+    /// Returns the breaking changes against the items in the file `list`. If there are none and
+    /// `record` is set, adds the new items to that file.
+    pub(crate) fn check(&self, list: &Path, record: bool) -> Result<Vec<Break>> {
+        let promised = fs::read_to_string(list)
+            .with_context(|| format!("failed to read {}", list.display()))?;
+        let breaks = self.breaks(&promised);
+        if record && breaks.is_empty() {
+            fs::write(list, self.to_string())?;
+        }
+        Ok(breaks)
+    }
+
     /// What breaks programs that use what was promised, one item in each line.
-    pub(crate) fn breaks(&self, promised: &str) -> Vec<Break> {
+    fn breaks(&self, promised: &str) -> Vec<Break> {
         let offered: HashSet<&str> = self.items.iter().map(|item| &*item.line).collect();
         let by_path: HashMap<_, _> = offered
             .iter()
@@ -219,6 +231,21 @@ mod tests {
             "  new, and missing in what users wrote: pub fn ours::h::T::duty(&self)",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn recording_adds_items_and_never_accepts_a_break() -> Result<()> {
+        let list = tempfile::NamedTempFile::new()?;
+        let of = |text| api([text].into_iter());
+        fs::write(&list, of("pub fn old() {}").to_string())?;
+
+        let grown = of("pub fn old() {} pub fn new() {}");
+        assert_eq!(grown.check(list.path(), true)?, []);
+        assert_eq!(fs::read_to_string(&list)?, grown.to_string());
+
+        assert_eq!(of("pub fn new() {}").check(list.path(), true)?.len(), 1);
+        assert_eq!(fs::read_to_string(&list)?, grown.to_string());
+        Ok(())
     }
 
     #[test]

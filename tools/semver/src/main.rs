@@ -1,11 +1,10 @@
-//! Refuses changes that break programs which use our libraries, unless they are meant.
+//! Refuses changes that break programs which use our libraries.
 //!
-//! What a library promises stands in the `public-api.txt` beside its `Cargo.toml`. New items
-//! pass without a word; they are promised once `--accept` has written them down.
+//! The `public-api.txt` beside a library's `Cargo.toml` lists its released items. New items
+//! pass, and `--record` adds them to the list. No option removes or changes a listed item.
 
 mod api;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -23,16 +22,15 @@ const LIBRARIES: [(&str, &str); 4] = [
 ];
 
 const HELP: &str = "\
-help: keep what was there beside what is new, #[deprecated] if it is to go. If programs are
-      meant to break, run this and commit what it writes:
-      cargo run -p watchfire-semver -- --accept";
+help: a released item cannot be removed or changed. Restore it, add the new form beside it,
+      and mark the old form #[deprecated]. See docs/compatibility.md.";
 
 #[derive(Parser)]
 #[command(version, about)]
 struct Options {
-    /// Promise what the libraries have now
+    /// Add new items to each library's public-api.txt, unless that library has a breaking change
     #[arg(long)]
-    accept: bool,
+    record: bool,
 }
 
 fn main() -> Result<ExitCode> {
@@ -43,14 +41,7 @@ fn main() -> Result<ExitCode> {
     for (name, folder) in LIBRARIES {
         let api = Api::read(&documented.join(name.replace('-', "_") + ".json"))
             .with_context(|| format!("what rustdoc says of {name}"))?;
-        let promises = root.join(folder).join("public-api.txt");
-        if options.accept {
-            fs::write(&promises, api.to_string())?;
-            continue;
-        }
-        let promised = fs::read_to_string(&promises)
-            .with_context(|| format!("{name} promises nothing: there is no {promises:?}"))?;
-        let breaks = api.breaks(&promised);
+        let breaks = api.check(&root.join(folder).join("public-api.txt"), options.record)?;
         println!("{name}: breaking changes: {}", breaks.len());
         for change in &breaks {
             println!("{change}");

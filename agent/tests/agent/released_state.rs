@@ -1,0 +1,168 @@
+//! This build starts on a state directory that the release wrote, and finds everything in it.
+//!
+//! `released_state/` was written by commit 2b82168 through `tools/compat/record_state.py`. Its
+//! files hold absolute paths and fixed ports, so the test runs in a sandbox. Never regenerate it.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::{Value, json};
+
+use crate::support::origin::{Does, Origin};
+use crate::support::program::Running;
+use crate::support::{WATCHFIRE, watchfire};
+
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/agent/released_state");
+const HOME: &str = "/dev/shm/watchfire";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn fixture(name: &str) -> String {
+    fs::read_to_string(Path::new(FIXTURE).join("state").join(name)).unwrap()
+}
+
+fn json_lines(text: &str) -> Vec<Value> {
+    let values = text.lines().map(|line| serde_json::from_str(line).unwrap());
+    values.collect()
+}
+
+/// Returns the JSON output of a subcommand, or null if it printed none.
+fn query(line: &str) -> Value {
+    let flags = ["--config", "agent.toml", "--json"];
+    let args: Vec<_> = line.split(' ').chain(flags).collect();
+    serde_json::from_slice(&watchfire(&args).stdout).unwrap_or_default()
+}
+
+fn wait_for_verdict(name: &str, verdict: &str) {
+    let began = Instant::now();
+    loop {
+        let entry = query(&format!("table get {name}"));
+        if entry["verdict"] == verdict {
+            return;
+        }
+        assert!(
+            began.elapsed() < TIMEOUT,
+            "{name} is not {verdict}: {entry}"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Starts the webhook receiver, and returns the events that it accepts.
+fn start_webhook() -> Receiver<Value> {
+    let listener = TcpListener::bind("127.0.0.1:8081").unwrap();
+    let (sender, events) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&stream);
+            let lines = reader.by_ref().lines().map_while(Result::ok);
+            lines.take_while(|line| !line.is_empty()).for_each(drop);
+            let mut batches = serde_json::Deserializer::from_reader(reader).into_iter();
+            let batch: Vec<Value> = batches.next().and_then(Result::ok).unwrap_or_default();
+            let _ = write!(&stream, "HTTP/1.1 204 OK\r\nConnection: close\r\n\r\n");
+            for event in batch {
+                let _ = sender.send(event);
+            }
+        }
+    });
+    events
+}
+
+/// Asserts that `actual` has every field of `expected`. It may have more.
+fn assert_includes(actual: &Value, expected: &Value) {
+    for (name, value) in expected.as_object().unwrap() {
+        assert_eq!(&actual[name], value, "{name} of {actual}");
+    }
+}
+
+fn assert_origins() {
+    // `origins.toml` is invalid, the control plane is down and no name server answers, so each
+    // of these verdicts depends on a stored file.
+    for name in ["shop", "named", "added", "remote"] {
+        wait_for_verdict(name, "up");
+    }
+    let added = json!({ "name": "added", "address": "127.0.0.1:8080" });
+    assert_includes(&query("origin added")["added"][0], &added);
+}
+
+fn assert_overrides() {
+    wait_for_verdict("forced", "down");
+    wait_for_verdict("drained", "draining");
+    wait_for_verdict("expired", "up");
+    let forced = json!({ "op": "down", "who": "root@edge-1", "why": "maintenance" });
+    assert_includes(&query("why forced")["override"], &forced);
+    let evicted = json!({ "name": "edge-9", "op": "evict", "why": "broken" });
+    assert_includes(&query("member list")["evictions"][0], &evicted);
+
+    // An override of an origin that is not configured here, for the longest time allowed.
+    let stored: Value = serde_json::from_str(&fixture("edge-1.overrides")).unwrap();
+    let mut stored = stored["decisions"].as_array().unwrap().iter();
+    let until_ms = &stored.find(|it| it["names"][0] == "elsewhere").unwrap()["until_ms"];
+    let end = SystemTime::UNIX_EPOCH + Duration::from_millis(until_ms.as_u64().unwrap());
+    let active = query("origin list");
+    let mut active = active["overrides"].as_array().unwrap().iter();
+    let found = active.find(|it| it["name"] == "elsewhere");
+    let expected = (SystemTime::now() < end).then_some(until_ms);
+    assert_eq!(found.map(|it| &it["until_ms"]), expected);
+}
+
+fn assert_history() {
+    let output = watchfire(&["events", "--config", "agent.toml", "--json"]);
+    let events = json_lines(&String::from_utf8(output.stdout).unwrap());
+    let mut stored = json_lines(&fixture("edge-1.history"));
+    stored.retain(|line| line["id"].is_string());
+    assert!(
+        stored.len() >= 9 && events.len() >= stored.len(),
+        "{events:?}"
+    );
+    for (actual, expected) in events.iter().zip(&stored) {
+        assert_includes(actual, expected);
+    }
+}
+
+/// HAProxy was told to drain this origin before the restart, and must get its weight back.
+fn assert_drain_is_undone() {
+    assert!(query("origin auto drained").is_object());
+    wait_for_verdict("drained", "up");
+    let mut stream = TcpStream::connect("127.0.0.1:5777").unwrap();
+    stream.write_all(b"drained\n").unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    assert!(reply.contains("100%"), "{reply}");
+}
+
+#[test]
+fn everything_in_a_released_state_directory_is_found() {
+    watchfire_testkit::in_sandbox(|| {
+        let copied = Command::new("cp").args(["-r", FIXTURE, HOME]).status();
+        assert!(copied.unwrap().success());
+        std::env::set_current_dir(HOME).unwrap();
+        fs::write("origins.toml", "this is not TOML\n").unwrap();
+        Origin::on("127.0.0.1:8080", |path| match path {
+            "/origins" => Does::Status(503),
+            _ => Does::Status(200),
+        });
+        let events = start_webhook();
+        let former_peer = UdpSocket::bind("127.0.0.1:7947").unwrap();
+        let mut command = Command::new(WATCHFIRE);
+        command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
+        let _agent = Running(command.env_clear().spawn().unwrap());
+
+        assert_origins();
+        assert_overrides();
+        assert_history();
+        assert_drain_is_undone();
+        let spooled = json_lines(&fixture("edge-1.webhook/000000000000.jsonl"));
+        assert!(spooled.len() >= 9);
+        for expected in &spooled {
+            assert_includes(&events.recv_timeout(TIMEOUT).unwrap(), expected);
+        }
+        // `gossip.join` lacks this address, so the agent knows it only from its state.
+        former_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
+        former_peer.recv(&mut [0; 2_048]).unwrap();
+    });
+}

@@ -1,0 +1,106 @@
+#!/usr/bin/env python3
+"""Runs a released agent, and saves the state directory that it writes with its configuration.
+
+agent/tests/agent/released_state.rs starts the current build on the result. The agent's clock is
+set to the past with libfaketime, so the state is old, and never in the future, on any host.
+"""
+
+import argparse
+import os
+import shutil
+import socket
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import sandbox
+from running_agent import wait_for_verdict
+from sandbox import HOME, Handler, Program, wait_until, write
+
+RECORDED_AT = datetime(2025, 1, 1, tzinfo=UTC)
+
+# Nothing listens at the webhook's port, so every event stays in the spool.
+AGENT = """\
+node = { name = "edge-1", state_dir = "state" }
+gossip = { bind = "127.0.0.1:7946", join = ["127.0.0.1:7948"], insecure = true }
+probe = { allow = ["127.0.0.0/8"], join_patience = "100ms" }
+resolver = { nameservers = ["127.0.0.1:5353"] }
+table = { path = "table", capacity = 256 }
+admin = { socket = "admin.sock" }
+agent_check = { listen = "127.0.0.1:5777" }
+events = { webhook = { url = "http://127.0.0.1:8081/events" } }
+defaults = { interval = "1s", timeout = "1s", rise = 1, fall = 1 }
+
+[origins]
+files = ["origins.toml"]
+remote = { url = "http://127.0.0.1:8080/origins" }
+"""
+
+PEER = """\
+node = { name = "edge-2", state_dir = "peer", capacity = 0 }
+gossip = { bind = "127.0.0.1:7947", join = ["127.0.0.1:7946"], insecure = true }
+table = { path = "peer.table", capacity = 256 }
+admin = { socket = "peer.sock" }
+origins = { files = [] }
+"""
+
+ORIGINS = """\
+origin = [
+    { name = "shop", address = "127.0.0.1:8080", path = "/shop" },
+    { name = "named", address = "shop.test:8080" },
+    { name = "forced", address = "127.0.0.1:8080", path = "/forced" },
+    { name = "drained", address = "127.0.0.1:8080", path = "/drained" },
+    { name = "expired", address = "127.0.0.1:8080", path = "/expired" },
+]
+"""
+
+OPERATIONS = [
+    "origin add added 127.0.0.1:8080 path=/added",
+    "origin down forced --why maintenance",
+    "origin drain drained",
+    "origin down expired --for 1h",
+    "origin up elsewhere --for 10y",
+    "member evict edge-9 --why broken",
+]
+
+
+def operate(program: Program) -> None:
+    for name in ("shop", "named", "forced", "drained", "expired", "remote"):
+        wait_for_verdict(program, name, "up")
+    for status, verdict in ((503, "down"), (200, "up")):
+        Handler.statuses["/shop"] = status
+        wait_for_verdict(program, "shop", verdict)
+    for line in OPERATIONS:
+        program.require(f"{line} --config agent.toml")
+    wait_for_verdict(program, "added", "up")
+    wait_for_verdict(program, "drained", "draining")
+    with socket.create_connection(("127.0.0.1", 5777)) as haproxy:
+        haproxy.sendall(b"drained\n")
+        haproxy.recv(100)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("watchfire", type=Path, help="the released program")
+    parser.add_argument("directory", type=Path, help="where to save the state; must not exist")
+    options = parser.parse_args()
+    program, directory = Program(options.watchfire.resolve()), options.directory.resolve()
+    sandbox.enter()
+    sandbox.start_servers()
+    for name, text in (("agent.toml", AGENT), ("peer.toml", PEER), ("origins.toml", ORIGINS)):
+        write(name, text)
+    os.environ.update(
+        LD_PRELOAD=str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
+        FAKETIME=f"{RECORDED_AT.timestamp() - time.time():.0f}",
+        FAKETIME_DONT_FAKE_MONOTONIC="1",
+    )
+    # The peer stops last, so that the agent's state lists it as a member.
+    with program.agent("peer.toml"), program.agent("agent.toml"):
+        operate(program)
+        wait_until("the list of peers", (HOME / "state/edge-1.peers").exists)
+    shutil.copytree("state", directory / "state", ignore=shutil.ignore_patterns("*.lock"))
+    shutil.copy("agent.toml", directory)
+
+
+if __name__ == "__main__":
+    main()
