@@ -23,6 +23,7 @@ mod convert;
 mod delivered;
 mod demo;
 mod denied;
+mod distant;
 mod doctor;
 mod dual_stack;
 mod everywhere;
