@@ -39,6 +39,59 @@ fn ask(spec: &CheckDraft) -> (Outcome, Option<u16>) {
 }
 
 #[test]
+fn body_rules_match_compressed_responses_in_both_versions_of_http() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "one");
+    let samples = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/core/src/kind/http/content/samples"
+    );
+    let stored = [
+        ("gz", "gzip"),
+        ("zlib", "deflate"),
+        ("br", "br"),
+        ("zst", "zstd"),
+    ];
+    let mut locations = format!("location = /page {{ root {}; gzip on; }}", dir.display());
+    for (extension, coding) in stored {
+        std::fs::copy(format!("{samples}/page.{extension}"), dir.join(coding)).unwrap();
+        let root = dir.display();
+        locations += &format!(
+            "location = /{coding} {{ root {root}; add_header Content-Encoding {coding}; }}"
+        );
+    }
+    // nginx compresses this page on demand, in chunks. It is longer than rules look.
+    let numbers: String = (0..100_000).map(|number| format!("{number} ")).collect();
+    std::fs::write(dir.join("page"), format!("healthy {numbers} sick")).unwrap();
+    locations += "default_type text/html;";
+    let _ = Command::new("chmod").arg("755").arg(dir).status();
+    let Some(nginx) = Nginx::start_as(dir, &[("", &locations), ("http2", &locations)]) else {
+        return;
+    };
+    for (kind, addr) in ["http", "h2"].into_iter().zip(&nginx.addrs) {
+        for path in ["/page", "/gzip", "/deflate", "/br", "/zstd"] {
+            for (word, expected) in [
+                ("healthy", Outcome::Pass),
+                ("sick", Outcome::Fail(Reason::BadContent)),
+            ] {
+                let keys = vec![
+                    ("path", text(path)),
+                    ("headers", table("Accept-Encoding", "gzip")),
+                    ("expect_headers", table("Content-Encoding", "~.")),
+                    ("expect_body", text(word)),
+                ];
+                let check = check_of(kind, *addr, keys);
+                for backend in backends() {
+                    let (outcome, _) = Bench::new(options(backend)).ask(&check);
+                    assert_eq!(outcome, expected, "{backend}: {check}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn nginx_without_tls() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

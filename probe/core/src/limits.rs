@@ -84,6 +84,20 @@ pub const BODY_READ_KEPT_BYTES: u64 = 64 * 1_024;
 /// comes after that is not read.
 pub const BODY_SEEN_BYTES: u32 = 64 * 1_024;
 
+/// Bytes of a compressed body that are read to decode [`BODY_SEEN_BYTES`] of content. If they
+/// decode to less and the rules do not match that, the probe fails with
+/// [`BodyTooLarge`](watchfire_wire::Reason::BodyTooLarge).
+pub(crate) const BODY_ENCODED_BYTES: u32 = 120 * 1_024;
+const _: () = assert!(BODY_ENCODED_BYTES < HTTP2_WINDOW_BYTES);
+
+/// Content codings that are applied on top of each other. More fail the probe with
+/// [`BadBody`](watchfire_wire::Reason::BadBody).
+pub(crate) const BODY_CODINGS: usize = 2;
+
+/// Members of a gzip body, or frames of a Zstandard body, that are decoded. More fail the probe
+/// with [`BadBody`](watchfire_wire::Reason::BadBody).
+pub(crate) const BODY_MEMBERS: usize = 64;
+
 /// Largest body that a check sends, bytes. A larger one is refused.
 pub const BODY_SENT_BYTES: usize = 16 * 1_024;
 

@@ -5,7 +5,7 @@ use watchfire_wire::Reason;
 use super::spec::Spec;
 use crate::http2::{Hears, Http2Client, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
-use crate::kind::http::{self, Expected, HeadMatches, Method, Plain, Wanted};
+use crate::kind::http::{self, BodyPrefix, Expected, HeadMatches, Method, Plain, Wanted};
 
 /// A probe of an HTTP/2 check. It is in a box: what it sends of its own must stay where
 /// it is while it is being sent.
@@ -23,9 +23,7 @@ struct State {
 /// The content of a response.
 #[derive(Debug)]
 struct Body {
-    kept: Vec<u8>,
-    /// How much of it is kept.
-    keep: u32,
+    kept: BodyPrefix,
     /// How much of it came, and is enough.
     length: u64,
     enough: u64,
@@ -39,8 +37,7 @@ impl H2Exchange {
             client: Http2Client::new(spec.method == Method::Head, body_sent),
             seen: HeadMatches::of(spec),
             body: Body {
-                kept: Vec::new(),
-                keep,
+                kept: BodyPrefix::new(keep),
                 length: 0,
                 enough,
             },
@@ -72,10 +69,10 @@ impl Exchange for H2Exchange {
         match progress {
             StreamProgress::More if client.has_to_send() => Next::Send,
             StreamProgress::More => Next::More,
-            StreamProgress::Done if spec.content_holds(&self.0.body.kept) => {
-                Next::Pass { keep: false }
-            }
-            StreamProgress::Done => Next::Fail(Reason::BadContent),
+            StreamProgress::Done => match spec.verify_body(&self.0.body.kept) {
+                Ok(()) => Next::Pass { keep: false },
+                Err(reason) => Next::Fail(reason),
+            },
             StreamProgress::Failed(reason) => Next::Fail(reason),
         }
     }
@@ -127,15 +124,14 @@ impl<W: Wanted> Hears for Hearing<'_, W> {
     }
 
     fn head(&mut self, status: u16) -> Result<(), Reason> {
+        self.body.kept.set_codings(self.wanted.codings());
         self.wanted.judge(status)
     }
 
     fn content(&mut self, content: &[u8]) -> bool {
         let body = &mut *self.body;
         body.length += content.len() as u64;
-        let room = (body.keep as usize).saturating_sub(body.kept.len());
-        body.kept
-            .extend_from_slice(&content[..content.len().min(room)]);
-        body.length >= body.enough || body.keep > 0 && body.kept.len() >= body.keep as usize
+        body.kept.append(content);
+        body.length >= body.enough || body.kept.is_full()
     }
 }

@@ -27,13 +27,10 @@ impl HttpExchange {
     fn next(&mut self, spec: &Spec, progress: Progress) -> Next {
         match progress {
             Progress::More => Next::More,
-            Progress::Done { keep_alive, .. } => {
-                if spec.content_holds(self.response.kept()) {
-                    Next::Pass { keep: keep_alive }
-                } else {
-                    Next::Fail(Reason::BadContent)
-                }
-            }
+            Progress::Done { keep_alive, .. } => match spec.verify_body(self.response.kept()) {
+                Ok(()) => Next::Pass { keep: keep_alive },
+                Err(reason) => Next::Fail(reason),
+            },
             // "Request Timeout": it was about to close the connection that it
             // had waited on.
             Progress::Failed(Reason::BadStatus) if self.response.status() == 408 => {

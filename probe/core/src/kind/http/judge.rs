@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use watchfire_wire::Reason;
 
+use super::coding::Codings;
 use super::extra::{Extra, Signs};
 use super::spec::Spec;
 
@@ -18,6 +19,11 @@ pub(crate) trait Wanted {
 
     /// The final status, after its headers.
     fn judge(&mut self, status: u16) -> Result<(), Reason>;
+
+    /// Returns the content codings among the headers, if the check has body rules.
+    fn codings(&self) -> Codings {
+        Codings::default()
+    }
 }
 
 /// What was seen of a head.
@@ -27,6 +33,7 @@ pub(crate) struct HeadMatches {
     expected: u64,
     degraded: bool,
     down_at_once: bool,
+    codings: Codings,
 }
 
 impl HeadMatches {
@@ -85,6 +92,13 @@ impl Wanted for Expected<'_> {
         let shown = |signs: &Signs| signs.headers.iter().any(|rule| rule.holds(name, value));
         self.seen.degraded |= shown(&self.extra.degraded);
         self.seen.down_at_once |= shown(&self.extra.down_at_once);
+        if !self.extra.expect_body.is_empty() && name.eq_ignore_ascii_case(b"content-encoding") {
+            self.seen.codings.append(value);
+        }
+    }
+
+    fn codings(&self) -> Codings {
+        self.seen.codings
     }
 
     fn again(&mut self) {

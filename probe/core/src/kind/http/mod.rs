@@ -1,5 +1,7 @@
 //! One HTTP/1.1 request, and what is expected of its response.
 
+mod coding;
+mod content;
 mod exchange;
 mod extra;
 mod head;
@@ -15,6 +17,7 @@ pub mod status;
 use core::fmt;
 use core::net::SocketAddr;
 
+pub(crate) use content::BodyPrefix;
 pub(crate) use exchange::HttpExchange;
 pub use extra::{Extra, Signs};
 pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close, read_headers, validate_headers};

@@ -6,6 +6,7 @@
 
 use watchfire_wire::Reason;
 
+use super::content::BodyPrefix;
 use super::head::{Framing, HeadProgress, ResponseHead, START};
 use super::judge::Wanted;
 use crate::limits::{
@@ -41,9 +42,7 @@ pub(super) struct Response {
     body: u64,
     /// The current head's bytes, if it did not come in one piece.
     partial: Vec<u8>,
-    /// The body's content so far, at most `keep` bytes of it.
-    kept: Vec<u8>,
-    keep: u32,
+    kept: BodyPrefix,
     /// A body of so many bytes, framing included, is read no further.
     enough: u64,
 }
@@ -86,7 +85,7 @@ impl Response {
     /// bytes of its content are kept, and then, or after so many bytes of its
     /// body, the rest is not read.
     #[must_use]
-    pub(super) const fn new(head_only: bool, keep: u32, enough: u64) -> Self {
+    pub(super) fn new(head_only: bool, keep: u32, enough: u64) -> Self {
         Self {
             state: State::Head { line: 0 },
             head_only,
@@ -95,8 +94,7 @@ impl Response {
             status: 0,
             body: 0,
             partial: Vec::new(),
-            kept: Vec::new(),
-            keep,
+            kept: BodyPrefix::new(keep),
             enough,
         }
     }
@@ -213,6 +211,7 @@ impl Response {
         self.status = head.status;
         // What an unwanted response looks like further on does not matter.
         wanted.judge(head.status)?;
+        self.kept.set_codings(wanted.codings());
         self.keep_alive = head.keeps_alive();
         Ok(match head.framing(self.head_only) {
             Framing::None => State::Ended,
@@ -287,7 +286,7 @@ impl Response {
 
     /// What is to come would change nothing.
     fn has_enough(&self) -> bool {
-        self.body >= self.enough || self.keep > 0 && self.kept.len() >= self.keep as usize
+        self.body >= self.enough || self.kept.is_full()
     }
 
     /// Passes over at most `left` bytes of `rest`, never more than the limit
@@ -296,19 +295,14 @@ impl Response {
         let most = BODY_BYTES.min(self.enough) - self.body;
         let count = left.min(rest.len() as u64).min(most);
         self.body += count;
-        self.keep(&rest[..usize::try_from(count).unwrap_or(rest.len())]);
+        self.kept
+            .append(&rest[..usize::try_from(count).unwrap_or(rest.len())]);
         *rest = &rest[usize::try_from(count).unwrap_or(rest.len())..];
         left - count
     }
 
-    fn keep(&mut self, content: &[u8]) {
-        let room = (self.keep as usize).saturating_sub(self.kept.len());
-        self.kept
-            .extend_from_slice(&content[..content.len().min(room)]);
-    }
-
     /// The part of the body's content that was kept.
-    pub(super) fn kept(&self) -> &[u8] {
+    pub(super) const fn kept(&self) -> &BodyPrefix {
         &self.kept
     }
 

@@ -2,6 +2,9 @@
 
 use core::net::SocketAddr;
 
+use watchfire_wire::Reason;
+
+use super::content::BodyPrefix;
 use super::extra::Extra;
 use super::host::host_of;
 use super::status::StatusSet;
@@ -106,9 +109,11 @@ impl Spec {
         }
     }
 
-    /// Whether what was kept of a body holds what the check expects.
-    pub(crate) fn content_holds(&self, kept: &[u8]) -> bool {
-        let holds = |extra: &Extra| extra.expect_body.iter().all(|rule| rule.holds(kept));
-        self.extra.as_deref().is_none_or(holds)
+    /// Matches the body rules against `body`, and returns the reason if the probe fails.
+    pub(crate) fn verify_body(&self, body: &BodyPrefix) -> Result<(), Reason> {
+        let Some(extra) = &self.extra else {
+            return Ok(());
+        };
+        body.verify(|content| extra.expect_body.iter().all(|rule| rule.holds(content)))
     }
 }

@@ -120,7 +120,8 @@ fn a_body_is_read_no_further_than_it_tells_anything() {
     let mut response = Response::new(false, 8, u64::MAX);
     let text = b"HTTP/1.1 200 OK\r\n\r\n0123456789";
     assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
-    assert!(response.kept().starts_with(b"01234567"));
+    let is_kept = |content: &[u8]| content.starts_with(b"01234567");
+    assert_eq!(response.kept().verify(is_kept), Ok(()));
     // How long it says it is changes nothing.
     let mut response = Response::new(false, 0, 8);
     let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n0123456789";
