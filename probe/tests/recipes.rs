@@ -2,6 +2,8 @@
 //! server runs, and fails where another one answers.
 
 mod common;
+#[path = "recipes/production.rs"]
+mod production;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -123,6 +123,19 @@ fn every_configuration_becomes_an_origins_file() {
     }
 }
 
+/// Fixed steps cannot answer a plugin switch, which MySQL would count against the host.
+#[test]
+fn mysql_check_with_a_user_becomes_the_recipe() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("haproxy.cfg");
+    let config = "backend db\n option mysql-check user monitor\n server a 192.0.2.7:3306 check\n";
+    fs::write(&file, config).unwrap();
+    let (text, _) = convert("haproxy", &file, &[]);
+    for line in ["recipe = \"mysql\"", "user = \"monitor\""] {
+        assert!(text.contains(line), "{text}");
+    }
+}
+
 /// The variables that stand for ports.
 const NAMES: [&str; 12] = [
     "HTTP", "HTTPS", "H2C", "PROXIED", "SILENT", "CLOSED", "BIND", "REDIS", "SMTP", "LDAP",

@@ -6,14 +6,32 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 /// A server in a folder of its own.
 pub(crate) struct Server {
     child: Child,
     pub(crate) addr: SocketAddr,
-    _home: tempfile::TempDir,
+    home: tempfile::TempDir,
+}
+
+impl Server {
+    /// Replaces HOME and PORT in `line` with the server's directory and port.
+    pub(crate) fn expand(&self, line: &str) -> String {
+        expand(line, self.home.path(), self.addr)
+    }
+
+    /// Returns what the server has written to its standard output and standard error.
+    pub(crate) fn log(&self) -> String {
+        let bytes = std::fs::read(self.home.path().join("log")).expect("a log");
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+fn expand(line: &str, home: &Path, addr: SocketAddr) -> String {
+    line.replace("PORT", &addr.port().to_string())
+        .replace("HOME", &home.display().to_string())
 }
 
 impl Drop for Server {
@@ -39,24 +57,26 @@ pub(crate) fn start(program: &str, line: &str) -> Option<Server> {
     // Servers that drop root's rights must get there too.
     let _ = Command::new("chmod").arg("777").arg(home.path()).status();
     let addr = watchfire_testkit::free_addrs(1)[0];
-    let line = line
-        .replace("HOME", &home.path().display().to_string())
-        .replace("PORT", &addr.port().to_string())
-        .replace("PROGRAM", program);
+    let line = expand(line, home.path(), addr).replace("PROGRAM", program);
+    let log = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(home.path().join("log"))
+        .expect("a log");
     let child = Command::new("sh")
         .args(["-c", &line])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stdout(log.try_clone().expect("a descriptor"))
+        .stderr(log)
         .spawn()
         .expect("a shell");
-    let server = Server {
-        child,
-        addr,
-        _home: home,
-    };
+    let server = Server { child, addr, home };
     let until = Instant::now() + Duration::from_secs(60);
     while TcpStream::connect(addr).is_err() {
-        assert!(Instant::now() < until, "{program} does not listen");
+        assert!(
+            Instant::now() < until,
+            "{program} does not listen:\n{}",
+            server.log()
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
     Some(server)
@@ -92,6 +112,20 @@ pub(crate) fn imap() -> Option<Server> {
     start("/usr/sbin/dovecot", line)
 }
 
+/// Starts Dovecot with implicit TLS, after the shell line `certificate` has created HOME/cert and
+/// HOME/key.
+pub(crate) fn imaps(certificate: &str) -> Option<Server> {
+    let line = format!(
+        "{certificate} && printf 'base_dir = HOME/run\\nlog_path = HOME/log\\nprotocols = imap\\n\
+         ssl = required\\nssl_cert = <HOME/cert\\nssl_key = <HOME/key\\n\
+         service imap-login {{\\n inet_listener imap {{\\n port = 0\\n }}\\n\
+         inet_listener imaps {{\\n port = PORT\\n }}\\n}}\\n\
+         passdb {{\\n driver = static\\n}}\\nuserdb {{\\n driver = static\\n}}\\n' \
+         > HOME/conf && exec PROGRAM -F -c HOME/conf"
+    );
+    start("/usr/sbin/dovecot", &line)
+}
+
 /// OpenSMTPD.
 pub(crate) fn smtp() -> Option<Server> {
     let line = "printf 'listen on 127.0.0.1 port PORT\\naction a relay\\nmatch from any for any \
@@ -111,6 +145,11 @@ pub(crate) fn mysql() -> Option<Server> {
 
 /// PostgreSQL, which trusts everybody, with more options.
 pub(crate) fn postgresql(options: &str) -> Option<Server> {
+    postgresql_after("true", options)
+}
+
+/// Starts PostgreSQL after the shell line `prepare` has run on its new data directory.
+pub(crate) fn postgresql_after(prepare: &str, options: &str) -> Option<Server> {
     let found = std::fs::read_dir("/usr/lib/postgresql")
         .ok()
         .and_then(|mut versions| versions.next()?.ok())
@@ -120,7 +159,8 @@ pub(crate) fn postgresql(options: &str) -> Option<Server> {
     let bin = program.trim_end_matches("/postgres").to_owned();
     let line = format!(
         "chown postgres HOME && setpriv --reuid postgres --regid postgres --clear-groups \
-         {bin}/initdb -D HOME/data >/dev/null 2>&1 && exec setpriv --reuid postgres \
+         {bin}/initdb -N -D HOME/data >/dev/null 2>&1 && {prepare} && \
+         exec setpriv --reuid postgres \
          --regid postgres --clear-groups PROGRAM -D HOME/data -p PORT -k HOME \
          -c listen_addresses=127.0.0.1 {options}"
     );

@@ -34,6 +34,44 @@ const CHUNKED: &[&[u8]] = &[
     b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\na",
 ];
 
+/// Builds a response whose body is a sample of the decoder's unit tests.
+macro_rules! compressed {
+    ($coding:literal, $sample:literal) => {{
+        const HEAD: &[u8] =
+            concat!("HTTP/1.0 200 OK\r\nContent-Encoding: ", $coding, "\r\n\r\n").as_bytes();
+        const BODY: &[u8] = include_bytes!(concat!(
+            "../../../probe/core/src/kind/http/content/samples/",
+            $sample
+        ));
+        &const {
+            let mut response = [0; HEAD.len() + BODY.len()];
+            let (head, body) = response.split_at_mut(HEAD.len());
+            head.copy_from_slice(HEAD);
+            body.copy_from_slice(BODY);
+            response
+        }
+    }};
+}
+
+const COMPRESSED: &[&[u8]] = &[
+    compressed!("gzip", "page.gz"),
+    compressed!("deflate", "page.zlib"),
+    compressed!("deflate", "page.deflate"),
+    compressed!("br", "page.br"),
+    compressed!("br", "bomb.br"),
+    compressed!("zstd", "page.zst"),
+    compressed!("zstd", "bomb.zst"),
+    compressed!("gzip, br", "page.gz.br"),
+];
+
+const MYSQL: &[&[u8]] = &[
+    // A greeting, a plugin switch and a refusal.
+    b"\x49\0\0\0\x0a8.4.0\0\x0b\0\0\0abcdefgh\0\xff\xff\xff\x02\0\xff\xdf\x15\0\0\0\0\0\0\0\0\0\0ijklmnopqrst\0caching_sha2_password\0\x12\0\0\x02\xfesha256_password\0a\x03\0\0\x04\xff\x15\x04",
+    b"\x03\0\0\0\x0a5\0\x02\0\0\x02\x01\x03\x01\0\0\x03\0",
+];
+
+const POSTGRESQL: &[&[u8]] = &[b"R\0\0\0\x08\0\0\0\0", b"E\0\0\0\x13SFATAL\0C28000\0\0"];
+
 const TALK: &[&[u8]] = &[
     b"220 a\r\n250-x\r\n250 b\r\n221 c\r\n",
     b"+PONG\r\n+OK\r\n",
@@ -134,8 +172,20 @@ pub(crate) fn all() -> Vec<FuzzTarget> {
             HTTP,
         ),
         probe("chunked", "http", "expect_body = \"b\"", CHUNKED),
+        probe(
+            "compressed",
+            "http",
+            "expect_body = \"healthy\"",
+            COMPRESSED,
+        ),
         probe("smtp", "send-expect", "recipe = \"smtp\"", TALK),
-        probe("mysql", "send-expect", "recipe = \"mysql\"", TALK),
+        probe("mysql", "send-expect", "recipe = \"mysql\"", MYSQL),
+        probe(
+            "postgresql",
+            "send-expect",
+            "recipe = \"postgresql-login\"",
+            POSTGRESQL,
+        ),
         probe("h2", "h2", "", H2),
         probe("h2-rules", "h2", looks, H2),
         probe("grpc", "grpc", "service = \"shop.v1.Cart\"", GRPC),

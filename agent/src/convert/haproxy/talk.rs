@@ -176,8 +176,8 @@ pub(super) fn ready_made(
                     "nothing, unless the server is older than 2004",
                 );
             }
-            keys.set("steps", mysql(&user(line)?));
-            return Ok(Some(keys));
+            keys.set("user", String::from_utf8_lossy(&user(line)?).as_ref());
+            "mysql"
         }
         "pgsql-check" => {
             keys.set("steps", postgresql(&user(line)?));
@@ -215,24 +215,6 @@ fn smtp(line: &Line) -> Vec<Toml> {
         regex("^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
         step("send", b"QUIT\r\n"),
         regex("^2[0-9][0-9]"),
-    ]
-}
-
-/// The greeting, a login without a password that must be let in, and a farewell.
-fn mysql(user: &[u8]) -> Vec<Toml> {
-    // Protocol 4.1 with its passwords, packets of 16 MB, UTF-8, 23 bytes of nothing.
-    let mut login = vec![0x00, 0x82, 0x00, 0x00, 0x00, 0x80, 0x00, 0x01, 0x21];
-    login.extend([0; 23]);
-    login.extend(user);
-    login.extend([0, 0]);
-    let [low, high, ..] = login.len().to_le_bytes();
-    let packet = [&[low, high, 0, 1], login.as_slice()].concat();
-    vec![
-        regex("(?s)^...\\x00\\x0a"),
-        regex("_password\\x00"),
-        step("send", &packet),
-        regex("(?s)^...\\x02[^\\xff]"),
-        step("send", b"\x01\x00\x00\x00\x01"),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use watchfire_wire::Reason;
 
-use super::steps::{Spec, Step};
+use super::steps::Step;
 use crate::kind::contract::{Exchange, Next};
 
 /// Bytes that are kept for a step that they do not answer yet. More fail the
@@ -30,18 +30,15 @@ pub(crate) struct StepsExchange {
 
 impl StepsExchange {
     /// Takes steps as far as what was heard allows.
-    fn go_on(&mut self, spec: &Spec) -> Next {
+    fn go_on(&mut self, steps: &[Step]) -> Next {
         loop {
-            if matches!(
-                spec.steps.get(self.at),
-                Some(Step::Expect(_) | Step::Matches(_))
-            ) {
+            if matches!(steps.get(self.at), Some(Step::Expect(_) | Step::Matches(_))) {
                 self.scanned += self.heard.len();
                 if self.scanned > SCANNED_BYTES {
                     return Next::Fail(Reason::BadContent);
                 }
             }
-            let found = match spec.steps.get(self.at) {
+            let found = match steps.get(self.at) {
                 // What was said last is answered by anything, by the end, or by nothing in time:
                 // who says goodbye waits, and all that was expected has come.
                 None if self.due > self.sent => return Next::Send,
@@ -68,27 +65,27 @@ impl StepsExchange {
 }
 
 impl Exchange for StepsExchange {
-    type Spec = Spec;
+    type Spec = Vec<Step>;
 
-    fn connected(&mut self, spec: &Spec) -> Next {
-        self.go_on(spec)
+    fn connected(&mut self, steps: &Vec<Step>) -> Next {
+        self.go_on(steps)
     }
 
-    fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
+    fn receive(&mut self, steps: &Vec<Step>, bytes: &[u8]) -> Next {
         // One piece beyond the limit is enough to know that it was reached.
         let room = (HEARD_BYTES + 1).saturating_sub(self.heard.len());
         self.heard
             .extend_from_slice(&bytes[..bytes.len().min(room)]);
-        self.go_on(spec)
+        self.go_on(steps)
     }
 
-    fn ended(&mut self, spec: &Spec) -> Next {
-        let broke_off = self.broke_off(spec);
+    fn ended(&mut self, steps: &Vec<Step>) -> Next {
+        let broke_off = self.broke_off(steps);
         broke_off.unwrap_or(Next::Fail(Reason::ClosedEarly))
     }
 
-    fn broke_off(&self, spec: &Spec) -> Option<Next> {
-        if self.at == spec.steps.len() {
+    fn broke_off(&self, steps: &Vec<Step>) -> Option<Next> {
+        if self.at == steps.len() {
             Some(Next::Pass { keep: false })
         } else {
             // It said something else, and waits or has gone.
@@ -112,21 +109,20 @@ mod tests {
     use super::*;
     use crate::pattern::Pattern;
 
-    fn spec() -> Spec {
-        Spec {
-            steps: vec![
-                Step::Matches(Pattern::new("steps", "220 [^\r\n]*\r\n").unwrap()),
-                Step::Send(b"EHLO x\r\n".to_vec()),
-                Step::Expect(b"250 ".to_vec()),
-                Step::Send(b"QUIT\r\n".to_vec()),
-                Step::Expect(b"221".to_vec()),
-            ],
-        }
+    fn spec() -> Vec<Step> {
+        vec![
+            Step::Matches(Pattern::new("steps", "220 [^\r\n]*\r\n").unwrap()),
+            Step::Send(b"EHLO x\r\n".to_vec()),
+            Step::Expect(b"250 ".to_vec()),
+            Step::Send(b"QUIT\r\n".to_vec()),
+            Step::Expect(b"221".to_vec()),
+        ]
     }
 
     /// What comes of these answers, each cut at `cut`; a talk that wants to
     /// send has sent before the next one comes.
-    fn talk(spec: &Spec, answers: &[&[u8]], cut: usize) -> Next {
+    fn talk(spec: &[Step], answers: &[&[u8]], cut: usize) -> Next {
+        let spec = &spec.to_vec();
         let mut talk = StepsExchange::default();
         let mut next = talk.connected(spec);
         for answer in answers {
@@ -190,7 +186,7 @@ mod tests {
     #[test]
     fn a_last_word_is_answered_by_the_end() {
         let mut spec = spec();
-        spec.steps.truncate(4);
+        spec.truncate(4);
         let answers: [&[u8]; 2] = [b"220 a\r\n", b"250 y\r\n"];
         assert_eq!(talk(&spec, &answers, 99), Next::Pass { keep: false });
     }

@@ -1,15 +1,24 @@
 //! Ordered steps on a stream: send this, expect that. For everything that
 //! speaks first or speaks no HTTP. `recipes` has the usual ones, ready-made.
 
+mod action;
 mod exchange;
+mod login;
+mod mysql;
+mod postgresql;
 mod recipes;
+mod script_exchange;
+mod spec;
 mod steps;
 
 use core::fmt;
 use core::net::SocketAddr;
 
-pub(crate) use exchange::StepsExchange;
-pub use steps::Spec;
+use login::Login;
+use mysql::MysqlOptions;
+use script_exchange::ScriptExchange;
+use spec::Script;
+pub use spec::Spec;
 pub(crate) use steps::Step;
 
 use super::contract::{CheckKind, Fresh, Transport};
@@ -21,18 +30,19 @@ use crate::stream::TlsSpec;
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["send-expect", "send-expect-tls"];
     const TAG: u8 = 2;
-    const KEYS: &'static [&'static [&'static str]] = &[&["steps", "recipe"]];
-    type Exchange = StepsExchange;
+    const KEYS: &'static [&'static [&'static str]] = &[&["steps", "recipe", "user", "starttls"]];
+    type Exchange = ScriptExchange;
 
     fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let recipe = keys::word(keys, "recipe", &recipes::ALL)?;
         let steps = keys.take("steps");
         let hint = "write steps = [ ... ], or recipe = \"...\" for one that is ready-made";
-        match (recipe, steps) {
-            (Some(recipe), None) => Ok(Self { steps: recipe()? }),
-            (None, Some(KeyValue::List(list))) => Ok(Self {
-                steps: list.into_iter().map(Step::read).collect::<Result<_, _>>()?,
-            }),
+        let mut script = match (recipe, steps) {
+            (Some(recipe), None) => recipe(),
+            (None, Some(KeyValue::List(list))) => {
+                let steps: Result<_, _> = list.into_iter().map(Step::read).collect();
+                steps.map(Script::Steps)
+            }
             (None, Some(_)) => Err(KeyError::new("steps", "steps is no list", hint)),
             (None, None) => Err(KeyError::new("kind", "there are no steps to take", hint)),
             (Some(_), Some(_)) => Err(KeyError::new(
@@ -40,17 +50,32 @@ impl CheckKind for Spec {
                 "steps and recipe do not go together",
                 "keep one of the two",
             )),
+        }?;
+        let options = MysqlOptions::read(keys)?;
+        if let Script::Login(Login::Mysql(of_recipe)) = &mut script {
+            *of_recipe = options;
+        } else if options != MysqlOptions::default() {
+            let key = if options.starttls { "starttls" } else { "user" };
+            return Err(KeyError::new(
+                key,
+                format!("{key} applies only to recipe = \"mysql\""),
+                "remove the key, or set it only on the MySQL origins",
+            ));
         }
+        Ok(Self { script })
     }
 
     fn validate(&self) -> Result<(), KeyError> {
-        let expects = self.steps.iter().any(|step| !matches!(step, Step::Send(_)));
-        if !expects || self.steps.len() > RULES {
+        let Script::Steps(steps) = &self.script else {
+            return Ok(());
+        };
+        let expects = steps.iter().any(|step| !matches!(step, Step::Send(_)));
+        if !expects || steps.len() > RULES {
             return Err(KeyError::new(
                 "steps",
                 format!(
                     "{} steps, {}",
-                    self.steps.len(),
+                    steps.len(),
                     if expects {
                         "too many"
                     } else {
@@ -66,24 +91,41 @@ impl CheckKind for Spec {
     }
 
     fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
-        out.number(self.steps.len() as u64);
-        for step in &self.steps {
-            step.canonical(out);
+        match &self.script {
+            Script::Steps(steps) => {
+                out.number(steps.len() as u64);
+                for step in steps {
+                    step.canonical(out);
+                }
+            }
+            Script::Login(login) => {
+                // A valid list of steps is never empty.
+                out.number(0);
+                login.canonical(out);
+            }
         }
         out.tls(tls);
     }
 
     fn transport(&self, tls: bool) -> Transport {
+        let sends_first = match &self.script {
+            Script::Steps(steps) => matches!(steps.first(), Some(Step::Send(_))),
+            Script::Login(login) => !login.first_request(tls).is_empty(),
+        };
         Transport::Stream {
             keep: false,
-            origin_first: !tls && !matches!(self.steps.first(), Some(Step::Send(_))),
+            origin_first: !tls && !sends_first,
             // Some servers count a reset as an attack.
             fin: true,
         }
     }
 
-    fn prepare(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
-        self.steps
+    fn prepare(&self, _user_agent: &str, tls: bool) -> Box<[u8]> {
+        let steps = match &self.script {
+            Script::Steps(steps) => steps,
+            Script::Login(login) => return login.first_request(tls).into(),
+        };
+        steps
             .iter()
             .filter_map(|step| match step {
                 Step::Send(bytes) => Some(bytes.as_slice()),
@@ -94,12 +136,16 @@ impl CheckKind for Spec {
             .into_boxed_slice()
     }
 
-    fn begin(&self, _fresh: Fresh) -> StepsExchange {
-        StepsExchange::default()
+    fn begin(&self, _fresh: Fresh) -> ScriptExchange {
+        ScriptExchange::new(self)
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = Self::NAMES[usize::from(tls)];
-        write!(f, "{name} {target} ({} steps)", self.steps.len())
+        match &self.script {
+            Script::Steps(steps) => write!(f, "{name} {target} ({} steps)", steps.len()),
+            Script::Login(Login::Mysql { .. }) => write!(f, "{name} {target} (MySQL login)"),
+            Script::Login(Login::Postgres) => write!(f, "{name} {target} (PostgreSQL login)"),
+        }
     }
 }

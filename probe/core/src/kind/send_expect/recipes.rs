@@ -1,12 +1,16 @@
-//! Talks that are ready-made: what each server says when it is well, and a
-//! polite end, for some count clients that vanish.
+//! Built-in scripts for common servers. Each ends its session in the way that the protocol
+//! defines, because servers log or count clients that just disconnect. A recipe has no
+//! credentials, so a server that demands them passes.
 
+use super::login::Login;
+use super::mysql::MysqlOptions;
+use super::spec::Script;
 use super::steps::Step;
 use crate::keys::KeyError;
 use crate::pattern::Pattern;
 
-/// Makes a recipe's steps.
-pub(super) type Recipe = fn() -> Result<Vec<Step>, KeyError>;
+/// Builds a recipe's script.
+pub(super) type Recipe = fn() -> Result<Script, KeyError>;
 
 /// Every recipe, by the name of what it is for.
 pub(super) const ALL: [(&str, Recipe); 8] = [
@@ -34,101 +38,117 @@ fn matches(pattern: &str) -> Result<Step, KeyError> {
 
 /// PING, PONG, in the form that its proxies know too, and no farewell, which Sentinel
 /// does not know.
-fn redis() -> Result<Vec<Step>, KeyError> {
-    Ok(vec![send(b"*1\r\n$4\r\nPING\r\n"), expect(b"+PONG\r\n")])
+fn redis() -> Result<Script, KeyError> {
+    Ok(Script::Steps(vec![
+        send(b"*1\r\n$4\r\nPING\r\n"),
+        matches("\\+PONG\r\n|-NOAUTH ")?,
+    ]))
 }
 
 /// Its version.
-fn memcached() -> Result<Vec<Step>, KeyError> {
-    Ok(vec![
+fn memcached() -> Result<Script, KeyError> {
+    Ok(Script::Steps(vec![
         send(b"version\r\n"),
-        expect(b"VERSION "),
+        matches("VERSION |CLIENT_ERROR unauthenticated")?,
         send(b"quit\r\n"),
-    ])
+    ]))
 }
 
 /// A greeting, an answer to EHLO, a farewell.
-fn smtp() -> Result<Vec<Step>, KeyError> {
-    Ok(vec![
+fn smtp() -> Result<Script, KeyError> {
+    Ok(Script::Steps(vec![
         matches("220( [^\r\n]*)?\r\n")?,
         send(b"EHLO localhost\r\n"),
         matches("250( [^\r\n]*)?\r\n")?,
         send(b"QUIT\r\n"),
         expect(b"221"),
-    ])
+    ]))
 }
 
 /// A greeting and a farewell.
-fn imap() -> Result<Vec<Step>, KeyError> {
-    Ok(vec![
+fn imap() -> Result<Script, KeyError> {
+    Ok(Script::Steps(vec![
         matches("^\\* (OK|PREAUTH)")?,
         send(b"a1 LOGOUT\r\n"),
         expect(b"a1 OK"),
-    ])
+    ]))
 }
 
-/// An anonymous bind, answered with success, and an unbind. A length may be written in
-/// one byte or in up to five, as Active Directory does (X.690, section 8.1.3).
-fn ldap() -> Result<Vec<Step>, KeyError> {
+/// An anonymous bind and an unbind. A length may be written in one byte or in up to five, as
+/// Active Directory does (X.690, section 8.1.3).
+fn ldap() -> Result<Script, KeyError> {
     const LENGTH: &str = "(?:[\\x00-\\x7f]|\\x81.|\\x82.{2}|\\x83.{3}|\\x84.{4})";
-    let success = format!("(?s)^\\x30{LENGTH}\\x02\\x01\\x01\\x61{LENGTH}\\x0a\\x01\\x00");
-    Ok(vec![
+    // success, strongerAuthRequired, confidentialityRequired, inappropriateAuthentication
+    const RESULT: &str = "[\\x00\\x08\\x0d\\x30]";
+    let answer = format!("(?s)^\\x30{LENGTH}\\x02\\x01\\x01\\x61{LENGTH}\\x0a\\x01{RESULT}");
+    Ok(Script::Steps(vec![
         send(b"\x30\x0c\x02\x01\x01\x60\x07\x02\x01\x03\x04\x00\x80\x00"),
-        matches(&success)?,
+        matches(&answer)?,
         send(b"\x30\x05\x02\x01\x02\x42\x00"),
-    ])
+    ]))
 }
 
-/// The server's greeting, and a login that may be refused: a client that goes
-/// without one counts as broken, and too many of those block their host.
-fn mysql() -> Result<Vec<Step>, KeyError> {
-    let mut login = Vec::from(*b"\x2b\x00\x00\x01\x01\x82\x00\x00\x00\x00\x00\x01\x21");
-    login.extend_from_slice(&[0; 23]);
-    login.extend_from_slice(b"watchfire\0\0");
-    // The length that the packet says of itself.
-    login[0] = u8::try_from(login.len() - 4).unwrap_or(u8::MAX);
-    Ok(vec![
-        matches("(?s)^...\\x00\\x0a")?,
-        // The rest of the greeting ends with the name of a plugin.
-        matches("_password\\x00")?,
-        Step::Send(login),
-        matches("(?s)^...\\x02[\\x00\\xfe\\xff]")?,
-    ])
+/// Logs in without a password. The server may refuse the login.
+fn mysql() -> Result<Script, KeyError> {
+    Ok(Script::Login(Login::Mysql(MysqlOptions::default())))
 }
 
-/// Whether it would speak TLS: a question that costs it no session, and which it answers
-/// while it starts, or has no session left.
-fn postgresql() -> Result<Vec<Step>, KeyError> {
-    Ok(vec![
-        send(b"\x00\x00\x00\x08\x04\xd2\x16\x2f"),
-        matches("^[SN]")?,
-    ])
+/// Asks whether the server supports GSSAPI encryption. It answers without a session, also while
+/// it is starting or full, and logs nothing when the client then disconnects. That is not true
+/// of the request for TLS. Versions before 12 reject the request as an unknown protocol.
+fn postgresql() -> Result<Script, KeyError> {
+    Ok(Script::Steps(vec![
+        send(b"\x00\x00\x00\x08\x04\xd2\x16\x30"),
+        matches("(?s)^(?:[GN]$|E.*\\x00C0A000\\x00)")?,
+    ]))
 }
 
-/// A login, which need not succeed: what it says of a password, a role or a database is
-/// said by a server that has a session to give. One that starts, ends or is full says
-/// that instead.
-fn postgresql_login() -> Result<Vec<Step>, KeyError> {
-    let mut login = Vec::from(*b"\0\0\0\0\0\x03\0\0user\0watchfire\0database\0postgres\0\0");
-    // The length that the packet says of itself.
-    login[3] = u8::try_from(login.len()).unwrap_or(u8::MAX);
-    Ok(vec![
-        Step::Send(login),
-        matches("(?s)^(R|E.*\\x00C(28|3D|42))")?,
-    ])
+/// Starts a login, which fails only if the server has no session to give.
+fn postgresql_login() -> Result<Script, KeyError> {
+    Ok(Script::Login(Login::Postgres))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::Spec;
     use super::*;
+    use crate::keys::{KeyValue, Keys};
     use crate::kind::CheckKind as _;
+
+    struct Given(Vec<(&'static str, KeyValue)>);
+
+    impl Keys for Given {
+        fn take(&mut self, key: &'static str) -> Option<KeyValue> {
+            let place = self.0.iter().position(|(name, _)| *name == key)?;
+            Some(self.0.swap_remove(place).1)
+        }
+    }
+
+    #[test]
+    fn the_keys_of_mysql_are_validated_and_refused_elsewhere() {
+        let text = |text: &str| KeyValue::Text(text.to_owned());
+        for (recipe, key, value, is_valid) in [
+            ("mysql", "user", text("monitor"), true),
+            ("mysql", "user", text(""), false),
+            ("mysql", "user", text("a\0b"), false),
+            ("mysql", "starttls", KeyValue::Flag(true), true),
+            ("redis", "user", text("monitor"), false),
+            ("smtp", "starttls", KeyValue::Flag(true), false),
+        ] {
+            let mut keys = Given(vec![("recipe", text(recipe)), (key, value)]);
+            let read = Spec::read(&mut keys, &([192, 0, 2, 7], 3_306).into());
+            assert_eq!(
+                read.err().map(|error| error.key),
+                (!is_valid).then_some(key)
+            );
+        }
+    }
 
     #[test]
     fn every_recipe_is_valid() {
         for (name, recipe) in ALL {
-            let steps = recipe().unwrap();
-            assert_eq!(Spec { steps }.validate(), Ok(()), "{name}");
+            let script = recipe().unwrap();
+            assert_eq!(Spec { script }.validate(), Ok(()), "{name}");
         }
     }
 }

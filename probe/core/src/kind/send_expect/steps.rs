@@ -7,22 +7,6 @@ use crate::pattern::Pattern;
 /// Longest text of one step, bytes. A longer one is refused.
 const STEP_BYTES: usize = 4 * 1_024;
 
-/// What to say, and what to hear, in order.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Spec {
-    pub(super) steps: Vec<Step>,
-}
-
-impl Spec {
-    /// Returns how many times the steps wait for the origin. Consecutive expectations count once.
-    #[must_use]
-    pub fn round_trips(&self) -> u32 {
-        let is_send = |step: &Step| matches!(step, Step::Send(_));
-        let replies = self.steps.split(is_send).filter(|run| !run.is_empty());
-        u32::try_from(replies.count()).unwrap_or(u32::MAX)
-    }
-}
-
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {

@@ -1,0 +1,18 @@
+//! What a login protocol does with the bytes that it has received.
+
+use watchfire_wire::Reason;
+
+/// The next action of a login.
+#[derive(Debug)]
+pub(super) enum LoginAction {
+    /// The next message is incomplete.
+    Wait,
+    /// A message was consumed; send these bytes.
+    Send(Vec<u8>),
+    /// Send `plain`, start TLS, and then send `encrypted`.
+    StartTls { plain: Vec<u8>, encrypted: Vec<u8> },
+    /// The probe has passed; end the session with these bytes.
+    Pass(Vec<u8>),
+    /// The probe has failed.
+    Fail(Reason),
+}

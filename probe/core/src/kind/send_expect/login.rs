@@ -1,0 +1,173 @@
+//! Recipes that log in to a database. What they send depends on what the server answers, which
+//! a list of steps cannot express.
+
+use watchfire_wire::Reason;
+
+use super::action::LoginAction;
+use super::mysql::{MysqlLogin, MysqlOptions};
+use super::postgresql::{self, PostgresLogin};
+use crate::check::encoding::Canonical;
+use crate::kind::contract::{Exchange, Next};
+use crate::stream::tls::OpportunisticTls;
+
+/// Bytes that a server may send in one probe, including a TLS handshake. More fail the probe.
+const RECEIVED_BYTES: usize = 64 * 1_024;
+
+const PASS: Next = Next::Pass { keep: false };
+
+/// The protocol of a login.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Login {
+    /// MySQL and MariaDB.
+    Mysql(MysqlOptions),
+    /// PostgreSQL.
+    Postgres,
+}
+
+impl Login {
+    pub(super) fn canonical(&self, out: &mut Canonical) {
+        match self {
+            Self::Mysql(MysqlOptions { user, starttls }) => {
+                out.byte(0);
+                out.text(user.as_deref().unwrap_or_default());
+                out.byte(u8::from(*starttls));
+            }
+            Self::Postgres => out.byte(1),
+        }
+    }
+
+    /// Returns the bytes that the client sends first, if the server does not speak first.
+    pub(super) const fn first_request(&self, is_in_tls: bool) -> &'static [u8] {
+        match self {
+            Self::Mysql { .. } => b"",
+            Self::Postgres if is_in_tls => postgresql::STARTUP,
+            Self::Postgres => postgresql::SSL_REQUEST,
+        }
+    }
+
+    /// Returns how often a typical login waits for the server.
+    pub(super) const fn round_trips(&self) -> u32 {
+        match self {
+            // The greeting, a TLS 1.3 handshake if any, a plugin switch and the result.
+            Self::Mysql(options) => 3 + options.starttls as u32,
+            // The offer of TLS, a TLS 1.3 handshake, the result and the close.
+            Self::Postgres => 4,
+        }
+    }
+}
+
+/// One login.
+#[derive(Debug, Default)]
+pub(crate) struct LoginExchange {
+    mysql: MysqlLogin,
+    postgres: PostgresLogin,
+    tls: Option<OpportunisticTls>,
+    /// Plain text that the protocol has not consumed yet.
+    received: Vec<u8>,
+    received_bytes: usize,
+    /// Bytes to send. While it is empty, the first request is sent.
+    out: Vec<u8>,
+    /// The probe has passed, and waits for the server to close the connection.
+    has_passed: bool,
+}
+
+impl LoginExchange {
+    /// Runs the protocol on `bytes`. Returns `None` if TLS has failed.
+    fn advance(&mut self, login: &Login, bytes: &[u8]) -> Option<Result<(), Reason>> {
+        match &mut self.tls {
+            Some(tls) => tls.decrypt(bytes, &mut self.received)?,
+            None => self.received.extend_from_slice(bytes),
+        }
+        while !self.has_passed {
+            let action = match login {
+                Login::Mysql(options) => self.mysql.receive(&mut self.received, options),
+                Login::Postgres => self.postgres.receive(&mut self.received),
+            };
+            match action {
+                LoginAction::Wait => break,
+                LoginAction::Fail(reason) => return Some(Err(reason)),
+                LoginAction::Send(message) => self.write(&message)?,
+                LoginAction::StartTls { plain, encrypted } => {
+                    self.write(&plain)?;
+                    self.tls = Some(OpportunisticTls::start()?);
+                    self.write(&encrypted)?;
+                }
+                LoginAction::Pass(message) => {
+                    self.has_passed = true;
+                    self.write(&message)?;
+                    self.tls.iter_mut().for_each(OpportunisticTls::close);
+                }
+            }
+        }
+        if let Some(tls) = &mut self.tls {
+            tls.flush(&mut self.out);
+        }
+        Some(Ok(()))
+    }
+
+    fn write(&mut self, message: &[u8]) -> Option<()> {
+        match &mut self.tls {
+            Some(tls) => tls.write(message)?,
+            None => self.out.extend_from_slice(message),
+        }
+        Some(())
+    }
+}
+
+impl Exchange for LoginExchange {
+    type Spec = Login;
+
+    fn connected(&mut self, login: &Login) -> Next {
+        match login {
+            Login::Mysql { .. } => Next::More,
+            Login::Postgres => Next::Send,
+        }
+    }
+
+    fn receive(&mut self, login: &Login, bytes: &[u8]) -> Next {
+        self.received_bytes += bytes.len();
+        if self.has_passed {
+            return PASS;
+        }
+        if self.received_bytes > RECEIVED_BYTES {
+            return Next::Fail(Reason::BadContent);
+        }
+        match self.advance(login, bytes) {
+            Some(Err(reason)) => Next::Fail(reason),
+            Some(Ok(())) if !self.out.is_empty() => Next::Send,
+            Some(Ok(())) if !self.has_passed => Next::More,
+            Some(Ok(())) => PASS,
+            // The check did not ask for TLS, and the server has answered the protocol.
+            None if *login == Login::Postgres => PASS,
+            None => Next::Fail(Reason::TlsHandshake),
+        }
+    }
+
+    fn ended(&mut self, login: &Login) -> Next {
+        let broke_off = self.broke_off(login);
+        broke_off.unwrap_or(Next::Fail(Reason::ClosedEarly))
+    }
+
+    fn broke_off(&self, _login: &Login) -> Option<Next> {
+        if self.has_passed {
+            Some(PASS)
+        } else {
+            (!self.received.is_empty()).then_some(Next::Fail(Reason::BadContent))
+        }
+    }
+
+    fn flushed(&mut self) {
+        self.out.clear();
+    }
+
+    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+        if self.out.is_empty() {
+            prepared
+        } else {
+            &self.out
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

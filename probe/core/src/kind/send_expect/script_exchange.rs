@@ -1,0 +1,68 @@
+//! Runs a check's script with the exchange that suits it.
+
+use super::exchange::StepsExchange;
+use super::login::LoginExchange;
+use super::spec::{Script, Spec};
+use crate::kind::contract::{Exchange, Next};
+
+/// A probe of a `send-expect` check.
+#[derive(Debug)]
+pub(crate) enum ScriptExchange {
+    Steps(StepsExchange),
+    Login(Box<LoginExchange>),
+}
+
+impl ScriptExchange {
+    pub(super) fn new(spec: &Spec) -> Self {
+        match spec.script {
+            Script::Steps(_) => Self::Steps(StepsExchange::default()),
+            Script::Login(_) => Self::Login(Box::default()),
+        }
+    }
+}
+
+/// Calls `$method` on the exchange. An exchange is always created from its own script, so
+/// `$otherwise` is never evaluated.
+macro_rules! delegate {
+    ($exchange:ident.$method:ident($spec:ident $(, $argument:ident)?), $otherwise:expr) => {
+        match ($exchange, &$spec.script) {
+            (Self::Steps(it), Script::Steps(steps)) => it.$method(steps $(, $argument)?),
+            (Self::Login(it), Script::Login(login)) => it.$method(login $(, $argument)?),
+            _ => $otherwise,
+        }
+    };
+}
+
+impl Exchange for ScriptExchange {
+    type Spec = Spec;
+
+    fn connected(&mut self, spec: &Spec) -> Next {
+        delegate!(self.connected(spec), Next::More)
+    }
+
+    fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
+        delegate!(self.receive(spec, bytes), Next::More)
+    }
+
+    fn ended(&mut self, spec: &Spec) -> Next {
+        delegate!(self.ended(spec), Next::More)
+    }
+
+    fn broke_off(&self, spec: &Spec) -> Option<Next> {
+        delegate!(self.broke_off(spec), None)
+    }
+
+    fn flushed(&mut self) {
+        match self {
+            Self::Steps(exchange) => exchange.flushed(),
+            Self::Login(exchange) => exchange.flushed(),
+        }
+    }
+
+    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+        match self {
+            Self::Steps(exchange) => exchange.outgoing(prepared),
+            Self::Login(exchange) => exchange.outgoing(prepared),
+        }
+    }
+}

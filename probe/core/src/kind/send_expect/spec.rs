@@ -1,0 +1,32 @@
+//! What a `send-expect` check does.
+
+use super::login::Login;
+use super::steps::Step;
+
+/// What to send and what to expect, in order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Spec {
+    pub(super) script: Script,
+}
+
+/// A list of steps, or a protocol that branches.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Script {
+    Steps(Vec<Step>),
+    Login(Login),
+}
+
+impl Spec {
+    /// Returns how many times the steps wait for the origin. Consecutive expectations count once.
+    #[must_use]
+    pub fn round_trips(&self) -> u32 {
+        match &self.script {
+            Script::Steps(steps) => {
+                let is_send = |step: &Step| matches!(step, Step::Send(_));
+                let replies = steps.split(is_send).filter(|run| !run.is_empty());
+                u32::try_from(replies.count()).unwrap_or(u32::MAX)
+            }
+            Script::Login(login) => login.round_trips(),
+        }
+    }
+}
