@@ -14,7 +14,7 @@ use watchfire_wire::Unmeasured;
 
 use crate::driver::socket::{is_v6, kind_of};
 use crate::options::Options;
-use crate::tls_roots;
+use crate::{host, tls_roots};
 
 /// What this host has. It answers as of when it was made.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Families {
     /// Those of which an interface has an address that others can answer to.
     #[must_use]
     pub fn here() -> Self {
-        let Ok(interfaces) = nix::ifaddrs::getifaddrs() else {
+        let Some(interfaces) = host::interface_addresses() else {
             // Nothing is held against an address that nobody can be asked about.
             return Self { v4: true, v6: true };
         };

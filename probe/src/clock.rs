@@ -1,5 +1,8 @@
 //! The clocks, read here and nowhere below.
 
+use std::io;
+use std::sync::Once;
+
 use nix::time::{ClockId, clock_gettime};
 use watchfire_wire::Time;
 
@@ -19,15 +22,38 @@ pub(crate) fn thread_cpu_us() -> u64 {
     micros(ClockId::CLOCK_THREAD_CPUTIME_ID)
 }
 
-/// Whether something keeps the wall clock right, by the kernel's word (NTP, PTP).
+/// Returns whether the kernel reports the wall clock as synchronised (NTP, PTP). If the query
+/// fails, this logs the error once and returns `false`.
 #[must_use]
 pub fn is_synchronised() -> bool {
+    static LOGGED: Once = Once::new();
+    read_clock_sync().unwrap_or_else(|error| {
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                "failed to read the clock's status with adjtimex: {error}; treating the clock as \
+                 not synchronised. Allow the call (systemd: remove ProtectClock=, and add adjtimex \
+                 and clock_adjtime to SystemCallFilter=)"
+            );
+        });
+        false
+    })
+}
+
+/// Queries the kernel whether the wall clock is synchronised.
+///
+/// # Errors
+///
+/// A seccomp filter blocks `adjtimex`.
+pub fn read_clock_sync() -> io::Result<bool> {
     // SAFETY: all fields of a timex are integers, so zeros are one.
     let mut timex: libc::timex = unsafe { core::mem::zeroed() };
     // SAFETY: with `modes` zero the call only fills the structure in, which is
     // ours and lives longer than the call.
     let state = unsafe { libc::adjtimex(&raw mut timex) };
-    state != -1 && state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0
+    if state == -1 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0)
 }
 
 fn micros(clock: ClockId) -> u64 {

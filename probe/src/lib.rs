@@ -43,8 +43,10 @@
 mod ability;
 mod bench;
 mod clock;
+mod conntrack;
 mod driver;
 mod error;
+mod host;
 mod limits;
 mod links;
 mod mailbox;
@@ -61,7 +63,8 @@ mod worker;
 
 pub use ability::{Ability, Families, Lack};
 pub use bench::{BenchError, BenchOptions, BenchProgress, BenchRate, BenchResult, bench};
-pub use clock::{is_synchronised, now};
+pub use clock::{is_synchronised, now, read_clock_sync};
+pub use conntrack::Conntrack;
 pub use error::{StartError, UringError};
 pub use limits::FILES_BESIDE;
 pub use once::{OnceReport, once};

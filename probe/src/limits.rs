@@ -69,3 +69,13 @@ pub(crate) const PLANS_PER_WAY: usize = SocketMode::ALL.len() * 2 * 3;
 
 /// From one look at the interfaces' links to the next, at least.
 pub(crate) const LINKS_LOOK: Duration = Duration::from_millis(200);
+
+/// Shortest time between two polls of the conntrack table by one thread.
+pub(crate) const CONNTRACK_POLL: Duration = Duration::from_millis(200);
+
+/// Usage from which the conntrack table may be dropping connections. After the table has been
+/// full, the kernel's garbage collector evicts entries down to this level.
+pub(crate) const CONNTRACK_PRESSURE_PERCENT: u64 = 95;
+
+/// Shortest time between two log lines about a full conntrack table.
+pub(crate) const CONNTRACK_LOG_EVERY: Duration = Duration::from_secs(60);

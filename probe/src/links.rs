@@ -7,11 +7,11 @@ use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
-use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
 
+use crate::host;
 use crate::limits::LINKS_LOOK;
 
 /// Those that had no link when somebody looked last.
@@ -46,7 +46,7 @@ impl Links {
     fn look(&mut self) {
         self.names.clear();
         self.addresses.clear();
-        for interface in getifaddrs().into_iter().flatten() {
+        for interface in host::interface_addresses().into_iter().flatten() {
             let flags = interface.flags;
             let has_link = flags.contains(InterfaceFlags::IFF_LOWER_UP);
             let is_up = flags.contains(InterfaceFlags::IFF_UP);

@@ -15,6 +15,7 @@ use watchfire_probe_core::trace::EndedProbe;
 use watchfire_wire::{Time, Unmeasured, Verdict};
 
 use crate::clock;
+use crate::conntrack::ConntrackMonitor;
 use crate::driver::Driver;
 use crate::limits::{COMMANDS_PER_TURN, END_WITHIN, PUBLISH_EVERY, REPORT_RETRY, WAIT_MAX};
 use crate::links::Links;
@@ -44,6 +45,7 @@ pub(crate) struct Worker<'a, D> {
     /// Told the wall clock, by which certificates are judged.
     tls: Option<Arc<TlsContext>>,
     links: Links,
+    conntrack: ConntrackMonitor,
 }
 
 impl<'a, D: Driver> Worker<'a, D> {
@@ -65,6 +67,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             probed: Vec::new(),
             tls,
             links: Links::default(),
+            conntrack: ConntrackMonitor::default(),
         }
     }
 
@@ -95,6 +98,9 @@ impl<'a, D: Driver> Worker<'a, D> {
 
     /// One turn; returns the clock at its look.
     fn turn(&mut self, looked: Time) -> io::Result<Time> {
+        if let Some(until) = self.conntrack.poll(looked) {
+            self.engine.set_local_loss(until);
+        }
         self.engine.advance(looked);
         self.engine.take_actions(&mut self.actions);
         self.driver.carry_out(&self.engine, &self.actions);

@@ -163,7 +163,7 @@ reasons! {
         NotHttp = 11, "not_http", "what the origin sent is not HTTP/1.x";
         HeadersTooLarge = 12, "headers_too_large", "the response's head is larger than the limit";
         BodyTooLarge = 13, "body_too_large", "the response's body is larger than the limit";
-        BadBody = 14, "bad_body", "the response's body framing is broken";
+        BadBody = 14, "bad_body", "the response's body framing or compression is broken";
         TlsHandshake = 15, "tls_handshake", "the TLS handshake failed";
         TlsCertificate = 16, "tls_certificate", "the origin's certificate cannot be accepted";
         TlsTimeout = 17, "tls_timeout", "the TLS handshake did not end in time";
@@ -209,7 +209,7 @@ reasons! {
     Unmeasured {
         OutOfFiles = 128, "out_of_files", "this agent has no file descriptor left (EMFILE or ENFILE)";
         OutOfPorts = 129, "out_of_ports", "this host has no local port left (EADDRNOTAVAIL)";
-        OutOfBuffers = 130, "out_of_buffers", "the kernel has no buffer left (ENOBUFS)";
+        OutOfBuffers = 130, "out_of_buffers", "this host's conntrack table is full, or the kernel has no buffer left (ENOBUFS)";
         OutOfMemory = 131, "out_of_memory", "the kernel has no memory left (ENOMEM)";
         NotPermitted = 132, "not_permitted", "this host forbids the connection (EACCES or EPERM)";
         NetUnreachable = 133, "net_unreachable", "this host has no route to the network";

@@ -3,12 +3,13 @@
 use core::ffi::c_int;
 use core::net::{IpAddr, SocketAddr};
 
-use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
+use socket2::Socket;
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::limits::INTERFACE_BYTES;
 
+use crate::host;
 use crate::options::Options;
 
 /// One socket option with its value.
@@ -121,7 +122,7 @@ impl SocketPlans {
             options: options.clone(),
             plans: SocketMode::ALL
                 .map(|socket_mode| [plan(socket_mode, false), plan(socket_mode, true)]),
-            ports: options.port_range.unwrap_or_else(local_ports),
+            ports: options.port_range.unwrap_or_else(host::local_ports),
             own: own_addresses(),
         }
     }
@@ -177,22 +178,9 @@ const fn half_beside((low, high): Ports, port: u16) -> Ports {
     }
 }
 
-/// The range that the kernel chooses local ports from.
-fn local_ports() -> Ports {
-    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-    let ports = text.ok().and_then(|text| {
-        let (low, high) = text.trim().split_once(char::is_whitespace)?;
-        Some((low.parse().ok()?, high.trim().parse().ok()?))
-    });
-    ports.unwrap_or(USUAL_PORTS)
-}
-
-/// The kernel's range unless somebody changed it.
-const USUAL_PORTS: Ports = (32_768, 60_999);
-
 /// The addresses of this host's interfaces; none if they cannot be had.
 fn own_addresses() -> Vec<IpAddr> {
-    let interfaces = getifaddrs().into_iter().flatten();
+    let interfaces = host::interface_addresses().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| interface.address);
     let ip = |address: SockaddrStorage| match address.as_sockaddr_in() {
         Some(v4) => Some(IpAddr::from(v4.ip())),
@@ -365,6 +353,18 @@ impl core::fmt::Debug for Sockaddr {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str("Sockaddr")
     }
+}
+
+/// Returns whether `errno` on a datagram socket stands for an ICMP redirect or source quench.
+/// Both are advice: the datagram was forwarded, and its answer may still come (RFC 1122,
+/// section 3.2.2.2; RFC 6633). The kernel reports them to IPv4 ping sockets only.
+pub(crate) const fn is_icmp_advice(errno: i32) -> bool {
+    errno == libc::EREMOTEIO
+}
+
+/// Returns the local address of a connected socket.
+pub(crate) fn local_addr(socket: &Socket) -> Option<SocketAddr> {
+    socket.local_addr().ok()?.as_socket()
 }
 
 /// Whether a target is of IPv6.

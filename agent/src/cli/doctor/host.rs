@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::statvfs::statvfs;
-use watchfire_probe::{Backend, FILES_BESIDE, Options as ProbeOptions, Prober};
+use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober};
 
 use super::finding::Finding;
 use crate::config::AgentConfig;
@@ -29,6 +29,9 @@ const HEADERS_BYTES: u32 = 48;
 /// Free memory on the table's filesystem below which it may not move, bytes.
 const TABLE_ROOM_BYTES: u64 = 32 << 20;
 
+/// Usage of the conntrack table from which a larger limit is advised.
+const CONNTRACK_ADVICE_PERCENT: u64 = 75;
+
 /// Looks at all of it. `running` is what this host's agent says.
 pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Finding> {
     let release = nix::sys::utsname::uname()
@@ -39,6 +42,7 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
     let Some(file) = config else {
         let probe = ProbeOptions::default();
         findings.extend([uring(&probe), files(&probe), memlock(version), clock()]);
+        findings.extend([conntrack(), interfaces()]);
         findings.push(Finding::advice(
             "configuration",
             "not looked at",
@@ -67,6 +71,7 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
     let default = ProbeOptions::default();
     let probe = agent.as_ref().map_or(&default, |agent| &agent.probe);
     findings.extend([uring(probe), files(probe), memlock(version), clock()]);
+    findings.extend([conntrack(), interfaces()]);
     if let Ok(agent) = &agent {
         findings.push(table(&agent.table.path));
         findings.push(mtu(agent));
@@ -162,15 +167,58 @@ fn memlock(version: (u32, u32)) -> Finding {
 }
 
 fn clock() -> Finding {
-    if watchfire_probe::is_synchronised() {
-        return Finding::ok("clock", "synchronised, says the kernel");
+    match watchfire_probe::read_clock_sync() {
+        Ok(true) => Finding::ok("clock", "synchronised, says the kernel"),
+        Ok(false) => Finding::advice(
+            "clock",
+            "the kernel says that nothing keeps it right",
+            "run chrony or systemd-timesyncd: certificates, times of transitions and the end of \
+             overrides go by it",
+        ),
+        Err(error) => Finding::advice(
+            "clock",
+            format!("failed to read its status: {error}"),
+            "allow the system calls adjtimex and clock_adjtime (systemd: SystemCallFilter=, and \
+             no ProtectClock=)",
+        ),
     }
-    Finding::advice(
-        "clock",
-        "the kernel says that nothing keeps it right",
-        "run chrony or systemd-timesyncd: certificates, times of transitions and the end of \
-         overrides go by it",
-    )
+}
+
+fn conntrack() -> Finding {
+    const REMEDY: &str = "raise net.netfilter.nf_conntrack_max, or exempt probes with a notrack \
+                          rule (see docs/probes.md)";
+    let table = match Conntrack::read() {
+        Ok(Some(table)) => table,
+        Ok(None) => return Finding::ok("conntrack", "connection tracking is not loaded"),
+        Err(error) => {
+            return Finding::advice(
+                "conntrack",
+                format!("failed to read the table's usage: {error}"),
+                "make /proc/sys readable (systemd: no ProcSubset=pid); otherwise a full table \
+                 makes healthy origins Down",
+            );
+        }
+    };
+    let usage = format!("{} of {} entries are in use", table.count, table.max);
+    if table.is_under_pressure() {
+        let found = format!("the table is full, so timeouts are not measured: {usage}");
+        Finding::wrong("conntrack", found, REMEDY)
+    } else if table.max > 0 && table.count * 100 >= table.max * CONNTRACK_ADVICE_PERCENT {
+        Finding::advice("conntrack", usage, REMEDY)
+    } else {
+        Finding::ok("conntrack", usage)
+    }
+}
+
+fn interfaces() -> Finding {
+    match getifaddrs() {
+        Ok(_) => Finding::ok("interfaces", "their link state can be read"),
+        Err(error) => Finding::wrong(
+            "interfaces",
+            format!("failed to list them, so a lost link makes origins Down: {error}"),
+            "allow netlink sockets (systemd: AF_NETLINK in RestrictAddressFamilies=)",
+        ),
+    }
 }
 
 fn table(path: &Path) -> Finding {

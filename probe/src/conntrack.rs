@@ -1,0 +1,165 @@
+//! Detects a full connection tracking table on this host.
+//!
+//! When the table is full, netfilter drops the first packet of a new connection. TCP reports
+//! no error for that, so the probe times out exactly as if the origin were gone.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, Once, PoisonError};
+
+use watchfire_wire::Time;
+
+use crate::limits::{CONNTRACK_LOG_EVERY, CONNTRACK_POLL, CONNTRACK_PRESSURE_PERCENT};
+
+/// The usage of the connection tracking table in this network namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Conntrack {
+    /// Entries in the table (`net.netfilter.nf_conntrack_count`).
+    pub count: u64,
+    /// The limit on entries (`net.netfilter.nf_conntrack_max`); 0 if there is none.
+    pub max: u64,
+}
+
+impl Conntrack {
+    /// Reads the current usage. Returns `None` if connection tracking is not loaded.
+    ///
+    /// # Errors
+    ///
+    /// `/proc/sys/net` is hidden from this process, or cannot be read.
+    pub fn read() -> io::Result<Option<Self>> {
+        let number = |path| -> io::Result<u64> {
+            let text = fs::read_to_string(path)?;
+            text.trim().parse().map_err(io::Error::other)
+        };
+        match number("/proc/sys/net/netfilter/nf_conntrack_count") {
+            Ok(count) => Ok(Some(Self {
+                count,
+                max: number("/proc/sys/net/netfilter/nf_conntrack_max")?,
+            })),
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && Path::new("/proc/sys/net").exists() =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether the table is so full that the kernel may be dropping new connections.
+    #[must_use]
+    pub const fn is_under_pressure(self) -> bool {
+        self.max > 0 && self.count * 100 >= self.max * CONNTRACK_PRESSURE_PERCENT
+    }
+}
+
+/// Polls the table for one probe thread.
+#[derive(Debug, Default)]
+pub(crate) struct ConntrackMonitor {
+    next_poll: Time,
+    /// The kernel's count of lost connections at the last poll, if that found pressure.
+    losses: Option<u64>,
+}
+
+impl ConntrackMonitor {
+    /// Polls the table if that is due. If it is full, returns the time of the next poll, until
+    /// which it must be assumed to stay full.
+    pub(crate) fn poll(&mut self, now: Time) -> Option<Time> {
+        if now < self.next_poll {
+            return None;
+        }
+        self.next_poll = now + CONNTRACK_POLL;
+        let table = Conntrack::read().inspect_err(log_unreadable);
+        let table = table.ok().flatten()?;
+        self.is_full(table, read_losses).then(|| {
+            log_full(table, now);
+            self.next_poll
+        })
+    }
+
+    /// Decides whether `table` is full. Just below its limit, that depends on whether
+    /// `read_losses` shows new losses; a kernel without the counters gets no benefit of the doubt.
+    fn is_full(&mut self, table: Conntrack, read_losses: impl FnOnce() -> Option<u64>) -> bool {
+        let before = self.losses.take();
+        if !table.is_under_pressure() {
+            return false;
+        }
+        self.losses = read_losses();
+        table.count >= table.max || before.is_none() || self.losses != before
+    }
+}
+
+/// Reads how many connections the kernel has dropped or evicted for lack of room. The file
+/// exists only with `CONFIG_NF_CONNTRACK_PROCFS`.
+fn read_losses() -> Option<u64> {
+    sum_losses(&fs::read_to_string("/proc/net/stat/nf_conntrack").ok()?)
+}
+
+/// Sums the `drop` and `early_drop` columns, which have one hexadecimal row per CPU.
+fn sum_losses(statistics: &str) -> Option<u64> {
+    let mut lines = statistics.lines();
+    let names = lines.next()?;
+    lines
+        .flat_map(|row| names.split_whitespace().zip(row.split_whitespace()))
+        .filter(|(name, _)| matches!(*name, "drop" | "early_drop"))
+        .map(|(_, value)| u64::from_str_radix(value, 16).ok())
+        .sum()
+}
+
+fn log_unreadable(error: &io::Error) {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| {
+        tracing::warn!(
+            "failed to read /proc/sys/net/netfilter/nf_conntrack_count: {error}; if the conntrack \
+             table fills up, healthy origins may be reported Down. Make /proc/sys readable \
+             (systemd: remove ProcSubset=pid)"
+        );
+    });
+}
+
+fn log_full(Conntrack { count, max }: Conntrack, now: Time) {
+    static NEXT_LINE: Mutex<Time> = Mutex::new(Time::ZERO);
+    let mut next_line = NEXT_LINE.lock().unwrap_or_else(PoisonError::into_inner);
+    if now >= *next_line {
+        *next_line = now + CONNTRACK_LOG_EVERY;
+        tracing::warn!(
+            "the conntrack table is full ({count} of {max} entries); probes that time out are \
+             reported as not measured (out_of_buffers). Raise net.netfilter.nf_conntrack_max, \
+             or exempt traffic with a notrack rule"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn just_below_the_limit_only_new_losses_make_the_table_full() {
+        let mut monitor = ConntrackMonitor::default();
+        for (count, max, losses, is_full) in [
+            (940, 1_000, Some(1), false),
+            (960, 1_000, Some(2), true),
+            (960, 1_000, Some(2), false),
+            (960, 1_000, Some(3), true),
+            (1_000, 1_000, Some(3), true),
+            (960, 1_000, None, true),
+            (960, 1_000, None, true),
+            (960, 0, None, false),
+        ] {
+            let found = monitor.is_full(Conntrack { count, max }, || losses);
+            assert_eq!(found, is_full, "{count} of {max}, {losses:?}");
+        }
+    }
+
+    #[test]
+    fn losses_are_summed_over_all_cpus() {
+        let statistics = "entries insert_failed drop early_drop icmp_error\n\
+                          000000ff 00000007 0000000a 00000001 00000009\n\
+                          000000ff 00000007 00000010 00000000 00000009\n";
+        assert_eq!(sum_losses(statistics), Some(27));
+        assert_eq!(sum_losses(""), None);
+    }
+}

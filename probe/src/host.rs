@@ -1,0 +1,42 @@
+//! Queries to this host that a sandbox can block. Each failure is logged once per process,
+//! with its consequence and its remedy.
+
+use std::sync::Once;
+
+use nix::ifaddrs::{InterfaceAddressIterator, getifaddrs};
+
+/// Returns the addresses of this host's interfaces, or `None` if they cannot be listed.
+pub(crate) fn interface_addresses() -> Option<InterfaceAddressIterator> {
+    static LOGGED: Once = Once::new();
+    let log = |error: &nix::Error| {
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                "failed to list network interfaces: {error}; if an interface loses its link, \
+                 the origins behind it may be reported Down. Allow netlink sockets (systemd: add \
+                 AF_NETLINK to RestrictAddressFamilies=)"
+            );
+        });
+    };
+    getifaddrs().inspect_err(log).ok()
+}
+
+/// Returns the range from which the kernel chooses local ports, both ends included.
+pub(crate) fn local_ports() -> (u16, u16) {
+    const PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+    const KERNEL_DEFAULT: (u16, u16) = (32_768, 60_999);
+    static LOGGED: Once = Once::new();
+    let log = |error: &std::io::Error| {
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                "failed to read {PATH}: {error}; assuming the kernel's default range. Make \
+                 /proc/sys readable (systemd: remove ProcSubset=pid)"
+            );
+        });
+    };
+    let text = std::fs::read_to_string(PATH).inspect_err(log);
+    let ports = text.ok().and_then(|text| {
+        let (low, high) = text.trim().split_once(char::is_whitespace)?;
+        Some((low.parse().ok()?, high.trim().parse().ok()?))
+    });
+    ports.unwrap_or(KERNEL_DEFAULT)
+}
