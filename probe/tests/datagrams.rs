@@ -3,6 +3,8 @@
 //! for that is where ping sockets can be allowed and forbidden.
 
 mod common;
+#[path = "datagrams/redirects.rs"]
+mod redirects;
 
 use std::io::Read as _;
 use std::net::{SocketAddr, UdpSocket};
@@ -56,6 +58,7 @@ fn play() {
         all_come_to(&mut bench, &versions);
         bench.settle();
     }
+    redirects::are_advice();
 }
 
 type Case = (&'static str, CheckDraft, Outcome);

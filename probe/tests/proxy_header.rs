@@ -5,13 +5,13 @@
 mod common;
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::keys::{KeyValue, Keys};
-use watchfire_probe_core::{Kind, ProxyHeader, TlsSpec};
+use watchfire_probe_core::{Egress, Kind, ProxyHeader, TlsSpec};
 use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx};
 use watchfire_wire::Reason;
 
@@ -93,6 +93,54 @@ fn nginx_takes_it() {
     judge("nginx", plain, false);
 }
 
+/// Reads a version 1 line, and returns whether it names the addresses of `stream` itself.
+fn starts_with_own_addresses(stream: &mut TcpStream) -> bool {
+    let (Ok(from), Ok(to)) = (stream.peer_addr(), stream.local_addr()) else {
+        return false;
+    };
+    let family = if to.is_ipv4() { "TCP4" } else { "TCP6" };
+    let addresses = format!("{} {} {} {}", from.ip(), to.ip(), from.port(), to.port());
+    let expected = format!("PROXY {family} {addresses}\r\n");
+    let mut line = vec![0; expected.len()];
+    stream.read_exact(&mut line).is_ok() && line == expected.as_bytes()
+}
+
+/// An origin may reject `PROXY UNKNOWN`.
+#[test]
+fn version_1_names_the_addresses_of_each_connection() {
+    for (host, source) in [
+        ("127.0.0.1:0", None),
+        ("127.0.0.1:0", Some([127, 0, 0, 7].into())),
+        ("[::1]:0", None),
+    ] {
+        let listener = TcpListener::bind(host).unwrap();
+        let addr = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                if starts_with_own_addresses(&mut stream) {
+                    let _ = stream.read(&mut [0; 512]);
+                    let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n");
+                }
+            }
+        });
+        let mut check = spec(addr, false, false, Some(ProxyHeader::V1));
+        check.egress = source.map(|source| {
+            Box::new(Egress {
+                source: Some(source),
+                ..Egress::default()
+            })
+        });
+        for backend in backends() {
+            let mut bench = Bench::new(options(backend));
+            // Later probes take a slot that has kept the socket of an earlier one.
+            for _ in 0..3 {
+                assert_eq!(bench.ask(&check).0, Outcome::Pass, "{backend}: {check}");
+            }
+            bench.settle();
+        }
+    }
+}
+
 struct Steps(Option<KeyValue>);
 
 impl Keys for Steps {
@@ -108,8 +156,7 @@ fn an_origin_that_speaks_first_hears_the_header_first() {
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let mut header = [0; 15];
-            if stream.read_exact(&mut header).is_err() || &header != b"PROXY UNKNOWN\r\n" {
+            if !starts_with_own_addresses(&mut stream) {
                 continue;
             }
             let _ = stream.write_all(b"220 hello\r\n");

@@ -16,9 +16,12 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
+use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_wire::Time;
 
-use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6, kind_of};
+use super::socket::{
+    Sockaddr, SocketOption, SocketPlan, SocketPlans, is_icmp_advice, is_v6, kind_of, local_addr,
+};
 use super::ways::Ways;
 use super::{Driver, RECEIVE_BYTES, awaited, route};
 use crate::limits::GATHER_FOR;
@@ -241,7 +244,14 @@ impl<'a> EpollDriver<'a> {
             state.doing = Doing::Nothing;
             let half_open = state.socket_mode.is_half_open();
             match failed {
-                None => engine.on_event(now, slot, Completion::Connected),
+                None => {
+                    if engine.needs_addresses(slot)
+                        && let (Some(local), Some(peer)) = (local_addr(socket), state.addr)
+                    {
+                        engine.set_addresses(slot, local, peer);
+                    }
+                    engine.on_event(now, slot, Completion::Connected);
+                }
                 Some(failed) => self.tell_failed(engine, now, slot, failed),
             }
             if half_open {
@@ -416,18 +426,30 @@ fn receive(socket: &Socket, state: &SlotState, buffer: &mut [u8]) -> io::Result<
     // SAFETY: bytes that were written are as good as any that might not have been, and
     // the call writes no others.
     let buffer = unsafe { &mut *(ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
-    let (length, from) = socket.recv_from(buffer)?;
+    let (length, from) = retry_after_advice(|| socket.recv_from(buffer))?;
     let is_origin = from.as_socket().map(|from| from.ip()) == state.addr.map(|addr| addr.ip());
     Ok(if is_origin { length } else { 0 })
 }
 
 /// Sends what fits; nothing if there is no room now.
 fn send(socket: &Socket, bytes: &[u8]) -> Result<usize, i32> {
-    match socket.send_with_flags(bytes, libc::MSG_NOSIGNAL) {
+    match retry_after_advice(|| socket.send_with_flags(bytes, libc::MSG_NOSIGNAL)) {
         Ok(count) => Ok(count),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
         Err(error) => Err(errno(&error)),
     }
+}
+
+/// Repeats `call` while it reports ICMP advice, up to [`DATAGRAMS`] times. Each report clears the
+/// socket's pending error, so only a flood reaches the limit; that probe is not measured.
+fn retry_after_advice<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..DATAGRAMS {
+        match call() {
+            Err(error) if is_icmp_advice(errno(&error)) => {}
+            result => return result,
+        }
+    }
+    call()
 }
 
 /// The error's number; one that has none is our own.

@@ -5,6 +5,7 @@ pub(crate) mod epoll;
 mod route;
 pub(crate) mod socket;
 pub(crate) mod uring;
+mod uring_addressed;
 mod uring_entries;
 mod uring_queue;
 pub(crate) mod uring_setup;

@@ -26,12 +26,11 @@ use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketActio
 use watchfire_wire::Time;
 
 use super::envelope::Envelope;
-use super::socket::{Sockaddr, SocketOption, SocketPlans, can_be_used_again, is_v6};
+use super::socket::{SocketPlans, can_be_used_again, is_icmp_advice, is_v6};
+use super::uring_addressed::AddressedSocket;
 use super::uring_entries::{self, SlotGeneration};
 use super::uring_queue::Submissions;
-use super::uring_slots::{
-    GENERATION_MASK, Immediate, KeptSocket, RingOp, SlotMemory, SlotState, untag,
-};
+use super::uring_slots::{GENERATION_MASK, Immediate, KeptSocket, RingOp, SlotMemory, untag};
 use super::ways::Ways;
 use super::{Driver, RECEIVE_BYTES, awaited, route};
 use crate::clock;
@@ -90,13 +89,7 @@ impl<'a> UringDriver<'a> {
         let mut driver = Self {
             queue: Submissions::new(submitter, queue, can_gather),
             completions,
-            memory: SlotMemory {
-                slots: (0..slots).map(|_| SlotState::new()).collect(),
-                buffers: vec![0; slots as usize * RECEIVE_BYTES],
-                reset: Box::new(SocketOption::reset_on_close()),
-                nowhere: Box::new(Sockaddr::nowhere()),
-                wake: Box::new(0),
-            },
+            memory: SlotMemory::new(slots, RECEIVE_BYTES),
             plans,
             ways: Ways::default(),
             wake,
@@ -171,7 +164,12 @@ impl<'a> UringDriver<'a> {
             && plan.sources.is_empty()
             && can_be_used_again(&target.addr)
             && !socket_mode.is_datagram();
+        let addressed = match AddressedSocket::if_needed(engine, slot) {
+            Ok(addressed) => addressed,
+            Err(errno) => return refuse(self, errno),
+        };
         let state = &mut self.memory.slots[slot as usize];
+        state.addressed = addressed;
         let kept = state.begin(&target, &way, source_at, can_be_kept);
         self.kept -= usize::from(kept != KeptSocket::Nothing);
         let again = kept == KeptSocket::Same;
@@ -180,7 +178,9 @@ impl<'a> UringDriver<'a> {
         if kept == KeptSocket::Other {
             self.push(tag.close_kept());
         }
-        if !again {
+        if let Some(addressed) = &self.memory.slots[slot as usize].addressed {
+            self.push(tag.register(&addressed.fd, quiet_link));
+        } else if !again {
             self.push(tag.socket(socket_mode, v6, quiet_link));
         }
         for option in &plan.options {
@@ -191,6 +191,12 @@ impl<'a> UringDriver<'a> {
         if let Some(source) = plan.sources.get(source_at) {
             self.push(tag.bind(source, v6, quiet_link));
         }
+        self.push_connect(slot, socket_mode, v6, can_be_kept);
+        self.in_flight += 1;
+    }
+
+    fn push_connect(&mut self, slot: Slot, socket_mode: SocketMode, v6: bool, can_be_kept: bool) {
+        let tag = self.tag(slot);
         let addr = &self.memory.slots[slot as usize].addr;
         if socket_mode.is_half_open() {
             // The end comes whether the connect succeeds or not, and its
@@ -209,11 +215,10 @@ impl<'a> UringDriver<'a> {
             let connect = tag.connect(addr, v6, Flags::empty());
             self.push(connect);
         } else {
-            let connect = tag.connect(addr, v6, quiet_link);
+            let connect = tag.connect(addr, v6, Flags::IO_LINK | Flags::SKIP_SUCCESS);
             self.push(connect);
             self.push(tag.look(Flags::empty()));
         }
-        self.in_flight += 1;
     }
 
     /// Tells of a failure, once it is known whether the network or this host's
@@ -352,6 +357,7 @@ impl<'a> UringDriver<'a> {
     fn tell_closed(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
         let state = &mut self.memory.slots[slot as usize];
         state.open = false;
+        state.addressed = None;
         state.generation = state.generation.wrapping_add(1) & GENERATION_MASK;
         self.in_flight -= 1;
         engine.on_event(now, slot, Completion::Closed);
@@ -378,10 +384,14 @@ impl<'a> UringDriver<'a> {
             }
             return false;
         }
+        let errno = -result;
+        if op == RingOp::Send && state.sends_apart && is_icmp_advice(errno) {
+            // Only the repetition of a datagram is lost; the receive continues.
+            return false;
+        }
         if op != RingOp::Reset {
             state.busy = false;
         }
-        let errno = -result;
         match op {
             RingOp::Socket => {
                 state.open = false;
@@ -415,7 +425,12 @@ impl<'a> UringDriver<'a> {
                 // An ICMP message, of which the number is lost.
                 self.tell_failed(engine, now, slot, (During::Connect, libc::EHOSTUNREACH));
             }
-            RingOp::Look => engine.on_event(now, slot, Completion::Connected),
+            RingOp::Look => {
+                if let Some(addressed) = state.addressed.take() {
+                    addressed.report(engine, slot);
+                }
+                engine.on_event(now, slot, Completion::Connected);
+            }
             RingOp::Send => self.sent_in_part(engine, now, slot, result),
             RingOp::Receive => self.received(engine, now, slot, result),
             RingOp::Close => {
@@ -464,6 +479,9 @@ impl<'a> UringDriver<'a> {
         } else if result == 0 {
             state.watching = false;
             engine.on_event(now, slot, Completion::Eof);
+        } else if is_icmp_advice(-result) && self.queue.reserve(2, ROOM_TO_END) {
+            self.push(self.tag(slot).discard_error());
+            self.push_receive(slot);
         } else {
             state.failed = true;
             self.tell_failed(engine, now, slot, (During::Receive, -result));
@@ -581,13 +599,7 @@ impl Drop for UringDriver<'_> {
         let quiet =
             !std::thread::panicking() && self.in_flight == 0 && self.queue.cancel_all(LAST_WAIT);
         if !quiet {
-            let blank = SlotMemory {
-                slots: Vec::new(),
-                buffers: Vec::new(),
-                reset: Box::new(SocketOption::reset_on_close()),
-                nowhere: Box::new(Sockaddr::nowhere()),
-                wake: Box::new(0),
-            };
+            let blank = SlotMemory::new(0, 0);
             core::mem::forget(core::mem::replace(&mut self.memory, blank));
         }
     }

@@ -41,6 +41,15 @@ impl SlotGeneration {
             .user_data(self.tag(RingOp::Socket))
     }
 
+    /// Registers the regular descriptor `fd` as the slot's direct descriptor.
+    pub(super) fn register(self, fd: &std::os::fd::RawFd, flags: Flags) -> Entry {
+        opcode::FilesUpdate::new(fd, 1)
+            .offset(self.slot as i32)
+            .build()
+            .flags(flags)
+            .user_data(self.tag(RingOp::Socket))
+    }
+
     /// `op` is for what its completion means: part of an open, or of an end.
     pub(super) fn option(self, option: &SocketOption, op: RingOp, flags: Flags) -> Entry {
         let (level, name) = (option.level as u32, option.name as u32);
@@ -100,6 +109,16 @@ impl SlotGeneration {
             .ioprio(POLL_FIRST)
             .build()
             .user_data(self.tag(RingOp::Receive))
+    }
+
+    /// Discards the oldest message in the socket's error queue. A socket with a message in
+    /// that queue always polls as ready, so a receive on it would spin.
+    pub(super) fn discard_error(self) -> Entry {
+        opcode::Recv::new(self.fd(), core::ptr::null_mut(), 0)
+            .flags(libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT)
+            .build()
+            .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
+            .user_data(self.tag(RingOp::Reset))
     }
 
     /// Cancels what is in progress on the descriptor. Not all of its operations, which

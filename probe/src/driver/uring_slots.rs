@@ -6,6 +6,7 @@ use watchfire_probe_core::engine::{During, Endpoint, Slot, SocketMode};
 
 use super::envelope::Envelope;
 use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6};
+use super::uring_addressed::AddressedSocket;
 
 /// What the kernel reads and writes while operations are in progress. It
 /// outlives them: see the driver's `drop`.
@@ -15,6 +16,19 @@ pub(super) struct SlotMemory {
     pub(super) reset: Box<SocketOption>,
     pub(super) nowhere: Box<Sockaddr>,
     pub(super) wake: Box<u64>,
+}
+
+impl SlotMemory {
+    /// Allocates `slots` empty slots, each with a receive buffer of `buffer_bytes`.
+    pub(super) fn new(slots: u32, buffer_bytes: usize) -> Self {
+        Self {
+            slots: (0..slots).map(|_| SlotState::new()).collect(),
+            buffers: vec![0; slots as usize * buffer_bytes],
+            reset: Box::new(SocketOption::reset_on_close()),
+            nowhere: Box::new(Sockaddr::nowhere()),
+            wake: Box::new(0),
+        }
+    }
 }
 
 /// What a slot that is opened anew has kept.
@@ -59,6 +73,8 @@ pub(super) struct SlotState {
     /// A request was sent beside such a receive: it may be on its way still
     /// when the connection goes.
     pub(super) sends_apart: bool,
+    /// A second descriptor of its socket, held while it connects if the probe needs its address.
+    pub(super) addressed: Option<Box<AddressedSocket>>,
 }
 
 impl SlotState {
@@ -80,6 +96,7 @@ impl SlotState {
             send_errno: 0,
             envelope: None,
             sends_apart: false,
+            addressed: None,
         }
     }
 
@@ -94,8 +111,12 @@ impl SlotState {
         let v6 = is_v6(&target.addr);
         let kept = match core::mem::take(&mut self.kept) {
             false => KeptSocket::Nothing,
-            // Kept sockets are those of no way of their own.
-            true if self.socket_mode == target.socket_mode && self.v6 == v6 && way.is_none() => {
+            // Kept sockets are those of no way of their own, and have no regular descriptor.
+            true if self.socket_mode == target.socket_mode
+                && self.v6 == v6
+                && way.is_none()
+                && self.addressed.is_none() =>
+            {
                 KeptSocket::Same
             }
             true => KeptSocket::Other,
