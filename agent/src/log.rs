@@ -26,6 +26,9 @@ use crate::limits::{LOG_LINES, LOG_VALUE_BYTES};
 /// befalls a connection to NATS is said where events are delivered.
 const FILTER: &str = "info,hickory_net=error,async_nats=off";
 
+/// Applied on top of RUST_LOG, because these targets log the credentials that they send.
+const SECRET_TARGETS: [&str; 3] = ["ureq=off", "ureq_proto=off", "async_nats::connection=off"];
+
 /// How log lines look.
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -39,6 +42,9 @@ pub(crate) enum LogFormat {
 /// What goes to the journal is told at its socket, where that answers.
 pub(crate) fn start(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
+    let filter = SECRET_TARGETS.iter().fold(filter, |filter, directive| {
+        filter.add_directive(directive.parse().expect("a valid directive"))
+    });
     let is_journal = matches!(format, LogFormat::Text) && is_journal();
     let socket = is_journal.then(|| connect(journal).ok()).flatten();
     if let Some(socket) = socket {

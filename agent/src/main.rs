@@ -16,6 +16,7 @@ mod disk;
 mod events;
 mod files;
 mod gossip;
+mod http_client;
 mod keys;
 mod limits;
 mod log;

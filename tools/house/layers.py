@@ -36,6 +36,7 @@ MODULES = {
     ],
     "agent/src/": [
         "clock disk limits pattern version",
+        "http_client",
         "config log",
         "convert events files keys names token",
         "demo preflight recorder remote",

@@ -2,12 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::HeaderMap;
 use serde::Deserialize;
 use toml::Spanned;
 
 use super::named_files::headers_of;
+#[cfg(feature = "nats")]
+use super::nats::{NatsConfig, RawNats};
 use super::source::{ConfigError, Source};
+use crate::http_client::{HttpUrl, secret_headers};
 
 /// Where events go.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,23 +44,9 @@ pub(crate) enum Destination {
 /// Who is told by requests of HTTP.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WebhookConfig {
-    /// With a scheme, http or https, and a host.
-    pub(crate) url: Uri,
+    pub(crate) url: HttpUrl,
     /// What each request says beside, secrets among it.
     pub(crate) headers: HeaderMap,
-    /// Whom it trusts instead of the system's certificates.
-    pub(crate) ca_file: Option<PathBuf>,
-    spool_bytes: u64,
-}
-
-/// Servers of NATS with a stream that keeps events.
-#[cfg(feature = "nats")]
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct NatsConfig {
-    pub(crate) servers: Vec<String>,
-    pub(crate) subject: String,
-    /// Who the agent is there.
-    pub(crate) credentials_file: Option<PathBuf>,
     /// Whom it trusts instead of the system's certificates.
     pub(crate) ca_file: Option<PathBuf>,
     spool_bytes: u64,
@@ -101,43 +90,6 @@ impl Destination {
     }
 }
 
-impl WebhookConfig {
-    pub(crate) fn is_tls(&self) -> bool {
-        self.url.scheme_str() == Some("https")
-    }
-
-    /// Whom to connect to; an IPv6 address without its brackets.
-    pub(crate) fn host_and_port(&self) -> (&str, u16) {
-        let host = self.url.host().unwrap_or_default();
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let usual = if self.is_tls() { 443 } else { 80 };
-        (host, self.url.port_u16().unwrap_or(usual))
-    }
-}
-
-#[cfg(feature = "nats")]
-impl NatsConfig {
-    /// Whether nothing may be said in the clear.
-    pub(crate) fn is_tls(&self) -> bool {
-        self.ca_file.is_some() || self.servers.iter().any(|it| it.starts_with("tls:"))
-    }
-
-    /// User and password that an address names: the client takes them from nowhere else.
-    pub(crate) fn user(&self) -> Option<(String, String)> {
-        let servers = self.servers.iter();
-        let mut servers = servers.filter_map(|it| it.parse::<async_nats::ServerAddr>().ok());
-        let server = servers.find(async_nats::ServerAddr::has_user_pass)?;
-        // As they are in any URL, with %40 for an @.
-        let plain = |text: Option<&str>| {
-            let text = text.unwrap_or_default().replace('+', "%2B");
-            let mut read = form_urlencoded::parse(text.as_bytes());
-            read.next()
-                .map_or_else(String::new, |(text, _)| text.into_owned())
-        };
-        Some((plain(server.username()), plain(server.password())))
-    }
-}
-
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawEvents {
@@ -159,19 +111,9 @@ struct RawWebhook {
     spool_mb: Option<Spanned<u32>>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(
-    not(feature = "nats"),
-    expect(dead_code, reason = "refused as a whole")
-)]
-struct RawNats {
-    servers: Spanned<Vec<String>>,
-    subject: Spanned<String>,
-    credentials_file: Option<PathBuf>,
-    ca_file: Option<PathBuf>,
-    spool_mb: Option<Spanned<u32>>,
-}
+/// Without the feature, the section is refused whatever it contains.
+#[cfg(not(feature = "nats"))]
+type RawNats = toml::Table;
 
 /// Where events go.
 pub(super) fn events(
@@ -199,31 +141,20 @@ pub(super) fn events(
 }
 
 fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<WebhookConfig, ConfigError> {
-    let url = raw.url.get_ref().parse::<Uri>().ok().filter(|url| {
-        let is_web = matches!(url.scheme_str(), Some("http" | "https"));
-        is_web && url.host().is_some_and(|host| !host.is_empty())
-    });
-    let url = url.ok_or_else(|| {
-        // It may hold a secret.
+    let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
+        let what = format!("events.webhook.url is not a valid HTTP URL: {error}");
         source.error(
             raw.url.span(),
-            "events.webhook.url is no address of HTTP",
-            "write it like \"https://events.example/watchfire\"",
+            what,
+            error.hint("https://events.example/watchfire"),
         )
     })?;
     let mut headers = HeaderMap::new();
     if let Some(file) = &raw.headers_file {
-        let refuse = |what: String, hint: String| source.error(file.span(), what, hint);
-        let read = headers_of(&base.join(file.get_ref()));
-        for (name, value) in read.map_err(|error| refuse(error.what, error.hint))? {
-            let pair = (name.parse::<HeaderName>(), value.parse::<HeaderValue>());
-            let (Ok(name), Ok(mut value)) = pair else {
-                let hint = "write one \"Name: value\" a line".to_owned();
-                return Err(refuse(format!("{name:?} cannot be sent"), hint));
-            };
-            value.set_sensitive(true);
-            headers.append(name, value);
-        }
+        let lines = headers_of(&base.join(file.get_ref()));
+        let lines = lines.map_err(|error| source.error(file.span(), error.what, error.hint))?;
+        let hint = "write one \"Name: value\" per line";
+        headers = secret_headers(lines).map_err(|what| source.error(file.span(), what, hint))?;
     }
     Ok(WebhookConfig {
         url,
@@ -236,31 +167,8 @@ fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<WebhookConf
 #[cfg(feature = "nats")]
 fn nats(source: &Source, base: &Path, raw: &Spanned<RawNats>) -> Result<Destination, ConfigError> {
     let raw = raw.get_ref();
-    let servers = raw.servers.get_ref();
-    let is_one = |text: &String| text.parse::<async_nats::ServerAddr>().is_ok();
-    if servers.is_empty() || !servers.iter().all(is_one) {
-        return Err(source.error(
-            raw.servers.span(),
-            "events.nats.servers names no servers of NATS",
-            "write them like [\"nats://192.0.2.1:4222\"], or tls://",
-        ));
-    }
-    let subject = raw.subject.get_ref();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if !subject.chars().all(plain) || subject.split('.').any(str::is_empty) {
-        return Err(source.error(
-            raw.subject.span(),
-            format!("{subject:?} is no subject that could be published to"),
-            "write words with dots between them, like \"watchfire.events\"",
-        ));
-    }
-    Ok(Destination::Nats(NatsConfig {
-        servers: servers.clone(),
-        subject: subject.clone(),
-        credentials_file: raw.credentials_file.as_ref().map(|path| base.join(path)),
-        ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
-        spool_bytes: megabytes(source, &raw.spool_mb, "spool_mb")?,
-    }))
+    let spool_bytes = megabytes(source, &raw.spool_mb, "spool_mb")?;
+    super::nats::parse(source, base, raw, spool_bytes).map(Destination::Nats)
 }
 
 #[cfg(not(feature = "nats"))]
@@ -315,7 +223,7 @@ mod tests {
         let [Destination::Webhook(to)] = events.to.as_slice() else {
             panic!("{events:?}");
         };
-        assert_eq!((to.host_and_port(), to.is_tls()), (("::1", 80), false));
+        assert_eq!(format!("{:?}", to.url), "http://[::1]:80");
         assert!(
             !format!("{events:?}").contains("Bearer"),
             "secrets are not shown"
@@ -325,9 +233,9 @@ mod tests {
             (
                 "[webhook]\nurl = \"ftp://key@x/\"\n",
                 ":2",
-                "no address of HTTP",
+                "not a valid HTTP URL",
             ),
-            ("[webhook]\nurl = \"/x\"\n", ":2", "no address of HTTP"),
+            ("[webhook]\nurl = \"/x\"\n", ":2", "not a valid HTTP URL"),
             (
                 "[webhook]\nurl = \"http://x\"\nspool_mb = 0\n",
                 ":3",

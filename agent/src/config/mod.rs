@@ -14,6 +14,8 @@ mod gossip;
 mod keyed;
 mod keys;
 mod named_files;
+#[cfg(feature = "nats")]
+mod nats;
 mod observe;
 mod origins;
 mod probe;
@@ -28,12 +30,12 @@ pub(crate) mod told;
 
 pub(crate) use agent::AgentConfig;
 pub(crate) use cost::Cost;
-#[cfg(feature = "nats")]
-pub(crate) use events::NatsConfig;
 pub(crate) use events::{Destination, EventsConfig, WebhookConfig};
 pub(crate) use gossip::GossipConfig;
 pub(crate) use keys::value as key_value;
 pub(crate) use named_files::headers_of;
+#[cfg(feature = "nats")]
+pub(crate) use nats::{NatsConfig, NatsLogin, NatsServer};
 pub(crate) use observe::Chosen;
 pub(crate) use origins::{FileOrigins, OriginDefaults, OriginSet, expand, merge, parse};
 pub(crate) use probe::{USER_AGENT, user_agent};

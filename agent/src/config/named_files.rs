@@ -72,6 +72,18 @@ pub(crate) fn headers_of(path: &Path) -> Result<Vec<(String, String)>, KeyError>
     headers_in(path, &text_of(HEADERS_FILE, path, path)?)
 }
 
+/// Reads a secret that the agent's own file names. Refuses a file that others can access.
+#[cfg(feature = "nats")]
+pub(super) fn secret_of(path: &Path) -> Result<String, KeyError> {
+    text_of(CLIENT_KEY, path, path)
+}
+
+/// Reads a file of certificates that the agent's own file names.
+#[cfg(feature = "nats")]
+pub(super) fn pem_of(path: &Path) -> Result<String, KeyError> {
+    text_of("cert_file", path, path)
+}
+
 fn headers_in(path: &Path, text: &str) -> Result<Vec<(String, String)>, KeyError> {
     let lines = text.lines().enumerate();
     let written = lines.filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));

@@ -9,6 +9,7 @@ use watchfire_probe::{Options, StartError, Trust};
 
 use super::duration::Span;
 use super::source::{ConfigError, Source};
+use crate::http_client::HttpUrl;
 
 /// From one question to the next, unless configured.
 const EVERY: Duration = Duration::from_secs(30);
@@ -20,7 +21,7 @@ const EVERY_LEAST: Duration = Duration::from_secs(1);
 /// What is asked, and how.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Remote {
-    pub(crate) url: String,
+    pub(crate) url: HttpUrl,
     pub(crate) every: Duration,
     /// What is sent beside: a file of `Name: value` lines.
     pub(crate) headers_file: Option<PathBuf>,
@@ -43,22 +44,14 @@ pub(super) fn remote(
     raw: &RawRemote,
     tls_roots: Option<PathBuf>,
 ) -> Result<Remote, ConfigError> {
-    let url = raw.url.get_ref();
-    let refused = |what: &str, hint: &str| {
-        let what = format!("\"{url}\" {what}");
-        Err(source.error(raw.url.span(), what, hint))
-    };
-    let is_http = |uri: &http::Uri| {
-        matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some()
-    };
-    let Some(uri) = url.parse::<http::Uri>().ok().filter(is_http) else {
-        let hint = "write it like \"https://control.example/origins\"";
-        return refused("is no URL of HTTP", hint);
-    };
-    if uri.authority().is_some_and(|it| it.as_str().contains('@')) {
-        let hint = "write an Authorization header into headers_file: the URL is shown to people";
-        return refused("holds a password", hint);
-    }
+    let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
+        let what = format!("origins.remote.url is not a valid HTTP URL: {error}");
+        source.error(
+            raw.url.span(),
+            what,
+            error.hint("https://control.example/origins"),
+        )
+    })?;
     let every = match &raw.every {
         None => EVERY,
         Some(every) if every.get_ref().0 < EVERY_LEAST => {
@@ -71,7 +64,7 @@ pub(super) fn remote(
         Some(every) => every.get_ref().0,
     };
     Ok(Remote {
-        url: url.clone(),
+        url,
         every,
         headers_file: raw.headers_file.as_ref().map(|file| base.join(file)),
         tls_roots,

@@ -212,7 +212,7 @@ impl Source {
             } else {
                 "correct this line; `watchfire config example` and docs/origins.md show what goes where"
             };
-            let what = plain(&what);
+            let what = without_userinfo(&plain(&what));
             match e.span() {
                 Some(span) => self.error(span, what, hint),
                 None => ConfigError::of_file(&self.path, what, hint),
@@ -328,6 +328,15 @@ fn plain(what: &str) -> String {
         .fold(what.to_owned(), |what, (from, to)| what.replace(from, to))
 }
 
+/// Removes the credentials from URLs that the parser quotes in a type error.
+fn without_userinfo(what: &str) -> String {
+    let around = what.split_once("://").and_then(|(before, rest)| {
+        let (_, after) = rest.rsplit_once('@')?;
+        Some(format!("{before}://{after}"))
+    });
+    around.unwrap_or_else(|| what.to_owned())
+}
+
 fn line_at(text: &[u8], offset: usize) -> usize {
     let upto = &text[..offset.min(text.len())];
     1 + upto.iter().filter(|&&byte| byte == b'\n').count()
@@ -401,6 +410,13 @@ mod tests {
         assert!(error.contains("a whole number of 0 to 255"), "{error}");
         let error = what("known = 300\n");
         assert!(error.contains("a whole number of 0 to 255"), "{error}");
+    }
+
+    #[test]
+    fn a_type_error_does_not_quote_the_credentials_of_a_url() {
+        let text = "known = \"nats://user:secret@a,nats://token@b\"\n";
+        let error = source(text).unwrap().parse::<Shape>().unwrap_err();
+        assert!(error.what.contains("\"nats://b\""), "{error}");
     }
 
     #[test]

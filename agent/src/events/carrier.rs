@@ -1,30 +1,66 @@
-//! What the ways to all destinations have in common.
+//! The interface between the delivery loop and a destination's protocol.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::time::Duration;
 
-use rustls::{ClientConfig, RootCertStore};
-use watchfire_probe::trusted;
-
-/// How events leave for one destination.
+/// Sends events to one destination.
 pub(super) trait Carrier {
-    /// Brings all of these there, each a JSON object without its end of line.
+    /// Sends `events`, each a JSON object. Returns those that the destination can never
+    /// accept; it has accepted all the others.
     ///
     /// # Errors
     ///
-    /// Some may not have arrived, and why.
-    async fn carry(&mut self, events: &[String]) -> Result<(), String>;
+    /// Some events may not have arrived, and all of them must be sent again.
+    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure>;
 }
 
-/// Trusts what this file holds, or the system's certificates. The file is read now: a
-/// renewed one counts from the next connection on.
-pub(super) fn tls(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    let trusted = trusted(ca_file).map_err(|error| error.to_string())?;
-    roots.add_parsable_certificates(trusted);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+/// An event that no retry can deliver.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    pub(super) event: String,
+    pub(super) reason: String,
+}
+
+/// A failed attempt to deliver a batch.
+#[derive(Debug)]
+pub(super) struct DeliveryFailure {
+    pub(super) reason: String,
+    pub(super) size: SizeFault,
+    /// The delay that the destination requested.
+    pub(super) retry_after: Option<Duration>,
+}
+
+/// Whether the size of a batch caused its failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SizeFault {
+    Unrelated,
+    /// The request timed out or was cut off, and a smaller one might succeed.
+    Possible,
+    /// The destination refused the whole batch as too large.
+    Certain,
+}
+
+impl From<String> for DeliveryFailure {
+    fn from(reason: String) -> Self {
+        Self {
+            reason,
+            size: SizeFault::Unrelated,
+            retry_after: None,
+        }
+    }
+}
+
+/// Adds `"again":true` to `event`, which marks it as a possible duplicate.
+pub(crate) fn mark_again(event: &mut String) {
+    const AGAIN: &str = ",\"again\":true}";
+    if !event.ends_with(AGAIN) && event.pop().is_some() {
+        event.push_str(AGAIN);
+    }
+}
+
+/// The fields of an event that delivery depends on.
+#[derive(serde::Deserialize)]
+pub(super) struct EventKey {
+    #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "only validated"))]
+    pub(super) id: String,
+    pub(super) origin: String,
 }

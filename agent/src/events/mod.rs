@@ -9,6 +9,7 @@
 mod carrier;
 #[cfg(feature = "nats")]
 mod nats;
+mod retry;
 mod spool;
 mod webhook;
 
@@ -18,13 +19,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use serde::Deserialize;
 use tokio::sync::Notify;
 
-use self::carrier::Carrier;
+pub(crate) use self::carrier::mark_again;
+use self::carrier::{Carrier, DeliveryFailure, EventKey, Rejection, SizeFault};
+use self::retry::RetryState;
 use self::spool::Spool;
 use crate::config::{Destination, EventsConfig};
-use crate::limits::{DELIVERY_GOODBYE, DELIVERY_RETRY, DELIVERY_RETRY_MOST};
+use crate::limits::DELIVERY_GOODBYE;
 
 /// One destination, for who has events.
 #[derive(Clone, Debug)]
@@ -77,7 +79,7 @@ pub(crate) fn start(
         let name = to.name();
         let folder = state_dir.join(format!("{node}.{name}"));
         let shared = Arc::new(Shared {
-            spool: Mutex::new(Spool::open(folder, to.spool_bytes())),
+            spool: Mutex::new(Spool::open(folder.clone(), to.spool_bytes())),
             news: Notify::new(),
             ends: AtomicBool::new(false),
             ending: Notify::new(),
@@ -89,14 +91,20 @@ pub(crate) fn start(
         let (to, known, arrived) = (to.clone(), Arc::clone(&shared), arrived.clone());
         let thread = std::thread::Builder::new()
             .name(name.into())
-            .spawn(move || match to {
-                Destination::Webhook(to) => {
-                    runtime.block_on(known.serve(name, webhook::Webhook::new(to), arrived));
+            .spawn(move || {
+                match to {
+                    Destination::Webhook(to) => {
+                        let webhook = webhook::Webhook(Arc::new(to));
+                        runtime.block_on(known.serve(name, webhook, arrived));
+                    }
+                    #[cfg(feature = "nats")]
+                    Destination::Nats(to) => {
+                        let nats = nats::Nats::new(to, &folder);
+                        runtime.block_on(known.serve(name, nats, arrived));
+                    }
                 }
-                #[cfg(feature = "nats")]
-                Destination::Nats(to) => {
-                    runtime.block_on(known.serve(name, nats::Nats::new(to), arrived));
-                }
+                // Dropping the runtime would wait for a blocking request to time out.
+                runtime.shutdown_background();
             })?;
         let post = Post {
             name,
@@ -165,73 +173,119 @@ impl Shared {
         mut carrier: impl Carrier,
         arrived: impl Fn(BTreeSet<String>),
     ) {
-        // So many of the first that wait may have arrived: whoever was killed does not
-        // know.
-        let mut tried = if self.spool().len() > 0 {
-            usize::MAX
-        } else {
-            0
-        };
-        let mut retry = DELIVERY_RETRY;
-        let mut failing = false;
+        let mut retry = RetryState::new(self.spool().len() > 0);
+        // The reason that was logged last, while delivery fails.
+        let mut logged = None;
+        // A long backlog is split again whenever the batch limit has grown.
+        let mut has_split = false;
         loop {
-            let mut batch = self.spool().batch();
-            if batch.is_empty() {
+            let lines = self.spool().batch(retry.batch_limit);
+            let count = lines.len();
+            if count == 0 {
                 if self.ends.load(Ordering::Relaxed) {
                     return;
                 }
-                tried = 0;
+                (retry, has_split) = (RetryState::new(false), false);
                 self.news.notified().await;
                 continue;
             }
-            for event in batch.iter_mut().take(tried) {
-                mark_again(event);
-            }
-            match carrier.carry(&batch).await {
-                Ok(()) => {
+            let mut batch = Batch::parse(lines, retry.in_doubt);
+            match batch.send(&mut carrier).await {
+                Ok(delivered) => {
+                    for rejection in &batch.rejected {
+                        self.set_aside(name, rejection);
+                    }
                     self.spool().delivered();
-                    self.delivered
-                        .fetch_add(batch.len() as u64, Ordering::Relaxed);
-                    arrived(origins_of(&batch));
-                    if std::mem::take(&mut failing) {
+                    self.delivered.fetch_add(delivered, Ordering::Relaxed);
+                    arrived(batch.origins);
+                    retry.record_success(count);
+                    if delivered > 0 && logged.take().is_some() {
                         tracing::info!(to = name, "events are delivered again");
                     }
-                    (tried, retry) = (0, DELIVERY_RETRY);
                 }
-                Err(error) => {
+                Err(failure) => {
                     self.spool().keep();
-                    if !std::mem::replace(&mut failing, true) {
+                    let random = getrandom::u32().unwrap_or_default();
+                    let delay = retry.record_failure(count, &failure, random);
+                    let splits = failure.size == SizeFault::Certain && count > 1;
+                    let is_new = match &logged {
+                        Some(reason) => *reason != failure.reason,
+                        None => !(splits && has_split),
+                    };
+                    has_split |= splits;
+                    if is_new {
+                        let remedy = if splits {
+                            "splitting the batch"
+                        } else {
+                            "retrying"
+                        };
                         tracing::warn!(
-                            to = name, %error,
-                            "events cannot be delivered: they wait on disk and are tried again"
+                            to = name, error = %failure.reason, events = count,
+                            "failed to deliver events; {remedy}"
                         );
+                        logged = Some(failure.reason);
                     }
-                    tried = batch.len();
-                    // Not all servers of a POP at once, when it is back.
-                    let some = getrandom::u32().map_or(0, |random| random % 512);
-                    tokio::time::sleep(retry * (256 + some) / 512).await;
-                    retry = (retry * 2).min(DELIVERY_RETRY_MOST);
+                    tokio::time::sleep(delay).await;
                 }
             }
         }
     }
-}
 
-/// Whose events these are, each once.
-fn origins_of(batch: &[String]) -> BTreeSet<String> {
-    #[derive(Deserialize)]
-    struct Of {
-        origin: String,
+    /// Moves an undeliverable event to the file of rejected events, or else into the log.
+    fn set_aside(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
+        let stored = self.spool().set_aside(event);
+        match stored {
+            Ok(file) => tracing::error!(
+                to = name, error = %reason, bytes = event.len(), file = %file.display(),
+                "an event can never be delivered; moved it to the file of rejected events"
+            ),
+            Err(file_error) => tracing::error!(
+                to = name, error = %reason, %file_error, event,
+                "an event can never be delivered, and saving it failed; dropped it"
+            ),
+        }
     }
-    let events = batch.iter();
-    let read = events.filter_map(|event| serde_json::from_str::<Of>(event).ok());
-    read.map(|of| of.origin).collect()
 }
 
-/// Says in an event that it may have come before.
-pub(crate) fn mark_again(event: &mut String) {
-    const AGAIN: &str = ",\"again\":true}";
-    if !event.ends_with(AGAIN) && event.pop().is_some() {
-        event.push_str(AGAIN);
+/// The spool's lines for one attempt.
+#[derive(Default)]
+struct Batch {
+    events: Vec<String>,
+    origins: BTreeSet<String>,
+    rejected: Vec<Rejection>,
+}
+
+impl Batch {
+    /// Marks the first `in_doubt` lines as possible duplicates. Rejects lines that are not
+    /// events, because one of them would invalidate the whole batch.
+    fn parse(lines: Vec<String>, in_doubt: usize) -> Self {
+        let mut batch = Self::default();
+        for (index, mut event) in lines.into_iter().enumerate() {
+            match serde_json::from_str::<EventKey>(&event) {
+                Ok(key) => {
+                    if index < in_doubt {
+                        mark_again(&mut event);
+                    }
+                    batch.origins.insert(key.origin);
+                    batch.events.push(event);
+                }
+                Err(error) => {
+                    let reason = format!("its line in the spool is corrupt: {error}");
+                    batch.rejected.push(Rejection { event, reason });
+                }
+            }
+        }
+        batch
+    }
+
+    /// Sends the events and returns how many were accepted. The others join `rejected`.
+    async fn send(&mut self, carrier: &mut impl Carrier) -> Result<u64, DeliveryFailure> {
+        if self.events.is_empty() {
+            return Ok(0);
+        }
+        let rejected = carrier.carry(&self.events).await?;
+        let accepted = self.events.len() - rejected.len();
+        self.rejected.extend(rejected);
+        Ok(accepted as u64)
     }
 }

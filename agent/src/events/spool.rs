@@ -4,17 +4,21 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::limits::{BATCH_BYTES, BATCH_EVENTS, LINES_WAITING};
+use crate::limits::{BATCH_BYTES, LINES_WAITING};
 
 /// A full spool loses one of so many files: the oldest.
 const FILES: u64 = 16;
 
 /// The file that says how far things were delivered.
 const DELIVERED: &str = "delivered";
+
+/// The file of events that the destination can never accept, and its predecessor. Each
+/// holds up to half of the spool's limit.
+const REJECTED: [&str; 2] = ["rejected.jsonl", "rejected.jsonl.1"];
 
 /// See the module.
 #[derive(Debug)]
@@ -31,7 +35,7 @@ pub(super) struct Spool {
     /// What [`batch`](Self::batch) gave last.
     lent: Lent,
     max_bytes: u64,
-    /// Events that gave way.
+    /// Events that were dropped at a limit or set aside.
     pub(super) lost: u64,
     failing: bool,
 }
@@ -183,13 +187,19 @@ impl Spool {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// The oldest events that were not delivered, at most [`BATCH_EVENTS`] of them and
-    /// about [`BATCH_BYTES`].
-    pub(super) fn batch(&mut self) -> Vec<String> {
+    /// Returns the oldest undelivered events: at most `limit`, and about [`BATCH_BYTES`].
+    pub(super) fn batch(&mut self, limit: usize) -> Vec<String> {
         while let Some(&Part { number, bytes, .. }) = self.files.front() {
-            let batch = self.read(number, bytes);
-            if !batch.is_empty() {
-                let length: usize = batch.iter().map(|line| line.len() + 1).sum();
+            let text = self.read(number, bytes);
+            let lines = text.split_inclusive(|byte| *byte == b'\n');
+            let lines: Vec<_> = lines
+                .filter_map(|it| it.strip_suffix(b"\n"))
+                .take(limit)
+                .collect();
+            if !lines.is_empty() {
+                let length: usize = lines.iter().map(|line| line.len() + 1).sum();
+                let decode = |line| String::from_utf8_lossy(line).into_owned();
+                let batch: Vec<_> = lines.into_iter().map(decode).collect();
                 self.lent = Lent::Filed {
                     number,
                     lines: batch.len() as u64,
@@ -205,7 +215,7 @@ impl Spool {
             self.drop_first();
         }
         let mut bytes = 0;
-        let few = self.waiting.iter().take(BATCH_EVENTS).take_while(|line| {
+        let few = self.waiting.iter().take(limit).take_while(|line| {
             bytes += line.len();
             bytes <= BATCH_BYTES
         });
@@ -214,22 +224,27 @@ impl Spool {
         batch
     }
 
-    fn read(&self, number: u64, bytes: u64) -> Vec<String> {
+    /// Reads up to [`BATCH_BYTES`] of the undelivered part of a file, or nothing on an error.
+    fn read(&self, number: u64, bytes: u64) -> Vec<u8> {
         let left = usize::try_from(bytes.saturating_sub(self.delivered)).unwrap_or(usize::MAX);
         let mut text = vec![0; left.min(BATCH_BYTES)];
         let read = File::open(self.path(number))
             .and_then(|file| file.read_exact_at(&mut text, self.delivered));
-        if read.is_err() {
-            return Vec::new();
+        read.map(|()| text).unwrap_or_default()
+    }
+
+    /// Counts `event` as lost and appends it to the file of rejected events. Returns the
+    /// file's path.
+    pub(super) fn set_aside(&mut self, event: &str) -> io::Result<PathBuf> {
+        self.lost += 1;
+        let [path, older] = REJECTED.map(|name| self.folder.join(name));
+        if fs::metadata(&path).is_ok_and(|file| file.len() >= self.max_bytes / 2) {
+            fs::rename(&path, older)?;
         }
-        let Some(end) = text.iter().rposition(|byte| *byte == b'\n') else {
-            return Vec::new();
-        };
-        let lines = text[..end].split(|byte| *byte == b'\n');
-        lines
-            .take(BATCH_EVENTS)
-            .map(|line| String::from_utf8_lossy(line).into_owned())
-            .collect()
+        fs::create_dir_all(&self.folder)?;
+        let mut file = File::options().create(true).append(true).open(&path)?;
+        file.write_all(format!("{event}\n").as_bytes())?;
+        Ok(path)
     }
 
     /// The last batch may not have arrived: it is the next one, too.
@@ -313,13 +328,14 @@ fn numbers_in(folder: &Path) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::BATCH_EVENTS;
 
     fn spool(folder: &Path) -> Spool {
         Spool::open(folder.join("spool"), 64 << 10)
     }
 
     fn next(spool: &mut Spool) -> Vec<String> {
-        let batch = spool.batch();
+        let batch = spool.batch(BATCH_EVENTS);
         spool.delivered();
         batch
     }
@@ -340,7 +356,7 @@ mod tests {
             }
             one.flush();
             // A batch that was under way is not known to have arrived.
-            one.batch();
+            one.batch(BATCH_EVENTS);
             for _ in 0..=round % 2 {
                 for line in next(&mut one) {
                     assert_eq!(line, expected.next().unwrap().to_string());
@@ -381,6 +397,31 @@ mod tests {
     }
 
     #[test]
+    fn a_smaller_batch_advances_by_its_own_bytes_even_if_they_are_not_utf8() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("spool")).unwrap();
+        fs::write(spool(dir.path()).path(0), b"a\n\xff\nc\n").unwrap();
+        let mut one = spool(dir.path());
+        assert_eq!(one.batch(3).len(), 3);
+        one.keep();
+        assert_eq!(one.batch(2), ["a", "\u{fffd}"]);
+        one.delivered();
+        assert_eq!(next(&mut spool(dir.path())), ["c"]);
+    }
+
+    #[test]
+    fn rejected_events_are_counted_bounded_and_not_queued_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut one = spool(dir.path());
+        for n in 0..100 {
+            one.set_aside(&format!("{n:01023}")).unwrap();
+        }
+        let lines = REJECTED.map(|name| lines_in(&fs::read(one.folder.join(name)).unwrap()));
+        assert_eq!((one.lost, lines), (100, [4, 32]));
+        assert_eq!(spool(dir.path()).len(), 0);
+    }
+
+    #[test]
     fn while_the_disk_takes_nothing_events_are_delivered_from_memory() {
         let dir = tempfile::tempdir().unwrap();
         let mut one = spool(dir.path());
@@ -397,7 +438,7 @@ mod tests {
         fs::remove_file(&folder).unwrap();
         fs::rename(&aside, &folder).unwrap();
         assert_eq!(next(&mut one), ["0"]);
-        assert_eq!(one.batch(), ["1"]);
+        assert_eq!(one.batch(BATCH_EVENTS), ["1"]);
         // What comes meanwhile stays behind it.
         one.push("2".into());
         one.flush();
@@ -412,6 +453,6 @@ mod tests {
         for n in 0..=LINES_WAITING {
             one.push(n.to_string());
         }
-        assert_eq!((one.lost, one.batch()[0].as_str()), (1, "1"));
+        assert_eq!((one.lost, one.batch(BATCH_EVENTS)[0].as_str()), (1, "1"));
     }
 }

@@ -1,109 +1,75 @@
-//! Events as requests of HTTP: a batch is a JSON array that is POSTed. Any answer of
-//! 2xx takes it; after any other, or none, it comes again.
+//! Delivers a batch of events as a JSON array in an HTTP POST. Any 2xx status
+//! acknowledges the batch.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::{Body, Bytes};
-use axum::http::{Request, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout};
-use tokio_rustls::TlsConnector;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use watchfire_probe::trusted;
 
-use super::carrier::{Carrier, tls};
-use crate::config;
-use crate::limits::{DELIVERY_ANSWER, DELIVERY_ASKED_MOST};
+use super::carrier::{Carrier, DeliveryFailure, Rejection, SizeFault};
+use crate::config::WebhookConfig;
+use crate::http_client::{HttpError, HttpRequest, retry_after};
+use crate::limits::DELIVERY_ANSWER;
 
-/// See the module.
-pub(super) struct Webhook {
-    config: config::WebhookConfig,
-    /// It asked to be left alone until then.
-    not_before: Option<Instant>,
-}
-
-/// Why it did not take a batch, and for how long it wants none.
-struct Refused(String, Option<Duration>);
-
-impl From<String> for Refused {
-    fn from(why: String) -> Self {
-        Self(why, None)
-    }
-}
-
-impl Webhook {
-    pub(super) const fn new(config: config::WebhookConfig) -> Self {
-        Self {
-            config,
-            not_before: None,
-        }
-    }
-
-    async fn post(&self, body: String) -> Result<(), Refused> {
-        let (host, port) = self.config.host_and_port();
-        let connected = TcpStream::connect((host, port)).await;
-        let stream = connected.map_err(|error| format!("no connection: {error}"))?;
-        if !self.config.is_tls() {
-            return self.ask(stream, body).await;
-        }
-        let config = tls(self.config.ca_file.as_deref())?;
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let shaken = TlsConnector::from(Arc::new(config)).connect(name, stream);
-        let stream = shaken.await.map_err(|error| format!("TLS: {error}"))?;
-        self.ask(stream, body).await
-    }
-
-    async fn ask<S>(&self, stream: S, body: String) -> Result<(), Refused>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let words = |error: hyper::Error| format!("no answer: {error}");
-        let url = &self.config.url;
-        let path = url.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = Request::post(path);
-        let headers = request.headers_mut().expect("a path of a parsed address");
-        headers.extend(self.config.headers.clone());
-        let request = request
-            .header(header::HOST, url.authority().map_or("", |it| it.as_str()))
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::CONNECTION, "close")
-            .header(
-                header::USER_AGENT,
-                concat!("watchfire/", env!("CARGO_PKG_VERSION")),
-            )
-            .body(Body::from(Bytes::from(body)))
-            .map_err(|error| error.to_string())?;
-        let shaken = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = shaken.map_err(words)?;
-        let connection = tokio::spawn(connection);
-        let answer = sender.send_request(request).await;
-        connection.abort();
-        let answer = answer.map_err(words)?;
-        let status = answer.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        let after = answer.headers().get(header::RETRY_AFTER);
-        let after = after.and_then(|it| it.to_str().ok()?.trim().parse().ok());
-        let after = after.map(|seconds| Duration::from_secs(seconds).min(DELIVERY_ASKED_MOST));
-        Err(Refused(format!("it answers {status}"), after))
-    }
-}
+pub(super) struct Webhook(pub(super) Arc<WebhookConfig>);
 
 impl Carrier for Webhook {
-    async fn carry(&mut self, events: &[String]) -> Result<(), String> {
-        let body = format!("[{}]", events.join(","));
-        if let Some(not_before) = self.not_before.take() {
-            sleep_until(not_before).await;
+    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
+        let (config, body) = (Arc::clone(&self.0), format!("[{}]", events.join(",")));
+        // On another thread, so that shutdown does not wait for the request's timeout.
+        let posted = tokio::task::spawn_blocking(move || post(&config, &body)).await;
+        match (posted.map_err(|error| error.to_string())?, events) {
+            (Ok(()), _) => Ok(Vec::new()),
+            // With `Retry-After`, a 413 is temporary (RFC 9110, section 15.5.14).
+            (
+                Err(DeliveryFailure {
+                    reason,
+                    size: SizeFault::Certain,
+                    retry_after: None,
+                }),
+                [event],
+            ) => Ok(vec![Rejection {
+                event: event.clone(),
+                reason,
+            }]),
+            (Err(failure), _) => Err(failure),
         }
-        let posted = timeout(DELIVERY_ANSWER, self.post(body)).await;
-        let posted = posted.unwrap_or_else(|_| Err("no answer in time".to_owned().into()));
-        posted.map_err(|Refused(why, after)| {
-            self.not_before = after.map(|after| Instant::now() + after);
-            why
-        })
     }
+}
+
+fn post(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> {
+    // Read for each request, so that a renewed file needs no restart.
+    let roots = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    let json = HeaderValue::from_static("application/json");
+    let request = HttpRequest {
+        url: &config.url,
+        secret_headers: &config.headers,
+        headers: HeaderMap::from_iter([(header::CONTENT_TYPE, json)]),
+        body: Some(body.as_bytes()),
+        roots: roots.iter().map(AsRef::as_ref).collect(),
+        timeout: DELIVERY_ANSWER,
+    };
+    let response = request.send().map_err(|error| match error {
+        HttpError::Redirect { .. } => {
+            format!("{error}; set events.webhook.url to the final URL").into()
+        }
+        // A server that closes the connection on a large body can make its 413 unreadable.
+        _ if error.is_interrupted() => DeliveryFailure {
+            size: SizeFault::Possible,
+            ..error.to_string().into()
+        },
+        HttpError::Transport { .. } => error.to_string().into(),
+    })?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    Err(DeliveryFailure {
+        reason: format!("the webhook responded with status {status}"),
+        size: match status {
+            StatusCode::PAYLOAD_TOO_LARGE => SizeFault::Certain,
+            _ => SizeFault::Unrelated,
+        },
+        retry_after: retry_after(response.headers()),
+    })
 }

@@ -5,14 +5,14 @@
 //!
 //! The thread only writes the file and remembers how it went. It is never waited for.
 
-mod ask;
+mod fetch;
 mod groups;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use self::ask::Last;
+use self::fetch::RemoteFetcher;
 use crate::config::{ConfigError, ConfigErrors, Remote};
 use crate::files::HeldFile;
 
@@ -74,32 +74,38 @@ impl Asker {
     }
 
     fn run(&self) {
-        let mut last = Last::default();
+        let mut fetcher = RemoteFetcher::default();
         loop {
             let (remote, turn) = lock(&self.0.wanted).clone();
-            match &remote {
+            let pause = match &remote {
+                // A reload does not shorten the delay that the server requested.
+                Some(remote) if !fetcher.delay(remote).is_zero() => fetcher.delay(remote),
                 Some(remote) => {
-                    let outcome = last.ask(remote, &self.0.file);
-                    self.remember(remote, outcome);
+                    let outcome = fetcher.fetch(remote, &self.0.file);
+                    self.remember(remote.url.to_string(), outcome);
+                    remote.every
                 }
-                None => *lock(&self.0.heard) = RemoteState::default(),
-            }
-            let every = remote.map_or(Duration::MAX, |remote| remote.every);
+                None => {
+                    *lock(&self.0.heard) = RemoteState::default();
+                    fetcher = RemoteFetcher::default();
+                    Duration::MAX
+                }
+            };
             let wanted = lock(&self.0.wanted);
             // Only another wish ends it sooner.
             let _ = self
                 .0
                 .changed
-                .wait_timeout_while(wanted, every, |(_, now)| *now == turn);
+                .wait_timeout_while(wanted, pause, |(_, now)| *now == turn);
         }
     }
 
     /// Remembers how it went, and says what is news.
-    fn remember(&self, remote: &Remote, outcome: Result<(), ConfigError>) {
+    fn remember(&self, url: String, outcome: Result<(), ConfigError>) {
         let mut heard = lock(&self.0.heard);
-        if heard.url.as_ref() != Some(&remote.url) {
+        if heard.url.as_ref() != Some(&url) {
             *heard = RemoteState {
-                url: Some(remote.url.clone()),
+                url: Some(url.clone()),
                 ..RemoteState::default()
             };
         }
@@ -107,7 +113,7 @@ impl Asker {
             Ok(()) => {
                 heard.answered_ms = Some(crate::clock::wall_ms());
                 if heard.held.take().is_some() {
-                    tracing::info!(url = remote.url, "the URL of origins answers again");
+                    tracing::info!(url, "fetching origins succeeds again");
                 }
             }
             Err(error) => {
@@ -120,10 +126,10 @@ impl Asker {
                     return;
                 }
                 let said = ConfigErrors(errors.clone());
-                tracing::error!("the URL of origins brings nothing new: {said}");
+                tracing::error!("failed to fetch origins from {said}");
                 let before = heard.held.take();
                 heard.held = Some(HeldFile {
-                    file: PathBuf::from(&remote.url),
+                    file: PathBuf::from(url),
                     errors,
                     since_ms: before.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
                     has_last_good: self.0.file.exists(),

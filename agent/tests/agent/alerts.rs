@@ -1,6 +1,8 @@
 //! Every alert fires where its cause is: agents in all kinds of trouble, and Prometheus with
 //! the rules as they are, but for how long they wait.
 
+mod dashboard;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
@@ -59,23 +61,31 @@ impl Prometheus {
             )
             .unwrap();
         }
+        let named = rules.lines();
+        let named = named.filter_map(|line| line.trim().strip_prefix("- alert: "));
+        Self {
+            alerts: named.map(str::to_owned).collect(),
+            ..Self::run(folder, &config, true)
+        }
+    }
+
+    /// Starts Prometheus in `folder` with `config`.
+    fn run(folder: &Path, config: &str, native_histograms: bool) -> Self {
         fs::write(folder.join("prometheus.yml"), config).unwrap();
         let address = free_addresses(1)[0];
         let process = Command::new("prometheus")
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=data")
-            .arg("--enable-feature=native-histograms")
+            .args(native_histograms.then_some("--enable-feature=native-histograms"))
             .arg(format!("--web.listen-address={address}"))
             .current_dir(folder)
             .stderr(fs::File::create(folder.join("log")).unwrap())
             .spawn()
             .expect("Prometheus is there (Debian's package prometheus)");
-        let named = rules.lines();
-        let named = named.filter_map(|line| line.trim().strip_prefix("- alert: "));
         Self {
             _process: Running(process),
             address,
-            alerts: named.map(str::to_owned).collect(),
+            alerts: BTreeSet::new(),
         }
     }
 

@@ -1,6 +1,11 @@
 //! Events that others are told over the network: all of them, in order, whatever fails
 //! on the way.
 
+mod http_clients;
+#[cfg(feature = "nats")]
+mod jetstream;
+mod seeded;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -1,0 +1,331 @@
+//! `[events.nats]`: the NATS servers, and how the agent authenticates to them.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use async_nats::ServerAddr;
+use percent_encoding::percent_decode_str;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::named_files::{pem_of, secret_of};
+use super::source::{ConfigError, Source};
+
+/// The length of an encoded NKey seed, in characters.
+const SEED_CHARS: usize = 58;
+
+/// NATS servers with a JetStream stream that stores events.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct NatsConfig {
+    pub(crate) servers: Vec<NatsServer>,
+    pub(crate) subject: String,
+    /// A user JWT with its NKey seed.
+    pub(crate) credentials_file: Option<PathBuf>,
+    /// An NKey seed without a JWT.
+    pub(crate) nkey_file: Option<PathBuf>,
+    /// The certificates to trust instead of the system's.
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) identity: Option<NatsIdentity>,
+    /// Whether the TLS handshake precedes the server's `INFO`.
+    pub(crate) tls_first: bool,
+    pub(super) spool_bytes: u64,
+}
+
+/// One entry of `servers`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct NatsServer {
+    /// The URL without its credentials.
+    pub(crate) address: ServerAddr,
+    pub(crate) login: Option<NatsLogin>,
+}
+
+/// The credentials in a server's URL. `Debug` omits them.
+#[derive(Clone, PartialEq)]
+pub(crate) enum NatsLogin {
+    Token(String),
+    Password { user: String, password: String },
+}
+
+/// The files of a TLS client certificate.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct NatsIdentity {
+    cert_file: PathBuf,
+    key_file: PathBuf,
+}
+
+impl fmt::Debug for NatsLogin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NatsLogin")
+    }
+}
+
+impl NatsConfig {
+    /// Returns whether every connection must use TLS.
+    pub(crate) fn requires_tls(&self) -> bool {
+        let is_tls = |server: &NatsServer| matches!(server.address.scheme(), "tls" | "wss");
+        self.ca_file.is_some()
+            || self.identity.is_some()
+            || self.tls_first
+            || self.servers.iter().any(is_tls)
+    }
+
+    /// Reads the seed from `nkey_file`, if that is set.
+    pub(crate) fn read_nkey(&self) -> Result<Option<String>, String> {
+        let Some(file) = &self.nkey_file else {
+            return Ok(None);
+        };
+        let text = secret_of(file).map_err(|error| error.what)?;
+        let is_seed = |line: &&str| line.starts_with("SU") && line.len() == SEED_CHARS;
+        let seed = text.lines().map(str::trim).find(is_seed);
+        let seed = seed.ok_or_else(|| format!("{}: it has no user seed", file.display()))?;
+        Ok(Some(seed.to_owned()))
+    }
+}
+
+impl NatsIdentity {
+    /// Reads the certificate chain and the key, and verifies that they belong together.
+    pub(crate) fn read(&self) -> Result<CertifiedKey, String> {
+        let (cert_file, key_file) = (self.cert_file.display(), self.key_file.display());
+        let chain = pem_of(&self.cert_file).map_err(|error| error.what)?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let chain = chain.ok_or_else(|| format!("{cert_file}: it has no PEM certificate"))?;
+        let key = secret_of(&self.key_file).map_err(|error| error.what)?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
+        let key = key.map_err(|_| format!("{key_file}: it has no unencrypted PEM key"))?;
+        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+            .map_err(|error| format!("{key_file} cannot be used with {cert_file}: {error}"))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawNats {
+    servers: Spanned<Vec<Spanned<String>>>,
+    subject: Spanned<String>,
+    credentials_file: Option<PathBuf>,
+    nkey_file: Option<Spanned<PathBuf>>,
+    ca_file: Option<PathBuf>,
+    cert_file: Option<Spanned<PathBuf>>,
+    key_file: Option<Spanned<PathBuf>>,
+    #[serde(default)]
+    tls_first: bool,
+    pub(super) spool_mb: Option<Spanned<u32>>,
+}
+
+/// Validates the section. Relative paths start at `base`.
+pub(super) fn parse(
+    source: &Source,
+    base: &Path,
+    raw: &RawNats,
+    spool_bytes: u64,
+) -> Result<NatsConfig, ConfigError> {
+    let subject = raw.subject.get_ref();
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if !subject.chars().all(plain) || subject.split('.').any(str::is_empty) {
+        return Err(source.error(
+            raw.subject.span(),
+            format!("{subject:?} is no subject that could be published to"),
+            "write words with dots between them, like \"watchfire.events\"",
+        ));
+    }
+    let config = NatsConfig {
+        servers: parse_servers(source, &raw.servers)?,
+        subject: subject.clone(),
+        credentials_file: raw.credentials_file.as_ref().map(|path| base.join(path)),
+        nkey_file: raw.nkey_file.as_ref().map(|it| base.join(it.get_ref())),
+        ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
+        identity: parse_identity(source, base, raw)?,
+        tls_first: raw.tls_first,
+        spool_bytes,
+    };
+    if let Some(file) = &raw.nkey_file {
+        if raw.credentials_file.is_some() {
+            let what = "events.nats has both nkey_file and credentials_file";
+            let hint = "remove nkey_file: a credentials file contains its own seed";
+            return Err(source.error(file.span(), what, hint));
+        }
+        config.read_nkey().map_err(|cause| {
+            let hint = "name a file of mode 0600 with the seed that `nk -gen user` prints";
+            source.error(file.span(), format!("events.nats.nkey_file: {cause}"), hint)
+        })?;
+    }
+    let is_plain_websocket = |server: &NatsServer| server.address.scheme() == "ws";
+    if config.requires_tls() && config.servers.iter().any(is_plain_websocket) {
+        return Err(source.error(
+            raw.servers.span(),
+            "events.nats.servers has an unencrypted ws:// URL, but the section requires TLS",
+            "use wss://, or remove the TLS keys and the tls:// and wss:// URLs",
+        ));
+    }
+    Ok(config)
+}
+
+fn parse_identity(
+    source: &Source,
+    base: &Path,
+    raw: &RawNats,
+) -> Result<Option<NatsIdentity>, ConfigError> {
+    match (&raw.cert_file, &raw.key_file) {
+        (None, None) => Ok(None),
+        (Some(only), None) | (None, Some(only)) => Err(source.error(
+            only.span(),
+            "events.nats has only one of cert_file and key_file",
+            "set both, or neither",
+        )),
+        (Some(cert), Some(key)) => {
+            let identity = NatsIdentity {
+                cert_file: base.join(cert.get_ref()),
+                key_file: base.join(key.get_ref()),
+            };
+            identity.read().map_err(|cause| {
+                source.error(
+                    cert.span(),
+                    format!("failed to load the client certificate of events.nats: {cause}"),
+                    "name a PEM certificate chain and its PEM key, the key with mode 0600",
+                )
+            })?;
+            Ok(Some(identity))
+        }
+    }
+}
+
+/// Parses the URLs. A URL without credentials uses those of the first URL that has any.
+fn parse_servers(
+    source: &Source,
+    raw: &Spanned<Vec<Spanned<String>>>,
+) -> Result<Vec<NatsServer>, ConfigError> {
+    const HINT: &str = "write a list like [\"nats://192.0.2.1:4222\"], with nats://, tls://, \
+                        ws:// or wss://; percent-encode / ? # and , in credentials";
+    let mut servers = Vec::new();
+    for entry in raw.get_ref() {
+        for text in split_list(entry.get_ref()) {
+            let server = parse_server(text).map_err(|cause| {
+                let number = servers.len() + 1;
+                // The text may contain a secret.
+                let what = format!("URL {number} of events.nats.servers is invalid: {cause}");
+                source.error(entry.span(), what, HINT)
+            })?;
+            servers.push(server);
+        }
+    }
+    if servers.is_empty() {
+        return Err(source.error(raw.span(), "events.nats.servers has no servers", HINT));
+    }
+    let shared = servers.iter().find_map(|server| server.login.clone());
+    for server in servers.iter_mut().filter(|server| server.login.is_none()) {
+        server.login.clone_from(&shared);
+    }
+    Ok(servers)
+}
+
+/// Splits a comma-separated list of URLs. If a comma precedes the only `@` and no scheme
+/// follows it, the comma is part of a password or token and the text is one URL.
+fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let userinfo = rest.rsplit_once('@').map_or("", |(userinfo, _)| userinfo);
+    let is_one = userinfo.contains(',') && !userinfo.contains(['/', '@']);
+    let urls = text.split(move |c| c == ',' && !is_one);
+    urls.map(str::trim).filter(|url| !url.is_empty())
+}
+
+fn parse_server(text: &str) -> Result<NatsServer, &'static str> {
+    let (scheme, rest) = text.split_once("://").unwrap_or(("nats", text));
+    let (userinfo, address) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let url = url::Url::parse(&format!("{scheme}://{address}"));
+    let url = url.map_err(|_| "its host or port cannot be parsed")?;
+    let address = ServerAddr::from_url(url).map_err(|_| "its scheme is unknown")?;
+    if address.host().is_empty() {
+        return Err("it has no host");
+    }
+    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let login = match userinfo.split_once(':') {
+        Some((user, password)) => Some(NatsLogin::Password {
+            user: decode(user),
+            password: decode(password),
+        }),
+        None if userinfo.is_empty() => None,
+        None => Some(NatsLogin::Token(decode(userinfo))),
+    };
+    Ok(NatsServer { address, login })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn read(dir: &Path, servers: &str, more: &str) -> Result<NatsConfig, String> {
+        let text = format!("subject = \"a\"\nservers = {servers}\n{more}\n");
+        let source = Source::from_text(&dir.join("a.toml"), text).unwrap();
+        parse(&source, dir, &source.parse().unwrap(), 1).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn documented_url_forms_are_parsed() {
+        for (servers, expected) in [
+            (r#"["a"]"#, "nats a 4222 -"),
+            (r#"["[::1]:1", "TLS://b"]"#, "nats ::1 1 -; tls b 4222 -"),
+            (r#"["nats://a:1, b:2,"]"#, "nats a 1 -; nats b 2 -"),
+            (r#"["wss://a/nats"]"#, "wss a 443 -"),
+            (r#"["s3cr%2Ft@a"]"#, "nats a 4222 s3cr/t"),
+            (r#"["nats://u:p=q&r+%40@a"]"#, "nats a 4222 u/p=q&r+@"),
+            (r#"["nats://u:p,q@a"]"#, "nats a 4222 u/p,q"),
+            (r#"["nats://u:@a"]"#, "nats a 4222 u/"),
+            (r#"["u:p@a,v:q@b"]"#, "nats a 4222 u/p; nats b 4222 v/q"),
+            (r#"["a,nats://t@b"]"#, "nats a 4222 t; nats b 4222 t"),
+        ] {
+            let config = read(Path::new(""), servers, "").unwrap();
+            let describe = |NatsServer { address, login }: &NatsServer| {
+                let login = match login {
+                    None => "-".to_owned(),
+                    Some(NatsLogin::Token(token)) => token.clone(),
+                    Some(NatsLogin::Password { user, password }) => format!("{user}/{password}"),
+                };
+                let (scheme, host, port) = (address.scheme(), address.host(), address.port());
+                format!("{scheme} {host} {port} {login}")
+            };
+            let found: Vec<_> = config.servers.iter().map(describe).collect();
+            assert_eq!(found.join("; "), expected);
+            assert!(!format!("{config:?}").contains("s3cr"));
+        }
+    }
+
+    #[test]
+    fn errors_have_a_line_and_a_cause_but_no_secret() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, mode) in [("private", 0o600), ("public", 0o644)] {
+            let file = dir.path().join(name);
+            std::fs::write(&file, "s3cret\n").unwrap();
+            std::fs::set_permissions(file, std::fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let (one, both) = (r#"["a"]"#, "nkey_file = 'a'\ncredentials_file = 'b'");
+        for (servers, more, line, cause) in [
+            ("['a',\n'http://s3cret@b']", "", 3, "URL 2 of"),
+            ("['nats://u:s3cret@']", "", 2, "no host"),
+            ("['nats://s3cret@a:99999']", "", 2, "host or port"),
+            ("['ws://s3cret@a', 'tls://b']", "", 2, "requires TLS"),
+            (one, "nkey_file = 'private'", 3, "no user seed"),
+            (one, "nkey_file = 'public'", 3, "others than its owner"),
+            (one, both, 3, "both nkey_file and credentials_file"),
+            (one, "key_file = 'private'", 3, "only one of"),
+            (
+                one,
+                "cert_file = 'public'\nkey_file = 'private'",
+                3,
+                "no PEM",
+            ),
+        ] {
+            let error = read(dir.path(), servers, more).unwrap_err();
+            assert!(error.contains(&format!("a.toml:{line}: ")), "{error}");
+            assert!(
+                error.contains(cause) && !error.contains("s3cret"),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Connects and authenticates to one of the configured NATS servers.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_nats::connection::State;
+use async_nats::jetstream::{self, Context};
+use async_nats::{Client, ConnectError, ConnectErrorKind, ConnectOptions, Event};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, RootCertStore};
+use watchfire_probe::trusted;
+
+use crate::config::{NatsConfig, NatsLogin, NatsServer};
+use crate::limits::DELIVERY_ANSWER;
+
+/// The connection is idle most of the time, and a publish detects a dead server anyway.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// An authenticated connection.
+pub(super) struct NatsSession {
+    client: Client,
+    pub(super) jetstream: Context,
+    server_error: Arc<Mutex<Option<String>>>,
+}
+
+impl NatsSession {
+    /// Tries each server once, starting at a random one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of every server, sorted so that the text is the same each time.
+    pub(super) async fn open(config: &NatsConfig) -> Result<Self, String> {
+        let count = config.servers.len();
+        let first = getrandom::u32().unwrap_or_default() as usize % count;
+        let mut errors = Vec::new();
+        for server in config.servers.iter().cycle().skip(first).take(count) {
+            match Self::open_at(config, server).await {
+                Ok(session) => return Ok(session),
+                Err(error) => {
+                    let (host, port) = (server.address.host(), server.address.port());
+                    errors.push(format!("failed to connect to {host} port {port}: {error}"));
+                }
+            }
+        }
+        errors.sort();
+        Err(errors.join("; "))
+    }
+
+    async fn open_at(config: &NatsConfig, server: &NatsServer) -> Result<Self, String> {
+        let base = options(config).await?;
+        let mut opened = Self::log_in(base, server, server.login.clone()).await;
+        // `name@host` is a token, but it also denotes a user who has no password.
+        if let (Err(error), Some(NatsLogin::Token(user))) = (&opened, &server.login)
+            && error.kind() == ConnectErrorKind::AuthorizationViolation
+        {
+            let (user, password) = (user.clone(), String::new());
+            let login = NatsLogin::Password { user, password };
+            opened = Self::log_in(options(config).await?, server, Some(login)).await;
+        }
+        opened.map_err(|error| error.to_string())
+    }
+
+    async fn log_in(
+        options: ConnectOptions,
+        server: &NatsServer,
+        login: Option<NatsLogin>,
+    ) -> Result<Self, ConnectError> {
+        let options = match login {
+            Some(NatsLogin::Token(token)) => options.token(token),
+            Some(NatsLogin::Password { user, password }) => {
+                options.user_and_password(user, password)
+            }
+            None => options,
+        };
+        let server_error = Arc::new(Mutex::new(None));
+        let last = Arc::clone(&server_error);
+        let options = options.event_callback(move |event| {
+            if let Event::ServerError(error) = event {
+                *last.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
+            }
+            async {}
+        });
+        let client = options.connect(&server.address).await?;
+        let mut jetstream = jetstream::new(client.clone());
+        jetstream.set_timeout(DELIVERY_ANSWER);
+        Ok(Self {
+            client,
+            jetstream,
+            server_error,
+        })
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.client.connection_state() == State::Connected
+    }
+
+    /// Takes the server's last `-ERR`. A publish that lacks a permission only times out,
+    /// and this is the sole record of the cause.
+    pub(super) fn take_server_error(&self) -> Option<String> {
+        let last = self.server_error.lock();
+        last.unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// Builds the options that all servers share. It reads the files again, so that renewed
+/// credentials and certificates apply to the next connection.
+async fn options(config: &NatsConfig) -> Result<ConnectOptions, String> {
+    let mut options = ConnectOptions::new()
+        .name("watchfire")
+        .connection_timeout(DELIVERY_ANSWER)
+        .ping_interval(PING_INTERVAL)
+        // The delivery loop retries. An abandoned client that reconnected later would send
+        // its buffered events after newer ones.
+        .max_reconnects(1);
+    if let Some(file) = &config.credentials_file {
+        let read = options.credentials_file(file).await;
+        options = read.map_err(|error| format!("{}: {error}", file.display()))?;
+    }
+    if let Some(seed) = config.read_nkey()? {
+        options = options.nkey(seed);
+    }
+    if config.requires_tls() {
+        options = options.require_tls(true).tls_client_config(tls(config)?);
+    }
+    if config.tls_first {
+        options = options.tls_first();
+    }
+    Ok(options)
+}
+
+fn tls(config: &NatsConfig) -> Result<ClientConfig, String> {
+    let mut roots = RootCertStore::empty();
+    let trusted = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    roots.add_parsable_certificates(trusted);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots);
+    Ok(match &config.identity {
+        Some(identity) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.read()?)))
+        }
+        None => builder.with_no_client_auth(),
+    })
+}

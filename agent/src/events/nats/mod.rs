@@ -1,0 +1,168 @@
+//! Publishes each event as a message to a JetStream stream, which acknowledges it once it
+//! is stored. The event's id is the `Nats-Msg-Id`, so the stream drops duplicates within its
+//! duplicate window. A duplicate that restores an origin's order gets a derived id.
+
+mod connect;
+mod positions;
+
+use std::collections::HashSet;
+use std::error::Error as _;
+use std::path::Path;
+
+use async_nats::jetstream::context::{PublishAckFuture, PublishError, PublishErrorKind};
+use async_nats::jetstream::message::PublishMessage;
+use async_nats::jetstream::{self, Context, ErrorCode};
+
+use self::connect::NatsSession;
+use self::positions::{Sequences, StreamPositions};
+use super::carrier::{Carrier, DeliveryFailure, EventKey, Rejection, mark_again};
+use crate::config::NatsConfig;
+
+pub(super) struct Nats {
+    config: NatsConfig,
+    /// Dropped after a failure, because it could still send buffered events after newer ones.
+    session: Option<NatsSession>,
+    positions: StreamPositions,
+}
+
+/// A message whose acknowledgement is outstanding.
+struct InFlight<'a> {
+    key: EventKey,
+    event: &'a str,
+    ack: Result<PublishAckFuture, PublishError>,
+}
+
+/// The results of a batch so far.
+#[derive(Default)]
+struct Progress {
+    stored: Sequences,
+    rejected: Vec<Rejection>,
+}
+
+impl Nats {
+    /// Creates the carrier, which stores its state in the spool's `folder`.
+    pub(super) fn new(config: NatsConfig, folder: &Path) -> Self {
+        Self {
+            config,
+            session: None,
+            positions: StreamPositions::open(folder),
+        }
+    }
+
+    async fn publish(&mut self, stream: &Context, events: &[String]) -> Result<Progress, String> {
+        let mut progress = Progress::default();
+        let mut in_flight = Vec::new();
+        let mut origins = HashSet::new();
+        for event in events {
+            let key: EventKey = serde_json::from_str(event).map_err(|error| error.to_string())?;
+            // Of two messages in flight, the second may be stored although the first is not.
+            if origins.contains(&key.origin) {
+                self.settle(stream, &mut in_flight, &mut progress).await?;
+                origins.clear();
+            }
+            origins.insert(key.origin.clone());
+            let ack = match self.send(stream, &key.id, event.clone()).await {
+                Err(error) if !is_too_large(&error) => return Err(self.describe(&error)),
+                sent => sent,
+            };
+            in_flight.push(InFlight { key, event, ack });
+        }
+        self.settle(stream, &mut in_flight, &mut progress).await?;
+        Ok(progress)
+    }
+
+    /// Waits for the acknowledgements of `in_flight` and adds their results to `progress`.
+    async fn settle(
+        &mut self,
+        stream: &Context,
+        in_flight: &mut Vec<InFlight<'_>>,
+        progress: &mut Progress,
+    ) -> Result<(), String> {
+        for message in in_flight.drain(..) {
+            let event = message.event;
+            match self.confirm(stream, message, &mut progress.stored).await {
+                Ok(()) => {}
+                Err(error) if is_too_large(&error) => progress.rejected.push(Rejection {
+                    event: event.to_owned(),
+                    reason: error.to_string(),
+                }),
+                Err(error) => return Err(self.describe(&error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Ensures that `message` is stored after this agent's previous event of its origin.
+    async fn confirm(
+        &mut self,
+        stream: &Context,
+        message: InFlight<'_>,
+        stored: &mut Sequences,
+    ) -> Result<(), PublishError> {
+        let InFlight { key, event, ack } = message;
+        let mut ack = ack?.await?;
+        let previous = stored.get(&key.origin).copied();
+        let previous = previous.unwrap_or_else(|| self.positions.of(&key.origin));
+        if ack.duplicate && ack.sequence < previous {
+            let mut event = event.to_owned();
+            mark_again(&mut event);
+            // The id is deterministic, so the stream de-duplicates a retry of this message.
+            let id = format!("{}-after-{previous}", key.id);
+            ack = self.send(stream, &id, event).await?.await?;
+        }
+        if !ack.duplicate {
+            self.positions.note_stored(ack.sequence);
+        }
+        stored.insert(key.origin, ack.sequence);
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        stream: &Context,
+        id: &str,
+        event: String,
+    ) -> Result<PublishAckFuture, PublishError> {
+        let message = PublishMessage::build().payload(event.into()).message_id(id);
+        let subject = self.config.subject.clone();
+        stream.send_publish(subject, message).await
+    }
+
+    fn describe(&self, error: &PublishError) -> String {
+        let subject = &self.config.subject;
+        match error.kind() {
+            PublishErrorKind::StreamNotFound => format!(
+                "no stream stores the subject {subject}; create one with `nats stream add \
+                 --subjects {subject}`"
+            ),
+            _ => error.to_string(),
+        }
+    }
+}
+
+/// Returns whether a message exceeds the server's `max_payload` or the stream's
+/// `max_msg_size`.
+fn is_too_large(error: &PublishError) -> bool {
+    let refusal = error.source();
+    let refusal = refusal.and_then(|source| source.downcast_ref::<jetstream::Error>());
+    error.kind() == PublishErrorKind::MaxPayloadExceeded
+        || refusal.is_some_and(|it| it.error_code() == ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
+}
+
+impl Carrier for Nats {
+    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
+        let session = match self.session.take().filter(NatsSession::is_connected) {
+            Some(session) => session,
+            None => NatsSession::open(&self.config).await?,
+        };
+        let published = self.publish(&session.jetstream, events).await;
+        let server_error = session.take_server_error();
+        let progress = published.map_err(|error| match server_error {
+            Some(cause) => format!("{error}; the server reported {cause}"),
+            None => error,
+        })?;
+        self.positions.commit(progress.stored);
+        self.session = Some(session);
+        Ok(progress.rejected)
+    }
+}

@@ -1,0 +1,191 @@
+//! The HTTP client for requests that the agent sends on its own behalf: to the webhook and
+//! to `[origins.remote]`. Probes do not use it. `docs/clients.md` specifies its behaviour.
+//!
+//! Redirects are followed here and not by ureq, which would send custom headers to any
+//! host and drop `Authorization` even within one host.
+
+mod proxy;
+mod retry_after;
+mod url;
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, Body};
+
+pub(crate) use self::retry_after::retry_after;
+pub(crate) use self::url::HttpUrl;
+
+/// The most redirects that one request follows. The next one fails the request.
+const REDIRECTS: usize = 3;
+
+/// A blocking request: a POST if it has a body, otherwise a GET.
+pub(crate) struct HttpRequest<'a> {
+    pub(crate) url: &'a HttpUrl,
+    /// The operator's headers. Only the server of `url` receives them. They replace
+    /// `headers` of the same name and the URL's credentials.
+    pub(crate) secret_headers: &'a HeaderMap,
+    /// Headers that every target of a redirect receives.
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Option<&'a [u8]>,
+    /// The trusted certificates, in DER.
+    pub(crate) roots: Vec<&'a [u8]>,
+    /// The time limit for the whole exchange, including redirects and the response body.
+    pub(crate) timeout: Duration,
+}
+
+/// Why a request has no final response. No message contains credentials, a path or a query.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HttpError {
+    #[error("the request to {route} failed: {cause}")]
+    Transport { route: String, cause: ureq::Error },
+    #[error("the redirect ({status}) was not followed: {cause}")]
+    Redirect { status: StatusCode, cause: String },
+}
+
+impl HttpError {
+    /// Returns whether the request timed out or the server closed the connection early.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        let Self::Transport { cause, .. } = self else {
+            return false;
+        };
+        match cause {
+            ureq::Error::Timeout(_) => true,
+            ureq::Error::Io(error) => matches!(
+                error.kind(),
+                ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
+            ),
+            _ => false,
+        }
+    }
+}
+
+impl HttpRequest<'_> {
+    /// Sends the request, follows redirects and returns the final response of any status.
+    pub(crate) fn send(&self) -> Result<Response<Body>, HttpError> {
+        let deadline = Instant::now() + self.timeout;
+        let tls = self.tls_config();
+        let mut secrets = self.secret_headers.clone();
+        let mut url = self.url.clone();
+        let mut redirects = 0;
+        loop {
+            if let Some(basic) = url.authorization() {
+                let entry = secrets.entry(header::AUTHORIZATION);
+                entry.or_insert_with(|| basic.clone());
+            }
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let response = self.send_once(&url, &secrets, &tls, timeout)?;
+            let status = response.status();
+            if !matches!(status.as_u16(), 301..=303 | 307 | 308) {
+                return Ok(response);
+            }
+            let target = self.redirect_target(&url, &response, redirects);
+            let target = target.map_err(|cause| HttpError::Redirect { status, cause })?;
+            // They stay removed, so that another server cannot direct an authenticated request.
+            if !url.shares_secrets_with(&target) {
+                secrets.clear();
+            }
+            url = target;
+            redirects += 1;
+        }
+    }
+
+    /// Returns the URL that `response` redirects to, or the reason not to follow it.
+    fn redirect_target(
+        &self,
+        url: &HttpUrl,
+        response: &Response<Body>,
+        followed: usize,
+    ) -> Result<HttpUrl, String> {
+        if followed == REDIRECTS {
+            return Err(format!("the limit is {REDIRECTS} redirects"));
+        }
+        let location = response.headers().get(header::LOCATION);
+        let location = location.and_then(|value| str::from_utf8(value.as_bytes()).ok());
+        let target = location.and_then(|location| url.join(location));
+        let target = target.ok_or("its Location is missing or is not an HTTP URL")?;
+        if self.body.is_some() {
+            let server = target.server();
+            // The success of a GET, such as a login page, would acknowledge a lost body.
+            if !matches!(response.status().as_u16(), 307 | 308) {
+                return Err(format!("it would turn the POST into a GET to {server}"));
+            }
+            if url.is_tls() && !target.is_tls() {
+                return Err(format!("it would send the body unencrypted to {server}"));
+            }
+        }
+        Ok(target)
+    }
+
+    fn send_once(
+        &self,
+        url: &HttpUrl,
+        secrets: &HeaderMap,
+        tls: &TlsConfig,
+        timeout: Duration,
+    ) -> Result<Response<Body>, HttpError> {
+        let proxy = proxy::select(url, |name| std::env::var(name).ok());
+        let mut route = url.server();
+        if let Some(proxy) = &proxy {
+            route += &format!(" through the proxy {}:{}", proxy.host(), proxy.port());
+        }
+        let agent = Agent::config_builder()
+            .timeout_global(Some(timeout))
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .user_agent(concat!("watchfire/", env!("CARGO_PKG_VERSION")))
+            .proxy(proxy)
+            .tls_config(tls.clone())
+            .build()
+            .new_agent();
+        let mut request = Request::new(());
+        *request.uri_mut() = url.uri().clone();
+        let headers = request.headers_mut();
+        headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        headers.extend(self.headers.clone());
+        headers.extend(secrets.clone());
+        let response = match self.body {
+            Some(body) => {
+                *request.method_mut() = Method::POST;
+                agent.run(request.map(|()| body))
+            }
+            None => agent.run(request),
+        };
+        response.map_err(|cause| HttpError::Transport { route, cause })
+    }
+
+    fn tls_config(&self) -> TlsConfig {
+        let roots = self.roots.iter();
+        let roots = roots.map(|der| Certificate::from_der(der).to_owned());
+        let provider = rustls::crypto::ring::default_provider();
+        TlsConfig::builder()
+            .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
+            .unversioned_rustls_crypto_provider(Arc::new(provider))
+            .build()
+    }
+}
+
+/// Converts the lines of a headers file into sensitive headers.
+///
+/// # Errors
+///
+/// Returns a message that identifies the first invalid header by its position, because
+/// the text before a misplaced colon may be a secret.
+pub(crate) fn secret_headers(lines: Vec<(String, String)>) -> Result<HeaderMap, String> {
+    let mut headers = HeaderMap::new();
+    for (index, (name, value)) in lines.into_iter().enumerate() {
+        let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>())
+        else {
+            let number = index + 1;
+            return Err(format!(
+                "header {number} of headers_file has an invalid name or value"
+            ));
+        };
+        value.set_sensitive(true);
+        headers.append(name, value);
+    }
+    Ok(headers)
+}
