@@ -138,12 +138,25 @@ fn the_brake_tells_the_uplink_from_origins_with_long_timeouts() {
 
 #[test]
 fn probes_still_in_flight_do_not_hide_a_dead_uplink() {
+    for uplink in [Uplink::Dead, Uplink::HalfOfPop] {
+        let options = Options {
+            nodes: 8,
+            checks: 240,
+            uplink: Some(uplink),
+            timeout_us: Some(10_000_000),
+            mixed_timeouts: true,
+            ..small()
+        };
+        expect_peace(options, 1);
+    }
+}
+
+#[test]
+fn the_brake_waits_for_references_that_no_peer_can_confirm() {
     let options = Options {
         nodes: 8,
         checks: 240,
-        uplink: Some(Uplink::Dead),
-        timeout_us: Some(10_000_000),
-        mixed_timeouts: true,
+        uplink: Some(Uplink::Half),
         ..small()
     };
     expect_peace(options, 1);

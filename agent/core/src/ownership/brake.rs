@@ -190,6 +190,7 @@ impl Brake {
             braked: survey.braked(family),
             references: survey.references(None),
             reference_wait: survey.reference_wait(),
+            unconfirmed_wait: survey.unconfirmed_wait(),
             held_for,
         };
         let alone = BrakeFacts {
@@ -229,7 +230,7 @@ impl Brake {
         let known = known.filter(|(at, _)| now.since(*at) < config.survey_lasts);
         let (_, nothing) = *self
             .nothing
-            .insert(known.unwrap_or_else(|| (now, sees_nothing(checks, config))));
+            .insert(known.unwrap_or_else(|| (now, sees_nothing(checks, now, config))));
         nothing[family] || (now < self.unproven_until[family] && !any_answers(checks, family))
     }
 

@@ -69,6 +69,12 @@ impl DoubtWindows {
     }
 }
 
+/// Returns the longest time from the first request for a second opinion until a node decides
+/// alone, if its peers are reachable but have no opinion.
+pub(super) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> Duration {
+    DoubtWindows::new(timeout, config).unanswered + 2 * config.round_deadline(timeout)
+}
+
 /// What a second opinion means for a Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Confirmation {

@@ -7,7 +7,7 @@ use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
 use crate::world::places::network;
 
-/// How long it lasts.
+/// How long it lasts at least.
 const LASTS_US: u64 = 40 * SECOND_US;
 
 /// What really died is Down everywhere so long after its third failure and a
@@ -17,6 +17,7 @@ const DOWN_WITHIN_US: u64 = 8 * SECOND_US;
 /// A run: calm, the fault, calm.
 pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut Plan) {
     let mut at_us = from_us;
+    let lasts_us = LASTS_US.max(down_within_us(options) + SECOND_US);
     if uplink.is_calm() {
         at_us += 10 * SECOND_US;
         plan.push((at_us, Action::Phase(Phase::Quiet)));
@@ -45,7 +46,7 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         }
         for (at_us, health) in [
             (died_us, OriginHealth::Hanging),
-            (at_us + LASTS_US, OriginHealth::Good),
+            (at_us + lasts_us, OriginHealth::Good),
         ] {
             let (checks, why) = (checks.clone(), None);
             let origins = Action::Origins {
@@ -57,9 +58,9 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         }
     }
     if uplink == Uplink::Restart {
-        plan.push((at_us + LASTS_US / 4, Action::RestartAll));
+        plan.push((at_us + lasts_us / 4, Action::RestartAll));
     }
-    at_us += LASTS_US;
+    at_us += lasts_us;
     plan.push((at_us - 1, Action::JudgeDowns));
     plan.push((at_us, Action::Uplink(None)));
     at_us += 10 * SECOND_US;

@@ -43,6 +43,8 @@ pub(crate) struct BrakeFacts {
     pub(crate) references: References,
     /// By then references that died with the uplink would be Down.
     pub(crate) reference_wait: Duration,
+    /// How much longer that takes if no peer can confirm it.
+    pub(crate) unconfirmed_wait: Duration,
     /// For how long this node has been braked.
     pub(crate) held_for: Option<Duration>,
 }
@@ -132,7 +134,10 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
     let far_apart =
         |failure_share: &FailureShare| failure_share.networks.count_ones() >= config.networks;
     let alone = far_apart(own) && checks(own) >= config.alone && fails(own, config.share_of_few);
-    let waited = evidence.held_for >= Some(evidence.reference_wait);
+    // Members that see nothing give no second opinion, so a dead reference still shows as Up.
+    let is_dark = fails(&pooled, config.share_of_few);
+    let wait = evidence.reference_wait + evidence.unconfirmed_wait * u32::from(is_dark);
+    let waited = evidence.held_for >= Some(wait);
     if evidence.references == References::Living && waited {
         return Ruling::Free(Freed::References);
     }

@@ -10,8 +10,9 @@ use watchfire_wire::{Reason, Time, Verdict};
 use super::rules::{Families, References, family_of};
 use crate::ownership::check::{Check, Measured};
 use crate::ownership::checks::Checks;
-use crate::ownership::config::BrakeConfig;
+use crate::ownership::config::{BrakeConfig, OwnershipConfig};
 use crate::ownership::context::Ctx;
+use crate::ownership::doubt::unconfirmed_wait;
 use crate::ownership::path::PathState;
 use crate::ownership::roster::Roster;
 use crate::ownership::standing::reading;
@@ -26,6 +27,7 @@ const REACHING_PROBES: u64 = 3;
 pub(crate) struct Survey<'a> {
     pub(super) now: Time,
     pub(super) config: &'a BrakeConfig,
+    ownership: &'a OwnershipConfig,
     checks: &'a Checks,
     roster: &'a Roster,
     store: &'a Store,
@@ -66,6 +68,47 @@ struct Failures {
     /// By how much the slowest of them extends the window.
     extension: Duration,
     of_family: Families<u32>,
+}
+
+/// The checks that fail by timing out. A check with a longer timeout shows the same fault later;
+/// until then its probe is in flight, and must not count as a pass.
+#[derive(Clone, Copy, Debug)]
+struct ExpiredProbes {
+    /// The mean of their timeouts.
+    timeout: Duration,
+    /// When the first of their probes started.
+    since: Time,
+}
+
+impl ExpiredProbes {
+    /// Returns `None` unless most failing checks time out.
+    fn of(checks: &Checks) -> Option<Self> {
+        let (mut failing, mut expired) = (0, 0);
+        let (mut sum, mut since) = (Duration::ZERO, Time::NEVER);
+        for Seen { check, path } in checks.own().filter_map(counts) {
+            failing += u32::from(path.failing);
+            if path.failing && path.took >= check.meta.timeout {
+                expired += 1;
+                sum += check.meta.timeout;
+                since = since.min(path.failed_at.unwrap_or(Time::NEVER));
+            }
+        }
+        (2 * expired > failing).then(|| Self {
+            timeout: sum / expired,
+            since,
+        })
+    }
+
+    /// Returns how much later than these a check would show the same fault.
+    fn lag(self, seen: &Seen<'_>) -> Duration {
+        seen.check.meta.timeout.saturating_sub(self.timeout) * u32::from(!seen.path.failing)
+    }
+
+    /// Returns `true` if a check cannot have shown the same fault by `now`.
+    fn is_pending(self, seen: &Seen<'_>, now: Time) -> bool {
+        let meta = &seen.check.meta;
+        !self.lag(seen).is_zero() && now.since(self.since) < meta.interval + meta.timeout
+    }
 }
 
 /// What was probed in one network, and failed: thousandths of a check.
@@ -110,6 +153,7 @@ impl<'a> Survey<'a> {
         Self {
             now: ctx.now,
             config: &ctx.config.brake,
+            ownership: ctx.config,
             checks,
             roster,
             store: ctx.store,
@@ -195,32 +239,13 @@ impl<'a> Survey<'a> {
         failures
     }
 
-    /// Returns the mean timeout of the failing checks, if most of them fail by timing out.
-    fn expired_timeout(&self) -> Option<Duration> {
-        let (mut failing, mut expired, mut sum) = (0, 0, Duration::ZERO);
-        for seen in self.checks.own().filter_map(counts) {
-            failing += u32::from(seen.path.failing);
-            if seen.path.failing && seen.path.took >= seen.check.meta.timeout {
-                expired += 1;
-                sum += seen.check.meta.timeout;
-            }
-        }
-        (2 * expired > failing).then(|| sum / expired)
-    }
-
     fn networks(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
-        let expired = self.expired_timeout();
+        let expired = ExpiredProbes::of(self.checks);
         let mut networks: BTreeMap<u64, Network> = BTreeMap::new();
         for seen in self.checks.own().filter_map(counts) {
             let network = networks.entry(seen.check.meta.network).or_default();
-            // While probes time out, a check with a longer timeout shows the same fault later.
-            // Until then its probe is in flight, and must not count as a pass.
-            let meta = &seen.check.meta;
-            let pending = (expired.filter(|_| !seen.path.failing))
-                .map_or(Duration::ZERO, |expired| {
-                    meta.timeout.saturating_sub(expired)
-                });
-            let part = part_of(window.saturating_sub(pending), meta.interval);
+            let lag = expired.map_or(Duration::ZERO, |it| it.lag(&seen));
+            let part = part_of(window.saturating_sub(lag), seen.check.meta.interval);
             network.checks += 1;
             network.probed += part;
             if matches!(span, SurveyWindow::Held(_)) {
@@ -253,6 +278,12 @@ impl<'a> Survey<'a> {
         let fails =
             metas.map(|meta| 4 * timeout_period(meta.interval, meta.timeout) + meta.timeout);
         fails.max().unwrap_or_default() + self.config.reference_spread
+    }
+
+    /// Returns how much longer a reference takes to turn Down if no peer can confirm it.
+    pub(super) fn unconfirmed_wait(&self) -> Duration {
+        let timeouts = self.checks.references().map(|check| check.meta.timeout);
+        unconfirmed_wait(timeouts.max().unwrap_or_default(), self.ownership)
     }
 
     /// What they say, all or those of a family.
@@ -312,11 +343,13 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
 
 /// Of each family of addresses: nearly nothing that this node probes answers, in several
 /// networks. What it sees fail then says nothing of an origin.
-pub(crate) fn sees_nothing(checks: &Checks, config: &BrakeConfig) -> Families<bool> {
+pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> Families<bool> {
+    let expired = ExpiredProbes::of(checks);
     let mut all = [0_u64; 2];
     let mut dark: Families<Vec<u64>> = Families::default();
     for seen in checks.own().filter_map(counts) {
-        all[seen.family()] += 1;
+        let is_pending = expired.is_some_and(|it| it.is_pending(&seen, now));
+        all[seen.family()] += u64::from(!is_pending);
         if seen.path.failing {
             dark[seen.family()].push(seen.check.meta.network);
         }

@@ -134,6 +134,7 @@ fn each_row_of_the_rules() {
             braked,
             references,
             reference_wait: Duration::from_secs(10),
+            unconfirmed_wait: Duration::from_secs(10),
             held_for: Option::None,
         };
         assert_eq!(rule(&evidence, &config), free, "{what}, free");
