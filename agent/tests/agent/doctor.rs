@@ -1,5 +1,8 @@
 //! `doctor` finds what is wrong here and in the POP, and says what to do.
 
+mod conntrack;
+mod unit;
+
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
