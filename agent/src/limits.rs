@@ -6,18 +6,18 @@ use std::time::Duration;
 /// limit the control thread waits; nothing is lost.
 pub(crate) const COMMANDS: usize = 64;
 
-/// Changes of names that wait for the control thread. At the limit nothing more is
-/// asked until it takes them.
-pub(crate) const NEWS: usize = 256;
+/// Batches of name demand that wait for the control thread. At the limit, the gossip thread
+/// coalesces further changes.
+pub(crate) const DEMAND_BATCHES: usize = 16;
 
-/// Changes of names that the control thread takes at once.
-pub(crate) const NEWS_AT_ONCE: usize = 256;
+/// Changed names that the control thread applies at once. The rest follows in its next turn.
+pub(crate) const NAME_CHANGES_PER_TURN: usize = 1_024;
+
+/// How long `why` waits for a name that this agent resolves on demand.
+pub(crate) const WHY_RESOLVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that one origin may have. More are refused.
 pub(crate) const CHECKS_PER_ORIGIN: usize = 16;
-
-/// Hosts of a service that are asked for, one after the other. The rest is left out.
-pub(crate) const SERVICE_HOSTS: usize = 16;
 
 /// Name servers that a configuration may name. More are refused.
 pub(crate) const NAMESERVERS: usize = 8;

@@ -24,7 +24,7 @@ use crate::limits::{LOG_LINES, LOG_VALUE_BYTES};
 /// What is logged unless RUST_LOG says otherwise. The resolver has a line for each
 /// datagram that is no answer to it, and whoever forges them chooses how many; what
 /// befalls a connection to NATS is said where events are delivered.
-const FILTER: &str = "info,hickory_net=error,async_nats=off";
+const FILTER: &str = "info,async_nats=off";
 
 /// Applied on top of RUST_LOG, because these targets log the credentials that they send.
 const SECRET_TARGETS: [&str; 3] = ["ureq=off", "ureq_proto=off", "async_nats::connection=off"];

@@ -207,6 +207,7 @@ fn ownership_ms() -> (f64, f64, f64) {
         network: 0,
         reference: false,
         able: true,
+        unresolved: false,
     };
     let all: Vec<_> = (0..CHECKS).map(|at| (check(at), meta)).collect();
     let mut ctx = Ctx {

@@ -106,6 +106,21 @@ pub struct CheckMeta {
     /// This node can probe it. Otherwise it only shows what others find: to the
     /// POP it is one that does not configure the check.
     pub able: bool,
+    /// This node has not resolved the check's name. It keeps its rank, and emits
+    /// [`Output::Resolve`] where it would start probing.
+    pub unresolved: bool,
+}
+
+/// How likely it is that this node has to probe a check soon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Proximity {
+    /// It is among the first three ranks.
+    Ranked,
+    /// It ranks lower, but the better ranks cannot probe the check.
+    Fallback,
+    /// Enough better ranks can probe the check.
+    Distant,
 }
 
 /// A verdict from before a start or another definition.
@@ -211,6 +226,11 @@ pub enum Output {
         inherit: Option<Inherit>,
         /// When to probe first.
         first: First,
+    },
+    /// Resolve this check's name. Probing starts once [`CheckMeta::unresolved`] is cleared.
+    Resolve {
+        /// The check.
+        check: CheckId,
     },
     /// Stop probing it.
     Stop {

@@ -1,20 +1,25 @@
 //! What is known of the names that checks have, and what it makes of those checks: an
 //! address that may be probed, or why this agent takes no part.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::change::{OriginChange, Origins, Refusal};
+use crate::demand::NameDemand;
 use crate::resolve::{NameChange, Remembered, Resolution, Wanted};
 
 /// Names that one agent resolves. Checks of names beyond them are not probed by it, and
 /// say so.
-pub const NAMES: usize = 10_000;
+pub const NAMES: usize = 128_000;
 
 /// Names that a word for people shows. Of the rest the number is said.
 pub const NAMES_SHOWN: usize = 10;
@@ -38,7 +43,9 @@ pub struct Book {
     left_out: BTreeSet<HostName>,
     /// Those whose last question failed.
     failing: BTreeSet<HostName>,
-    remembered: Remembered,
+    remembered: BTreeMap<HostName, Resolution>,
+    /// The last demand that the host reported for each check.
+    demands: HashMap<CheckId, NameDemand>,
     /// When it was last said of a name that it has moved.
     moves_said: BTreeMap<HostName, Time>,
 }
@@ -47,6 +54,14 @@ impl Book {
     /// What an earlier life knew counts until there is an answer.
     #[must_use]
     pub fn remembering(remembered: Remembered) -> Self {
+        let resolution = |(name, addresses)| (name, Resolution::remembered(Some(addresses)));
+        Self::restoring(remembered.into_iter().map(resolution).collect())
+    }
+
+    /// Creates a book that uses the resolutions of a previous run until there are answers. A
+    /// trusted name without an entry takes that of the untrusted name, but not the reverse.
+    #[must_use]
+    pub fn restoring(remembered: BTreeMap<HostName, Resolution>) -> Self {
         Self {
             remembered,
             ..Self::default()
@@ -67,10 +82,12 @@ impl Book {
         self.known.retain(|name, _| wanted.contains_key(name));
         self.failing.retain(|name| wanted.contains_key(name));
         self.moves_said.retain(|name, _| wanted.contains_key(name));
-        for (name, addresses) in core::mem::take(&mut self.remembered) {
-            if wanted.contains_key(&name) {
-                let known = Resolution::remembered(Some(addresses));
-                self.known.entry(name).or_insert(known);
+        self.demands.retain(|id, _| origins.checks.contains_key(id));
+        let remembered = core::mem::take(&mut self.remembered);
+        for name in wanted.keys().take_while(|_| !remembered.is_empty()) {
+            let untrusted = || remembered.get(&name.with_trust(false));
+            if let Some(known) = remembered.get(name).or_else(untrusted) {
+                self.known.entry(name.clone()).or_insert(known.clone());
             }
         }
         let ids: Vec<_> = self.checks.values().flatten().copied().collect();
@@ -78,6 +95,30 @@ impl Book {
             self.settle(id, origins, judge);
         }
         wanted
+    }
+
+    /// Records the demand of checks, and returns the resulting demand for their names.
+    pub fn set_demand(
+        &mut self,
+        changes: &[(CheckId, NameDemand)],
+        origins: &Origins,
+    ) -> Vec<(HostName, NameDemand)> {
+        let mut names = BTreeSet::new();
+        for (id, demand) in changes {
+            if let Some(name) = origins.checks.get(id).and_then(|spec| spec.name.as_ref()) {
+                self.demands.insert(*id, *demand);
+                names.insert(name);
+            }
+        }
+        let demand = |name: &HostName| Some((name.clone(), self.demand_for(name)?));
+        names.into_iter().filter_map(demand).collect()
+    }
+
+    /// Returns the highest demand among the checks of `name`, or `None` if none was reported.
+    #[must_use]
+    pub fn demand_for(&self, name: &HostName) -> Option<NameDemand> {
+        let checks = self.checks.get(name)?.iter();
+        checks.filter_map(|id| self.demands.get(id).copied()).max()
     }
 
     /// The names that are resolved, and those beyond the limit. Where there are more than
@@ -134,7 +175,7 @@ impl Book {
                     "{name} cannot be resolved ({why}); names that fail keep the addresses that \
                      they had, and `status` counts them"
                 )),
-                None if self.failing.remove(&name) && failed == 1 => {
+                None if self.failing.remove(&name) && failed == 1 && !known.is_idle => {
                     lines.push("all names can be resolved again".to_owned());
                 }
                 _ => {}
@@ -144,7 +185,8 @@ impl Book {
             let before = before.unwrap_or_default();
             let said = self.moves_said.get(&name);
             let quiet = said.is_some_and(|said| known.since.since(*said) < MOVES_SAID_AGAIN);
-            if known.addresses != before.addresses && !before.addresses.is_empty() && !quiet {
+            let was_complete = !before.addresses.is_empty() && !before.is_pending;
+            if known.addresses != before.addresses && was_complete && !quiet {
                 self.moves_said.insert(name.clone(), known.since);
                 lines.push(format!(
                     "{name} was at {} and is at {} now{}",
@@ -214,7 +256,12 @@ impl Book {
         for &id in ids {
             let was = Arc::clone(&origins.checks[&id]);
             let refused = origins.refused.get(&id).cloned();
+            let alternates = origins.alternates.get(&id).cloned();
             self.settle(id, origins, judge);
+            if origins.alternates.get(&id) != alternates.as_ref() {
+                let alternates = origins.alternates.get(&id).cloned();
+                change.alternates.push((id, alternates.unwrap_or_default()));
+            }
             let spec = &origins.checks[&id];
             if spec.has_moved(&was) {
                 change.retargeted.push((id, Arc::clone(spec)));
@@ -223,24 +270,18 @@ impl Book {
             if now == refused.as_ref() {
                 continue;
             }
-            // Asked of all names, and so of few checks.
-            let named = || {
-                let names = origins
-                    .names
-                    .iter()
-                    .filter(|(_, checks)| checks.ids().contains(&id));
-                let named = names.map(|(name, _)| &**name).take(NAMES_SHOWN);
-                named.collect::<Vec<_>>().join(", ")
-            };
-            match (now, refused) {
-                (Some(refusal), _) => {
-                    lines.push(format!("{}: not probed: {}", named(), refusal.because));
+            match now {
+                Some(refusal) => {
+                    lines.push(format!(
+                        "{}: not probed: {}",
+                        spec.authority(),
+                        refusal.because
+                    ));
                     change.refused.push((id, refusal.clone()));
                 }
-                (None, refused) => {
-                    // Its first address is no news to people.
-                    if refused.is_some_and(|it| it.reason != Unmeasured::NotYet) {
-                        lines.push(format!("{}: probed from now on", named()));
+                None => {
+                    if spec.has_address() {
+                        lines.push(format!("{}: probed from now on", spec.authority()));
                     }
                     change.accepted.push(id);
                 }
@@ -264,12 +305,25 @@ impl Book {
                 .into(),
             })
         } else {
-            addresses_of(spec, self.known.get(name), judge)
+            // A check with neither an address nor a refusal waits for its name, and keeps its rank.
+            match self.known.get(name).filter(|known| !known.is_idle) {
+                Some(known) => match select_addresses(spec, known, judge) {
+                    Err(_) if known.is_pending => Ok(AddressSelection::default()),
+                    selection => selection,
+                },
+                None => Ok(AddressSelection::default()),
+            }
         };
-        let (addresses, refusal) = match found {
-            Ok(addresses) => (addresses, None),
-            Err(refusal) => (Vec::new(), Some(refusal)),
+        let (selection, refusal) = match found {
+            Ok(selection) => (selection, None),
+            Err(refusal) => (AddressSelection::default(), Some(refusal)),
         };
+        let addresses = selection.active;
+        if selection.alternates.is_empty() {
+            origins.alternates.remove(&id);
+        } else {
+            origins.alternates.insert(id, selection.alternates.into());
+        }
         let moved = spec.at_all(&addresses).build();
         let moved = moved.expect("it was built for each of them, and a name needs none");
         if moved.has_moved(spec) {
@@ -285,6 +339,11 @@ impl Book {
     #[must_use]
     pub fn known(&self, name: &HostName) -> Resolution {
         self.known.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Returns every name that has a resolution.
+    pub fn resolutions(&self) -> impl Iterator<Item = (&HostName, &Resolution)> {
+        self.known.iter()
     }
 
     /// The addresses of all names that have some.
@@ -305,39 +364,50 @@ impl Book {
     }
 }
 
-/// The addresses at which a check is probed, the lowest first: those that may be, and of
-/// them the first alone, or as many as [`PROBED_ADDRESSES`]. All servers with the same
-/// answer and the same policy take the same ones.
+/// The addresses of a name that a check may probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressSelection {
+    /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
+    pub active: Vec<SocketAddr>,
+    /// The addresses that are tried if those fail, each with its port.
+    pub alternates: Vec<SocketAddr>,
+}
+
+/// Returns the addresses that are probed regularly; see [`select_addresses`].
 ///
 /// # Errors
 ///
-/// Why there is none.
+/// Returns why there are none.
 pub fn addresses_of(
     spec: &CheckSpec,
     known: Option<&Resolution>,
     judge: Judge<'_>,
 ) -> Result<Vec<SocketAddr>, Refusal> {
-    let most = match spec.addresses.several() {
-        Some(_) => PROBED_ADDRESSES,
-        None => 1,
-    };
-    let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
-    let refusal = |reason, because: String| Refusal {
-        reason,
-        because: because.into(),
-    };
     let Some(known) = known else {
+        let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
         let because = format!("the address of {name} is not known yet");
         return Err(refusal(Unmeasured::NotYet, because));
     };
-    let mut first = None;
-    let mut addresses = Vec::new();
-    for &address in &*known.addresses {
-        if addresses.len() == most {
-            break;
-        }
-        let no = match spec.at(address).build() {
-            // Nothing of 0.0.0.0 is valid, though a name's check without an address is.
+    Ok(select_addresses(spec, known, judge)?.active)
+}
+
+/// Selects the addresses in `known` that `judge` permits. Members with the same answer and the same
+/// policy select the same ones.
+///
+/// # Errors
+///
+/// Returns why there are none.
+pub fn select_addresses(
+    spec: &CheckSpec,
+    known: &Resolution,
+    judge: Judge<'_>,
+) -> Result<AddressSelection, Refusal> {
+    let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
+    let mut first_refusal = None;
+    let mut is_permitted = |address: &SocketAddr| {
+        let refused = match spec.at(*address).build() {
+            // A check of a name is valid at 0.0.0.0, which stands for "no address".
             Ok(candidate) if candidate.has_address() => judge(&candidate),
             Ok(_) => Some(refusal(
                 Unmeasured::Denied,
@@ -345,33 +415,61 @@ pub fn addresses_of(
             )),
             Err(error) => Some(refusal(Unmeasured::Denied, error.to_string())),
         };
-        match no {
-            None => addresses.push(address),
-            Some(no) => {
-                first.get_or_insert_with(|| {
-                    refusal(
-                        no.reason,
-                        format!("{name} is at {}: {}", shown(address), no.because),
-                    )
-                });
-            }
-        }
+        let Some(refused) = refused else { return true };
+        first_refusal.get_or_insert_with(|| {
+            let because = format!("{name} is at {}: {}", shown(*address), refused.because);
+            refusal(refused.reason, because)
+        });
+        false
+    };
+    let [mut active, mut backups] = [&known.addresses, &known.backups].map(|addresses| {
+        let permitted = addresses.iter().copied().filter(&mut is_permitted);
+        permitted.collect::<Vec<_>>()
+    });
+    if active.is_empty() {
+        active = core::mem::take(&mut backups);
     }
-    if !addresses.is_empty() {
-        return Ok(addresses);
+    if active.is_empty() {
+        return Err(
+            first_refusal.unwrap_or_else(|| match (&known.failing, known.missing) {
+                (Some(why), None) => refusal(
+                    Unmeasured::NameUnresolved,
+                    format!("{name} was never resolved: {why}"),
+                ),
+                _ => refusal(Unmeasured::NameNotFound, not_found(spec, name, known)),
+            }),
+        );
     }
-    Err(
-        first.unwrap_or_else(|| match (&known.failing, known.missing) {
-            (Some(why), None) => refusal(
-                Unmeasured::NameUnresolved,
-                format!("{name} was never resolved: {why}"),
-            ),
-            _ => refusal(
-                Unmeasured::NameNotFound,
-                format!("the DNS knows no address of {name}"),
-            ),
-        }),
-    )
+    let limit = spec.addresses.several().map_or(1, |_| PROBED_ADDRESSES);
+    let rest = active.split_off(limit.min(active.len()));
+    let alternates = match spec.addresses {
+        Addresses::All(_) => Vec::new(),
+        _ => rest
+            .into_iter()
+            .chain(backups)
+            .map(|it| spec.at(it).target)
+            .collect(),
+    };
+    Ok(AddressSelection { active, alternates })
+}
+
+fn not_found(spec: &CheckSpec, name: &str, known: &Resolution) -> String {
+    let is_trusted = spec.name.as_ref().is_some_and(HostName::is_trusted);
+    let detail = match &known.unresolved_target {
+        Some(target) => format!(" ({target})"),
+        None if is_trusted => String::new(),
+        None => " (the hosts file and the search list apply to a tenant's origins only with \
+                 resolver.local_names = \"all\")"
+            .to_owned(),
+    };
+    format!("the DNS knows no address of {name}{detail}")
+}
+
+fn refusal(reason: Unmeasured, because: String) -> Refusal {
+    Refusal {
+        reason,
+        because: because.into(),
+    }
 }
 
 /// An address with its port, if that came with it.
@@ -390,169 +488,5 @@ fn listed(addresses: &[SocketAddr]) -> String {
         _ if addresses.is_empty() => "no address".to_owned(),
         None | Some(0) => shown.join(", "),
         Some(more) => format!("{} and {more} more", shown.join(", ")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use watchfire_probe_core::CheckDraft;
-    use watchfire_probe_core::check::Addresses;
-    use watchfire_probe_core::policy::Policy;
-
-    use super::*;
-
-    fn spec() -> CheckSpec {
-        CheckDraft {
-            name: Some(HostName::parse("a.example").unwrap()),
-            ..CheckDraft::tcp(([0, 0, 0, 0], 80).into())
-        }
-        .build()
-        .unwrap()
-    }
-
-    fn at(text: &str) -> SocketAddr {
-        SocketAddr::new(text.parse().unwrap(), 0)
-    }
-
-    fn known(addresses: &[&str]) -> Resolution {
-        Resolution {
-            addresses: addresses.iter().map(|text| at(text)).collect(),
-            ..Resolution::default()
-        }
-    }
-
-    fn judge(spec: &CheckSpec) -> Option<Refusal> {
-        let denial = Policy::default().judge(spec.target).err()?;
-        Some(Refusal {
-            reason: Unmeasured::Denied,
-            because: denial.to_string().into(),
-        })
-    }
-
-    #[test]
-    fn the_lowest_address_that_may_be_probed_is_taken() {
-        let of = |addresses: &[&str]| match addresses_of(&spec(), Some(&known(addresses)), &judge) {
-            Ok(addresses) => shown(addresses[0]),
-            Err(refusal) => format!("{}: {}", refusal.reason.key(), refusal.because),
-        };
-        assert_eq!(of(&["192.0.2.1", "192.0.2.2"]), "192.0.2.1");
-        // What is inside is passed over, and alone it is nothing.
-        assert_eq!(
-            of(&["127.0.0.1", "169.254.169.254", "192.0.2.2"]),
-            "192.0.2.2"
-        );
-        for (inside, what) in [
-            ("169.254.169.254", "link-local"),
-            ("127.0.0.1", "loopback"),
-            ("::1", "loopback"),
-            ("64:ff9b::7f00:1", "loopback"),
-            ("0.0.0.0", "denied"),
-            ("224.0.0.1", "denied"),
-        ] {
-            let said = of(&[inside]);
-            assert!(said.starts_with("denied: a.example is at"), "{said}");
-            assert!(said.contains(what), "{said}");
-        }
-        assert!(of(&[]).starts_with("name_not_found"));
-    }
-
-    #[test]
-    fn of_all_addresses_those_are_probed_that_may_be_and_no_more_than_so_many() {
-        let all = CheckDraft {
-            addresses: Addresses::All(Arc::from([])),
-            ..spec().to_draft()
-        }
-        .build()
-        .unwrap();
-        let inside = known(&["127.0.0.1", "192.0.2.1", "192.0.2.2", "224.0.0.1"]);
-        let found = addresses_of(&all, Some(&inside), &judge).unwrap();
-        assert_eq!(all.at_all(&found).build().unwrap().parts().count(), 2);
-        let many: Vec<_> = (0..60).map(|n| format!("198.51.100.{n}")).collect();
-        let many: Vec<_> = many.iter().map(String::as_str).collect();
-        let found = addresses_of(&all, Some(&known(&many)), &judge).unwrap();
-        assert_eq!(found.len(), PROBED_ADDRESSES);
-        assert_eq!(shown(found[0]), "198.51.100.0");
-    }
-
-    /// 12,000 names of one tenant, and one of another that sorts last.
-    #[test]
-    fn whoever_has_many_names_leaves_room_for_those_of_others() {
-        let mut origins = Origins::default();
-        let mut add = |name: String, tenant: &str| {
-            let name = HostName::parse(&name).unwrap();
-            let spec = CheckDraft {
-                name: Some(name.clone()),
-                ..spec().to_draft()
-            }
-            .build()
-            .unwrap();
-            let id = spec.id();
-            origins.checks.insert(id, Arc::new(spec));
-            origins.tenants.insert(id, tenant.into());
-            name
-        };
-        for n in 0..12_000 {
-            add(format!("a{n}.example"), "much");
-        }
-        let last = add("z.example".to_owned(), "little");
-        let mut book = Book::default();
-        let wanted = book.open(&mut origins, &judge);
-        assert_eq!((wanted.len(), book.left_out.len()), (NAMES, 2_001));
-        assert_eq!(&*wanted[&last], "little");
-    }
-
-    #[test]
-    fn a_change_of_address_is_a_change_of_nothing_else() {
-        let spec = Arc::new(spec());
-        let id = spec.id();
-        let mut origins = Origins::default();
-        origins.names.insert("shop".into(), id.into());
-        origins.checks.insert(id, Arc::clone(&spec));
-        let mut book = Book::default();
-        let wanted = book.open(&mut origins, &judge);
-        assert_eq!(wanted.len(), 1);
-        assert_eq!(origins.refused[&id].reason, Unmeasured::NotYet);
-        let mut hear = |origins: &mut Origins, known: Resolution| {
-            let name = spec.name.clone().unwrap();
-            book.hear(vec![NameChange { name, known }], origins, &judge)
-        };
-        let (change, lines) = hear(&mut origins, known(&["192.0.2.1"]));
-        let change = change.unwrap();
-        assert_eq!((change.accepted, change.retargeted.len()), (vec![id], 1));
-        assert!(lines.is_empty(), "{lines:?}");
-        let (change, lines) = hear(&mut origins, known(&["192.0.2.2"]));
-        let change = change.unwrap();
-        assert_eq!(change.retargeted[0].1.target.ip().to_string(), "192.0.2.2");
-        assert!(change.accepted.is_empty() && change.refused.is_empty());
-        assert!(change.checks_added.is_empty() && change.checks_removed.is_empty());
-        assert_eq!(lines.len(), 1);
-        // A resolver that fails changes nothing.
-        let failing = Resolution {
-            failing: Some("timeout".into()),
-            ..known(&["192.0.2.2"])
-        };
-        let (change, lines) = hear(&mut origins, failing);
-        assert_eq!((change, lines.len()), (None, 1));
-        // An answer that is denied is refused, though the last one was not.
-        let (change, _) = hear(&mut origins, known(&["169.254.169.254"]));
-        assert_eq!(change.unwrap().refused[0].1.reason, Unmeasured::Denied);
-        assert!(!origins.checks[&id].has_address());
-        // A name that is gone is neither Up nor Down.
-        let gone = Resolution {
-            missing: Some(Time::ZERO),
-            ..Resolution::default()
-        };
-        let (change, _) = hear(&mut origins, gone);
-        assert_eq!(
-            change.unwrap().refused[0].1.reason,
-            Unmeasured::NameNotFound
-        );
-        // And what is known outlives a reload.
-        let (_, _) = hear(&mut origins, known(&["192.0.2.3"]));
-        let mut read_again = origins.clone();
-        read_again.checks.insert(id, Arc::clone(&spec));
-        book.open(&mut read_again, &judge);
-        assert_eq!(read_again.checks[&id].target.ip().to_string(), "192.0.2.3");
-        assert!(OriginChange::between(Some(&origins), &read_again).is_empty());
     }
 }

@@ -105,6 +105,13 @@ impl Catalogue {
         self.checks.get(&id)?.refused.as_ref()
     }
 
+    /// Returns what the table shows of a check. Unlike the core's state, that includes a verdict
+    /// that is retained because the check's name has no address.
+    #[must_use]
+    pub fn published(&self, id: CheckId) -> Option<Published> {
+        self.checks.get(&id)?.published
+    }
+
     /// Whose a check is, by name, if that is known.
     #[must_use]
     pub fn tenant(&self, id: CheckId) -> Option<&Arc<str>> {
@@ -268,6 +275,7 @@ pub(crate) fn meta(
         network: network_of(spec.target.ip()),
         reference,
         able,
+        unresolved: !spec.has_address(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::replica::CheckHasher;
@@ -24,6 +25,8 @@ pub struct Origins {
     /// Whose each check is, where that is known: of several tenants that have
     /// the same check the first.
     pub tenants: BTreeMap<CheckId, Arc<str>>,
+    /// The further addresses of a check's name, which are tried before the check is Down.
+    pub alternates: BTreeMap<CheckId, Arc<[SocketAddr]>>,
 }
 
 /// Why this agent does not take part in a check: to the POP it is one that does
@@ -44,6 +47,14 @@ impl Refusal {
     pub fn follows(&self) -> bool {
         self.reason != Unmeasured::Denied
     }
+
+    /// Returns whether the check's name has no address.
+    pub(crate) const fn lacks_address(&self) -> bool {
+        matches!(
+            self.reason,
+            Unmeasured::NameNotFound | Unmeasured::NameUnresolved
+        )
+    }
 }
 
 /// The difference between two sets of origins, worked out where it may take
@@ -60,6 +71,8 @@ pub struct OriginChange {
     pub checks_added: Vec<(CheckId, Arc<CheckSpec>)>,
     /// Checks from before whose names have another address from now on.
     pub retargeted: Vec<(CheckId, Arc<CheckSpec>)>,
+    /// Checks whose [alternates](Origins::alternates) changed. An empty list removes them.
+    pub alternates: Vec<(CheckId, Arc<[SocketAddr]>)>,
     /// Checks that no origin has any more.
     pub checks_removed: Vec<CheckId>,
     /// Checks, new ones among them, that this agent does not take part in from
@@ -96,6 +109,11 @@ impl OriginChange {
             retargeted: beside(&new.checks, &old.checks)
                 .filter(|(_, spec, before)| before.is_some_and(|before| spec.has_moved(before)))
                 .map(|(id, spec, _)| (*id, spec.clone()))
+                .collect(),
+            alternates: missing(&old.alternates, &new.alternates)
+                .filter(|id| new.checks.contains_key(id))
+                .map(|id| (*id, Arc::default()))
+                .chain(changed(&old.alternates, &new.alternates))
                 .collect(),
             checks_removed: missing(&old.checks, &new.checks).copied().collect(),
             refused: changed(&old.refused, &new.refused),
@@ -152,6 +170,9 @@ impl OriginChange {
         for (id, spec) in self.retargeted {
             steps.of(id).retargeted.push((id, spec));
         }
+        for (id, alternates) in self.alternates {
+            steps.of(id).alternates.push((id, alternates));
+        }
         for (id, refusal) in self.refused {
             steps.of(id).refused.push((id, refusal));
         }
@@ -182,6 +203,7 @@ impl OriginChange {
             && self.refused.is_empty()
             && self.accepted.is_empty()
             && self.retargeted.is_empty()
+            && self.alternates.is_empty()
             && self.tenants.is_empty()
             && !self.first
     }

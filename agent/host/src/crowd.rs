@@ -1,6 +1,7 @@
 //! What all origins together ask of each destination.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,21 @@ use watchfire_probe_core::{CheckSpec, Tenant};
 
 use crate::change::{Origins, Refusal};
 
+/// The most checks that one resolved check stands for: three ranks in the largest POP. The limit
+/// applies while the first answers are arriving.
+const SAMPLE_WEIGHT_MAX: f64 = 56.0;
+
 impl Origins {
     /// Where more is asked for than the POP may send, and what each has there. The same
-    /// on all members that configure the same.
+    /// on all members that configure the same addresses. A member knows the addresses of only some
+    /// names, so it extrapolates from them to the others.
     #[must_use]
     pub fn crowds(&self, limits: &Limits) -> Crowds {
         // Of a tenant's name a number is made, which costs more than all else here.
         let mut numbers: HashMap<&Arc<str>, Tenant> = HashMap::new();
         let mut asks = Vec::with_capacity(self.checks.len());
+        let weight = self.sample_weight();
+        let mut owed: HashMap<IpAddr, f64> = HashMap::new();
         for (id, spec) in &self.checks {
             let refusal = self.refused.get(id);
             if !spec.has_address() || !refusal.is_none_or(Refusal::follows) {
@@ -27,18 +35,42 @@ impl Origins {
                 *numbers.entry(name).or_insert_with(|| Tenant::of(name))
             });
             let interval = shortest(spec);
-            asks.extend(addresses(spec).map(|addr| Demand {
-                addr,
-                tenant,
-                interval,
-            }));
+            for addr in addresses(spec) {
+                let mut copies = 1;
+                if spec.name.is_some() && weight > 1.0 {
+                    // The first name at an address is no evidence of further ones.
+                    let owed = owed
+                        .entry(addr)
+                        .and_modify(|it| *it += weight)
+                        .or_insert(1.0);
+                    (copies, *owed) = (*owed as usize, owed.fract());
+                }
+                let demand = Demand {
+                    addr,
+                    tenant,
+                    interval,
+                };
+                asks.extend(std::iter::repeat_n(demand, copies));
+            }
         }
         Crowds::of(asks.into_iter(), limits)
+    }
+
+    /// Returns how many checks of names each resolved one stands for.
+    fn sample_weight(&self) -> f64 {
+        let (mut all, mut resolved) = (0_u32, 0_u32);
+        for (id, spec) in &self.checks {
+            if spec.name.is_some() && !self.refused.contains_key(id) {
+                all += 1;
+                resolved += u32::from(spec.has_address());
+            }
+        }
+        (f64::from(all) / f64::from(resolved.max(1))).min(SAMPLE_WEIGHT_MAX)
     }
 }
 
 /// Where a check is probed: at one address, or at each of its name's.
-fn addresses(spec: &CheckSpec) -> impl Iterator<Item = std::net::IpAddr> + '_ {
+fn addresses(spec: &CheckSpec) -> impl Iterator<Item = IpAddr> + '_ {
     let several = spec.addresses.several();
     let one = several.is_none().then_some(&spec.target);
     let all = several.into_iter().flat_map(|all| all.iter()).chain(one);
@@ -71,6 +103,31 @@ mod tests {
         len_v4: 24,
         len_v6: 48,
     };
+
+    #[test]
+    fn the_cap_holds_when_this_member_resolves_a_part_of_the_names() {
+        let shared = [192, 0, 2, 1];
+        let mut origins = Origins::default();
+        for n in 0..110 {
+            // A tenth is resolved: ten names at one address, and one name elsewhere.
+            let ip = match n {
+                0..10 => shared,
+                10 => [192, 0, 2, 2],
+                _ => [0; 4],
+            };
+            let name = watchfire_probe_core::HostName::parse(&format!("n{n}.example"));
+            let draft = CheckDraft {
+                name: name.ok(),
+                ..CheckDraft::tcp((ip, 80).into())
+            };
+            origins
+                .checks
+                .insert(draft.id(), Arc::new(draft.build().unwrap()));
+        }
+        let crowds = origins.crowds(&LIMITS);
+        let gap = |ip: [u8; 4]| crowds.gap(ip.into(), Tenant::NOBODY).as_secs();
+        assert_eq!((gap(shared), gap([192, 0, 2, 2])), (9, 0));
+    }
 
     #[test]
     fn what_is_probed_fast_while_down_counts_as_fast() {

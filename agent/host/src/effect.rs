@@ -61,7 +61,8 @@ pub enum Effect {
         /// What the POP holds of it.
         what: Option<Published>,
     },
-    /// The verdict of an origin with several checks has changed.
+    /// The verdict of an origin has changed in a way that [`Published`](Self::Published) does not
+    /// show: it has several checks, its definition changed, or nobody can measure it any longer.
     Turned(JointTransition),
     /// Write this epoch to disk before it matters.
     PersistEpoch(u64),

@@ -1,11 +1,14 @@
 //! The host: inputs go to the core, and what the core wants is turned into
 //! effects, except for the table, which is written at once.
 
-use std::collections::VecDeque;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{Carried, CheckMeta, Event, Input, Output, Report, ReportKind};
+use watchfire_core::io::{Carried, CheckMeta, Event, Input, Output, Published, Report, ReportKind};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
 use watchfire_core::prefetch::BATCH;
@@ -13,14 +16,16 @@ use watchfire_core::query::{QUERY, TooManyQueries};
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::Crowds;
 use watchfire_probe_core::engine::{self, Inherited};
-use watchfire_probe_core::{CheckSpec, Tenant};
+use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Home, Writer};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Reason, Time, Verdict};
 
 use crate::catalogue::{self, Catalogue};
 use crate::change::{OriginChange, Refusal};
+use crate::demand::{Demands, NameDemand};
 use crate::effect::{Effect, ProbeEffect};
+use crate::failover::opinion;
 use crate::probes::Probes;
 use crate::publisher::Publisher;
 
@@ -32,6 +37,7 @@ pub struct Host<H: Home> {
     /// What the node was last told of its probe threads.
     prober_healthy: bool,
     probes: Probes,
+    demands: Demands,
     out: VecDeque<Effect>,
 }
 
@@ -44,6 +50,7 @@ impl<H: Home> Host<H> {
             publisher: Publisher::new(table, name),
             prober_healthy: true,
             probes: Probes::default(),
+            demands: Demands::default(),
             out: VecDeque::new(),
         };
         host.settle(Time::ZERO);
@@ -54,11 +61,16 @@ impl<H: Home> Host<H> {
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
         self.node.handle(now, input);
         self.settle(now);
+        if self.probes.next_timeout() <= now {
+            for report in self.probes.expire(now, &mut self.out) {
+                self.take(now, report);
+            }
+        }
     }
 
     /// Takes a report of a probe thread.
     pub fn report(&mut self, now: Time, report: engine::Report) {
-        if let Some(report) = self.probes.hear(now, report) {
+        if let Some(report) = self.probes.hear(now, report, &mut self.out) {
             self.take(now, report);
         }
     }
@@ -101,10 +113,16 @@ impl<H: Home> Host<H> {
         let leaving = leaving.chain(&change.accepted);
         let remove: Vec<_> = leaving.filter(|id| taken(id)).copied().collect();
         self.publisher.configure(change, wall_ms);
+        self.track_names(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
             .chain(&change.accepted)
             .chain(change.refused.iter().map(|(id, _)| id))
+            .chain(change.retargeted.iter().filter_map(|(id, spec)| {
+                // The core needs to know whether there is an address, but not which.
+                let meta = self.node.meta(*id)?;
+                (meta.unresolved == spec.has_address()).then_some(id)
+            }))
             .filter_map(|id| {
                 let spec = self.catalogue().spec(*id)?;
                 let refusal = self.catalogue().refusal(*id);
@@ -128,18 +146,83 @@ impl<H: Home> Host<H> {
                 more,
             },
         );
-        // Whoever probes it goes on: nothing of it is the core's business.
-        for (id, spec) in &change.retargeted {
-            if self.node.is_probing(*id) && spec.has_address() {
-                let retarget = ProbeEffect::Retarget {
-                    check: *id,
-                    spec: Arc::clone(spec),
-                    tenant: self.tenant(*id),
-                };
-                if let Some(report) = self.probe(retarget) {
-                    self.take(now, report);
-                }
+        for (check, _) in &change.refused {
+            // The core has registered the check again, and publishes only if it has a slot.
+            if self.node.winner(*check).is_none() {
+                let effect = self.publish(*check, None, wall_ms);
+                self.out.push_back(effect);
             }
+        }
+        let retargeted = change.retargeted.iter().map(|(check, _)| *check);
+        let alternates = change.alternates.iter().map(|(check, _)| *check);
+        let refused = change.refused.iter().map(|(check, _)| *check);
+        for check in retargeted
+            .chain(alternates)
+            .chain(refused)
+            .collect::<BTreeSet<_>>()
+        {
+            self.retarget(now, check);
+        }
+        self.tell_troubles();
+    }
+
+    /// Updates the set of checks that have a name, and their alternate addresses.
+    fn track_names(&mut self, now: Time, change: &OriginChange) {
+        for (check, spec) in &change.checks_added {
+            if spec.name.is_some() {
+                self.demands.add(now, *check);
+            }
+        }
+        for (check, alternates) in &change.alternates {
+            self.probes.set_alternates(*check, Arc::clone(alternates));
+        }
+        for check in &change.checks_removed {
+            self.demands.remove(*check);
+            self.probes.set_alternates(*check, Arc::default());
+        }
+    }
+
+    /// Passes the new addresses of `check` to the probe threads.
+    fn retarget(&mut self, now: Time, check: CheckId) {
+        let Some(spec) = self.catalogue().spec(check).cloned() else {
+            return;
+        };
+        let refusal = self.catalogue().refusal(check).map(|it| it.reason);
+        if !spec.has_address() && refusal.is_none() {
+            return;
+        }
+        if spec.has_address() && self.node.is_probing(check) {
+            let tenant = self.tenant(check);
+            let retarget = ProbeEffect::Retarget {
+                check,
+                spec,
+                tenant,
+            };
+            if let Some(report) = self.probes.tell(now, retarget, &mut self.out) {
+                self.take(now, report);
+            }
+        }
+        for ask in self.demands.take_waiting(check) {
+            if let Some(reason) = refusal {
+                let outcome = Outcome::NotMeasured(reason);
+                self.take(now, opinion(check, ask, outcome, Phases::default()));
+            } else if let Some(command) = self.ask(check, ask) {
+                self.probes.tell(now, command, &mut self.out);
+            }
+        }
+    }
+
+    /// Returns the checks whose demand for their name has changed since the last call. Call it
+    /// after each batch of inputs, and a few times per second.
+    pub fn poll_name_demand(&mut self, now: Time) -> Vec<(CheckId, NameDemand)> {
+        self.demands.poll(now, &self.node)
+    }
+
+    /// Requests the names of the origin `name`, so that they can be shown to an operator.
+    pub fn request_names(&mut self, now: Time, name: &str) {
+        let checks = self.publisher.catalogue().checks_of(name);
+        for check in checks.into_iter().flat_map(|checks| checks.ids()) {
+            self.demands.need(now, *check);
         }
     }
 
@@ -217,7 +300,7 @@ impl<H: Home> Host<H> {
     /// When to come back with [`Input::Tick`] if nothing else happens before.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        self.node.next_timeout()
+        self.node.next_timeout().min(self.probes.next_timeout())
     }
 
     /// The core, to look at.
@@ -254,9 +337,9 @@ impl<H: Home> Host<H> {
             if done.is_multiple_of(BATCH) {
                 self.publisher.prefetch(self.node.outputs().take(BATCH));
             }
-            match self.effect_of(output, wall_ms) {
+            match self.effect_of(now, output, wall_ms) {
                 // Only a change of addresses can change a verdict by itself.
-                Some(Effect::Probe(what)) => drop(self.probe(what)),
+                Some(Effect::Probe(what)) => drop(self.probes.tell(now, what, &mut self.out)),
                 Some(effect) => self.out.push_back(effect),
                 None => {}
             }
@@ -266,7 +349,8 @@ impl<H: Home> Host<H> {
 
     /// What a shell has to do about an output; nothing for a check that is not
     /// configured any more.
-    fn effect_of(&mut self, output: Output, wall_ms: u64) -> Option<Effect> {
+    fn effect_of(&mut self, now: Time, output: Output, wall_ms: u64) -> Option<Effect> {
+        self.track_demand(now, &output);
         Some(match output {
             Output::Datagram { to, bytes } => Effect::Datagram { to, bytes },
             Output::BulkConnect { conn, to, hello } => Effect::BulkConnect { conn, to, hello },
@@ -292,20 +376,13 @@ impl<H: Home> Host<H> {
                 },
                 first,
             }),
+            Output::Resolve { .. } => return None,
             Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
-            Output::Ask { check, ask } => Effect::Probe(ProbeEffect::Ask {
-                check,
-                spec: self.catalogue().spec(check)?.clone(),
-                tenant: self.tenant(check),
-                ask,
-            }),
-            Output::Publish { check, what } => {
-                self.publisher.publish(check, what, wall_ms);
-                Effect::Published { check, what }
-            }
+            Output::Ask { check, ask } => Effect::Probe(self.ask(check, ask)?),
+            Output::Publish { check, what } => self.publish(check, what, wall_ms),
             Output::Override { name, what } => {
                 self.publisher.decide(&name, what, wall_ms);
                 return None;
@@ -330,12 +407,38 @@ impl<H: Home> Host<H> {
         })
     }
 
-    /// Tells the probe threads. What that changes by itself of a check of several
-    /// addresses is given back.
-    fn probe(&mut self, what: ProbeEffect) -> Option<engine::Report> {
-        let out = &mut self.out;
-        self.probes
-            .tell(what, |what| out.push_back(Effect::Probe(what)))
+    /// Writes the POP's verdict on `check` to the table, or the retained one if there is none.
+    fn publish(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
+        let what = what.or_else(|| self.publisher.retained(check));
+        self.publisher.publish(check, what, wall_ms);
+        Effect::Published { check, what }
+    }
+
+    /// Requests the names that `output` needs.
+    fn track_demand(&mut self, now: Time, output: &Output) {
+        match output {
+            Output::Resolve { check } | Output::Start { check, .. } | Output::Ask { check, .. } => {
+                self.demands.need(now, *check);
+            }
+            Output::Stop { .. }
+            | Output::Event(Event::Joined(..) | Event::Died(_) | Event::Left(_)) => {
+                self.demands.rescan(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the command for a one-off probe, or `None` if it waits for the check's name.
+    fn ask(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
+        let spec = self.catalogue().spec(check)?.clone();
+        // The probe thread reports a check without an address as not measured.
+        let waits = !spec.has_address() && self.demands.wait(check, ask);
+        (!waits).then(|| ProbeEffect::Ask {
+            check,
+            spec,
+            tenant: self.tenant(check),
+            ask,
+        })
     }
 
     /// From one probe of a check to the next.
@@ -356,8 +459,15 @@ impl<H: Home> Host<H> {
     }
 
     fn tell_troubles(&mut self) {
-        self.out
-            .extend(self.publisher.take_turned().map(Effect::Turned));
+        for mut transition in self.publisher.take_turned() {
+            // The owner delivers the event. If nobody measures, the last owner may be gone.
+            let owner = self.node.member(transition.what.owner);
+            let is_living = owner.is_some_and(|it| self.node.swim().is_living(it.actor));
+            if transition.what.verdict == Verdict::Unknown && !is_living {
+                transition.what.owner = self.node.actor().node;
+            }
+            self.out.push_back(Effect::Turned(transition));
+        }
         let troubles = self.publisher.written.take_troubles().map(Effect::Trouble);
         self.out.extend(troubles);
     }
@@ -427,100 +537,4 @@ fn translate(report: engine::Report) -> Option<Report> {
         generation: report.generation,
         kind,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use watchfire_core::node::NodeConfig;
-    use watchfire_probe_core::CheckDraft;
-
-    use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
-
-    use super::*;
-    use crate::change::Origins;
-
-    /// An agent that is alone: from its configuration to its table.
-    #[test]
-    fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
-        let node = Node::new(
-            NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
-            Time::ZERO,
-        );
-        let home = HeapHome::new();
-        let options = WriterOptions::new(node.actor(), "me");
-        let table = Writer::open_in(home.clone(), &options, 1).unwrap();
-        let mut host = Host::new(node, "me", table);
-        let spec = CheckDraft::tcp(([127, 0, 0, 1], 80).into())
-            .build()
-            .unwrap();
-        let mut origins = Origins::default();
-        origins.names.insert("shop".into(), spec.id().into());
-        origins.checks.insert(spec.id(), Arc::new(spec.clone()));
-        host.configure(Time::ZERO, &OriginChange::between(None, &origins));
-        let mut now = Time::ZERO;
-        let generation = loop {
-            match host.poll_effect() {
-                Some(Effect::Probe(ProbeEffect::Start {
-                    spec: given,
-                    generation,
-                    ..
-                })) => {
-                    assert_eq!(*given, spec);
-                    break generation;
-                }
-                Some(_) => {}
-                None => {
-                    now = host.next_timeout().max(now);
-                    assert!(now < Time::from_millis(10_000), "it never began");
-                    host.handle(now, Input::Tick);
-                }
-            }
-        };
-        let report = engine::Report {
-            degraded: false,
-            check: spec.id(),
-            generation,
-            kind: engine::ReportKind::Measured {
-                verdict: Verdict::Up,
-                reason: Reason::Passed,
-                contrary: 0,
-                latency_us: 300,
-            },
-        };
-        host.report(now, report);
-        let mut reader = HeapReader::open(&home).unwrap();
-        let entry = reader.get(b"shop", 1).entry().expect("it is configured");
-        assert_eq!(entry.verdict, TableVerdict::Up);
-        assert_eq!(host.publisher().tally().up, 1);
-        let certificate = |check| engine::Report {
-            check,
-            kind: engine::ReportKind::Certificate { not_after_s: 7 },
-            ..report
-        };
-        host.report(now, certificate(spec.id()));
-        host.report(now, certificate(CheckId([9; 16])));
-        assert_eq!(host.probes().certificates(9), (vec![(7, spec.id())], 1));
-        let none = OriginChange::between(Some(&origins), &Origins::default());
-        host.configure(now, &none);
-        while host.poll_effect().is_some() {}
-        assert_eq!(
-            host.probes().certificates(9),
-            (vec![], 0),
-            "it is probed no more"
-        );
-    }
-
-    #[test]
-    fn only_news_of_the_probe_threads_reaches_the_core() {
-        let node = Node::new(
-            NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
-            Time::ZERO,
-        );
-        let options = WriterOptions::new(node.actor(), "me");
-        let table = Writer::open_in(HeapHome::new(), &options, 1).unwrap();
-        let mut host = Host::new(node, "me", table);
-        assert!(!host.prober_healthy(Time::ZERO, true));
-        assert!(host.prober_healthy(Time::ZERO, false));
-        assert!(!host.prober_healthy(Time::ZERO, false));
-    }
 }

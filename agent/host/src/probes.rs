@@ -1,6 +1,8 @@
 //! The probe threads, as the host has them: what they are told and what they report, with a
 //! check of several addresses as one, and how often each check is probed.
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +13,14 @@ use watchfire_wire::{CheckId, Time};
 
 use crate::certificates::Certificates;
 use crate::crowd::interval;
-use crate::effect::ProbeEffect;
+use crate::effect::{Effect, ProbeEffect};
+use crate::failover::Failovers;
 use crate::spread::Spreads;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Probes {
+    failovers: Failovers,
     spreads: Spreads,
     certificates: Certificates,
     crowds: Arc<Crowds>,
@@ -43,9 +47,51 @@ impl Probes {
         (self.certificates.soonest(most), self.certificates.count())
     }
 
-    /// Takes a report. Gives what the core is to know of a check.
-    pub(crate) fn hear(&mut self, now: Time, report: Report) -> Option<Report> {
-        self.spreads.hear(now, report)
+    /// Returns the check at the addresses that this agent probes, if it has failed over.
+    #[must_use]
+    pub fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
+        self.failovers.substitute(check)
+    }
+
+    /// Sets the addresses to try if those of `check` fail.
+    pub(crate) fn set_alternates(&mut self, check: CheckId, alternates: Arc<[SocketAddr]>) {
+        self.failovers.set_alternates(check, alternates);
+    }
+
+    /// Handles a report of the probe threads, and returns the report for the core.
+    pub(crate) fn hear(
+        &mut self,
+        now: Time,
+        report: Report,
+        out: &mut VecDeque<Effect>,
+    ) -> Option<Report> {
+        let report = self.spreads.hear(now, report)?;
+        let report = self.failovers.report(now, report);
+        self.flush(now, out).or(report)
+    }
+
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.failovers.next_timeout()
+    }
+
+    /// Handles expired deadlines, and returns the reports for the core.
+    pub(crate) fn expire(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Vec<Report> {
+        let mut reports = self.failovers.expire(now);
+        reports.extend(self.flush(now, out));
+        reports
+    }
+
+    /// Passes the queued commands on, one per address. Returns a report if a change of addresses
+    /// has changed a verdict.
+    fn flush(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Option<Report> {
+        let mut last = None;
+        while let Some(command) = self.failovers.out.pop_front() {
+            let push = |command| out.push_back(Effect::Probe(command));
+            if let Some(report) = self.spreads.tell(command, push) {
+                last = self.failovers.report(now, report).or(last);
+            }
+        }
+        last
     }
 
     /// The certificate of a check that is probed here ends then, seconds since 1970.
@@ -57,13 +103,15 @@ impl Probes {
     /// addresses is given back.
     pub(crate) fn tell(
         &mut self,
+        now: Time,
         what: ProbeEffect,
-        out: impl FnMut(ProbeEffect),
+        out: &mut VecDeque<Effect>,
     ) -> Option<Report> {
         if let ProbeEffect::Stop(check) = what {
             self.certificates.forget(check);
         }
-        self.spreads.tell(what, out)
+        self.failovers.command(now, what);
+        self.flush(now, out)
     }
 
     /// Where the POP's checks ask for more than may be sent, each has a longer interval

@@ -108,7 +108,11 @@ impl<H: Home> Publisher<H> {
         {
             return;
         }
-        watched.published = what;
+        let before = std::mem::replace(&mut watched.published, what);
+        // `Effect::Published` shows a transition only if the check has a verdict before or after.
+        let has_verdict =
+            |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
+        let is_observed = has_verdict(what) || (what.is_some() && has_verdict(before));
         // Measured but not yet decided: what the table holds from before this
         // definition or this start is better than nothing.
         let undecided = what.is_some_and(|what| what.is_undecided());
@@ -118,10 +122,36 @@ impl<H: Home> Publisher<H> {
             if undecided && self.written.shows_a_verdict(name) {
                 continue;
             }
+            if !is_observed {
+                self.turned
+                    .extend(transition(&self.written, name, id, entry));
+            }
             self.written.show(name, entry);
         }
         for name in &joint {
             self.show_together(name, wall_ms);
+        }
+    }
+
+    /// Returns the verdict that stays in the table while nobody has an address for a check. Down
+    /// stays, because Unknown would send requests to an origin that was last seen dead. Up stays
+    /// only if the resolver has failed, which says nothing about the origin.
+    pub(crate) fn retained(&self, id: CheckId) -> Option<Published> {
+        let watched = self.catalogue.watched(id)?;
+        let refusal = watched.refused.as_ref().filter(|it| it.lacks_address())?;
+        let carried = || {
+            let entry = self.written.verdict_shown(watched.names.first()?)?;
+            Some(published_of(entry, entry.owner.unwrap_or(self.me)))
+        };
+        match watched.published {
+            Some(last) if last.verdict == Verdict::Up => {
+                let reason = refusal.reason.cause();
+                (refusal.reason == Unmeasured::NameUnresolved)
+                    .then_some(Published { reason, ..last })
+            }
+            last => last
+                .or_else(carried)
+                .filter(|it| it.verdict == Verdict::Down),
         }
     }
 
@@ -232,7 +262,12 @@ impl<H: Home> Publisher<H> {
             OriginChecks::Several(_) => None,
         };
         let waits = |it: &Watched| it.published.is_none() && it.refused.as_ref().is_none_or(waits);
-        let carried = carried.filter(|_| watched.is_none_or(waits));
+        let stays_down = |entry: &Entry, it: &Watched| {
+            let lacks_address = it.refused.as_ref().is_some_and(Refusal::lacks_address);
+            entry.verdict == TableVerdict::Down && it.published.is_none() && lacks_address
+        };
+        let carried =
+            carried.filter(|entry| watched.is_none_or(|it| waits(it) || stays_down(entry, it)));
         let watched_verdict = watched
             .and_then(|it| it.published)
             .filter(|what| what.verdict != Verdict::Unknown);
@@ -240,6 +275,10 @@ impl<H: Home> Publisher<H> {
             Some(watched) => told(self.me, watched, wall_ms),
             None => unknown(self.me, Unmeasured::NotYet, wall_ms),
         });
+        if let (false, OriginChecks::One(check)) = (is_new, checks) {
+            self.turned
+                .extend(transition(&self.written, name, *check, entry));
+        }
         self.written.show(name, entry);
         // Of one that joins others nobody tells by itself what is known already.
         let known = watched_verdict.filter(|_| is_new);
@@ -258,21 +297,27 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// This agent takes no part in a check, or does so again. Nothing is known
-    /// of it either way.
+    /// Sets or clears the reason why this agent does not probe a check. If the table keeps
+    /// following the other members, the caller publishes their verdict afterwards.
     fn refuse(&mut self, id: CheckId, refusal: Option<Refusal>, wall_ms: u64) {
         let Some(watched) = self.catalogue.watched_mut(id) else {
             return;
         };
         watched.refused = refusal;
         watched.refused_ms = wall_ms;
+        if watched.refused.as_ref().is_some_and(Refusal::follows) {
+            return;
+        }
         watched.published = None;
         let waits = watched.refused.as_ref().is_none_or(waits);
         let entry = told(self.me, watched, wall_ms);
         let joint = watched.joint.clone();
         for name in watched.names.clone() {
             let carried = self.written.carried(&name).filter(|_| waits);
-            self.written.show(&name, carried.unwrap_or(entry));
+            let entry = carried.unwrap_or(entry);
+            self.turned
+                .extend(transition(&self.written, &name, id, entry));
+            self.written.show(&name, entry);
         }
         for name in joint {
             self.show_together(&name, wall_ms);
@@ -305,6 +350,41 @@ impl<H: Home> Publisher<H> {
 /// This agent takes part as soon as it knows where: until then what was known stays.
 fn waits(refusal: &Refusal) -> bool {
     refusal.reason == Unmeasured::NotYet
+}
+
+/// Returns the transition that writing `entry` causes, if it replaces an Up or a Down.
+fn transition<H: Home>(
+    written: &Written<H>,
+    name: &Arc<str>,
+    check: CheckId,
+    entry: Entry,
+) -> Option<JointTransition> {
+    let before = written.measured(name)?;
+    let from = measured_verdict(before.verdict);
+    let is_measured = entry.reason.reason().is_some();
+    // If nobody measured `entry`, the previous owner delivers the event for the whole POP.
+    let owner = if is_measured {
+        entry.owner
+    } else {
+        before.owner
+    };
+    (from != Verdict::Unknown && before.verdict != entry.verdict).then_some(JointTransition {
+        origin: Arc::clone(name),
+        check,
+        from,
+        what: published_of(entry, owner?),
+    })
+}
+
+const fn published_of(entry: Entry, owner: NodeId) -> Published {
+    Published {
+        verdict: measured_verdict(entry.verdict),
+        reason: entry.reason,
+        since_ms: entry.since_ms,
+        latency_us: entry.latency_us,
+        owner,
+        frozen: false,
+    }
 }
 
 fn entry_of(what: Published, carried: bool) -> Entry {

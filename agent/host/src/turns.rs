@@ -1,103 +1,143 @@
-//! Whose name is asked for next. Tenants take turns, and whoever has many questions on
-//! their way leaves some places: so nobody's names wait for all of another's, nor for
-//! servers of another's that never answer.
+//! A queue of DNS queries that is fair between tenants. Tenants take turns, and one with many
+//! queries in flight leaves part of the concurrency limit to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
-/// Questions on their way at once. At the limit the rest waits for answers.
+/// The default concurrency limit. At the limit, further queries wait for answers.
 pub const IN_FLIGHT: usize = 64;
 
-/// A tenant that is not alone has less than so many times as many questions on their way
-/// as there are places left.
+/// If there are several tenants, each may have fewer queries in flight than this multiple of the
+/// unused concurrency.
 const SHARE: usize = 4;
 
-/// Names that are to be asked for, by tenant, and questions on their way.
-#[derive(Debug, Default)]
-pub(crate) struct QuestionQueue {
-    queues: BTreeMap<Arc<str>, Queue>,
-    /// Whose they are.
-    asking: Vec<(HostName, Arc<str>)>,
+/// Scheduled queries by tenant, and the queries in flight.
+#[derive(Debug)]
+pub(crate) struct QuestionQueue<K> {
+    queues: BTreeMap<Arc<str>, Queue<K>>,
+    /// Tenants by the time of their next query, until that time has come.
+    waiting: BTreeSet<(Time, Arc<str>)>,
+    /// Tenants with a due query, by their last turn.
+    due: BTreeSet<(u64, Arc<str>)>,
+    in_flight: Vec<(K, Arc<str>)>,
+    limit: usize,
     turn: u64,
 }
 
-/// One tenant's.
-#[derive(Debug, Default)]
-struct Queue {
-    due: BTreeSet<(Time, HostName)>,
-    asking: usize,
-    /// The turn in which it asked last.
-    last: u64,
+/// The queries of one tenant.
+#[derive(Debug)]
+struct Queue<K> {
+    scheduled: BTreeSet<(Time, K)>,
+    in_flight: usize,
+    last_turn: u64,
 }
 
-impl QuestionQueue {
-    pub(crate) fn add(&mut self, tenant: &Arc<str>, at: Time, name: HostName) {
-        let queue = self.queues.entry(Arc::clone(tenant)).or_default();
-        queue.due.insert((at, name));
+impl<K> Queue<K>
+where
+    K: Ord,
+{
+    fn next(&self) -> Option<Time> {
+        self.scheduled.first().map(|(at, _)| *at)
     }
+}
 
-    pub(crate) fn remove(&mut self, tenant: &Arc<str>, at: Time, name: HostName) {
-        if let Some(queue) = self.queues.get_mut(tenant) {
-            queue.due.remove(&(at, name));
+impl<K: Clone + Ord> Default for QuestionQueue<K> {
+    fn default() -> Self {
+        Self::with_limit(IN_FLIGHT)
+    }
+}
+
+impl<K: Clone + Ord> QuestionQueue<K> {
+    pub(crate) const fn with_limit(limit: usize) -> Self {
+        Self {
+            queues: BTreeMap::new(),
+            waiting: BTreeSet::new(),
+            due: BTreeSet::new(),
+            in_flight: Vec::new(),
+            limit,
+            turn: 0,
         }
-        self.forget(tenant);
     }
 
-    /// The next one that is due, of the tenant that has waited longest for its turn. Its
-    /// question is on its way from now on.
-    pub(crate) fn take(&mut self, now: Time) -> Option<HostName> {
-        let due = |queue: &Queue| queue.due.first().is_some_and(|(at, _)| *at <= now);
-        let waiting = self.ready().filter(|(_, queue)| due(queue));
-        let (tenant, _) = waiting.min_by_key(|(_, queue)| queue.last)?;
-        let tenant = Arc::clone(tenant);
-        let queue = self.queues.get_mut(&tenant)?;
-        let (_, name) = queue.due.pop_first()?;
+    pub(crate) fn add(&mut self, tenant: &Arc<str>, at: Time, key: K) {
+        self.edit(tenant, |queue| queue.scheduled.insert((at, key)));
+    }
+
+    pub(crate) fn remove(&mut self, tenant: &Arc<str>, at: Time, key: K) {
+        self.edit(tenant, |queue| queue.scheduled.remove(&(at, key)));
+    }
+
+    /// Starts and returns a due query of the tenant whose last turn is the oldest.
+    pub(crate) fn take(&mut self, now: Time) -> Option<K> {
+        while self.waiting.first().is_some_and(|(at, _)| *at <= now) {
+            let (_, tenant) = self.waiting.pop_first()?;
+            self.due.insert((self.queues[&tenant].last_turn, tenant));
+        }
+        let tenant = Arc::clone(self.first_admitted(&self.due)?);
         self.turn += 1;
-        queue.last = self.turn;
-        queue.asking += 1;
-        self.asking.push((name.clone(), tenant));
-        Some(name)
+        let turn = self.turn;
+        let (_, key) = self.edit(&tenant, |queue| {
+            queue.last_turn = turn;
+            queue.in_flight += 1;
+            queue.scheduled.pop_first()
+        })?;
+        self.in_flight.push((key.clone(), tenant));
+        Some(key)
     }
 
-    /// A question has come to something.
-    pub(crate) fn ended(&mut self, name: &HostName) {
-        let Some(at) = self.asking.iter().position(|(asked, _)| asked == name) else {
-            return;
+    /// Ends a query. Returns whether it was in flight.
+    pub(crate) fn ended(&mut self, key: &K) -> bool {
+        let Some(at) = self.in_flight.iter().position(|(it, _)| it == key) else {
+            return false;
         };
-        let (_, tenant) = self.asking.swap_remove(at);
-        if let Some(queue) = self.queues.get_mut(&tenant) {
-            queue.asking -= 1;
-        }
-        self.forget(&tenant);
+        let (_, tenant) = self.in_flight.swap_remove(at);
+        self.edit(&tenant, |queue| queue.in_flight -= 1);
+        true
     }
 
-    /// When one may be due next.
+    /// Returns when [`take`](Self::take) may have another query.
     pub(crate) fn next(&self) -> Option<Time> {
-        let due = self.ready().filter_map(|(_, queue)| queue.due.first());
-        due.map(|(at, _)| *at).min()
+        let tenant = self.first_admitted(&self.due);
+        self.queues[tenant.or_else(|| self.first_admitted(&self.waiting))?].next()
     }
 
-    /// Those who may ask.
-    fn ready(&self) -> impl Iterator<Item = (&Arc<str>, &Queue)> {
-        let free = IN_FLIGHT.saturating_sub(self.asking.len());
-        let alone = self.queues.len() == 1;
-        let queues = self.queues.iter();
-        queues.filter(move |(_, queue)| free > 0 && (alone || queue.asking < SHARE * free))
+    /// Returns the first of `tenants` that may start a query.
+    fn first_admitted<'a, T>(&self, tenants: &'a BTreeSet<(T, Arc<str>)>) -> Option<&'a Arc<str>> {
+        let free = self.limit.checked_sub(self.in_flight.len());
+        let free = free.filter(|free| *free > 0)?;
+        let is_alone = self.queues.len() == 1;
+        let mut tenants = tenants.iter().map(|(_, tenant)| tenant);
+        tenants.find(|tenant| is_alone || self.queues[*tenant].in_flight < SHARE * free)
     }
 
-    fn forget(&mut self, tenant: &Arc<str>) {
-        let queue = self.queues.get(tenant);
-        if queue.is_some_and(|queue| queue.due.is_empty() && queue.asking == 0) {
-            self.queues.remove(tenant);
+    /// Changes the queue of `tenant`, and updates the indexes.
+    fn edit<T>(&mut self, tenant: &Arc<str>, change: impl FnOnce(&mut Queue<K>) -> T) -> T {
+        let name = || Arc::clone(tenant);
+        let queue = self.queues.entry(name()).or_insert_with(|| Queue {
+            scheduled: BTreeSet::new(),
+            in_flight: 0,
+            last_turn: 0,
+        });
+        if let Some(at) = queue.next() {
+            self.waiting.remove(&(at, name()));
+            self.due.remove(&(queue.last_turn, name()));
         }
+        let result = change(queue);
+        match queue.next() {
+            Some(at) => drop(self.waiting.insert((at, name()))),
+            None if queue.in_flight == 0 => drop(self.queues.remove(tenant)),
+            None => {}
+        }
+        result
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use watchfire_probe_core::HostName;
+
     use super::*;
 
     fn name(text: &str) -> HostName {

@@ -212,7 +212,7 @@ fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckDraft>, Fai
             let error = "this target is of another kind\n  help: correct it, or --kind".to_owned();
             return Err(Failure::Error(place(error)));
         }
-        let addr = target.resolve().map_err(place)?;
+        let addr = target.resolve().map_err(place)?[0];
         let spec = spec(options, addr, Some(&target)).map_err(place)?;
         spec.clone()
             .build()

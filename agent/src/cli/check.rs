@@ -1,12 +1,13 @@
 //! `watchfire check`: one probe, told phase by phase.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use http::uri::Authority;
 use serde_json::json;
-use watchfire_host::book::addresses_of;
+use watchfire_host::book::select_addresses;
 use watchfire_host::{Combine, OriginChecks, Origins};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
 use watchfire_probe_core::check::Addresses;
@@ -117,14 +118,20 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         return run_configured(&options.target, file, options.format);
     }
     let target = Target::parse(&options.target)?;
-    let spec = spec(options, &target)?.build()?;
+    let specs = target.resolve()?.into_iter();
+    let specs = specs.map(|address| Ok(spec(options, &target, address)?.build()?));
+    let specs: Vec<_> = specs.collect::<Result<_, Failure>>()?;
     let probe = ProbeOptions {
         backend: options.backend.into(),
         user_agent: user_agent(USER_AGENT, "check"),
         tls_roots: options.roots.clone(),
         ..ProbeOptions::default()
     };
-    tell(&spec, &probe, options.format)
+    let (answer, outcome) = summarize(probe_until_pass(&specs, &probe, options.format)?)?;
+    if options.format.json {
+        print_json(&answer)?;
+    }
+    ends(outcome == Outcome::Pass)
 }
 
 /// Probes an origin of a configuration as its agent would, which probes none
@@ -194,10 +201,18 @@ fn probe_configured(
 ) -> Result<(serde_json::Value, Outcome), Failure> {
     let spec = &mut set.checks[&id].as_ref().clone();
     let mut refused = set.refused.get(&id).cloned();
+    let mut alternates = Vec::new();
     if let Some(host) = &spec.name {
         let known = crate::names::once(&config.resolver, host)?;
-        match addresses_of(spec, Some(&known), &config.judge()) {
-            Ok(addresses) => *spec = spec.at_all(&addresses).build()?,
+        match select_addresses(spec, &known, &config.judge()) {
+            Ok(selection) => {
+                *spec = spec.at_all(&selection.active).build()?;
+                for address in selection.alternates {
+                    let moved = spec.at_all(&[address]).build()?;
+                    let part = moved.parts().next();
+                    alternates.push(part.unwrap_or(moved));
+                }
+            }
             Err(why) => refused = Some(why),
         }
     }
@@ -226,19 +241,18 @@ fn probe_configured(
         pin_cores: None,
         ..config.probe.clone()
     };
-    let probe = |spec: &CheckSpec| -> Result<_, Failure> {
-        let report = once(spec.clone(), &probe)?;
-        if !format.json {
-            print_text(spec, &report);
-        }
-        Ok((as_json(spec, &report), report.outcome))
-    };
-    let parts: Vec<_> = spec.parts().collect();
-    if parts.is_empty() {
-        return probe(spec);
+    if spec.addresses.several().is_none() {
+        alternates.insert(0, spec.clone());
+        return summarize(probe_until_pass(&alternates, &probe, format)?);
     }
-    let parts = parts.iter().map(probe);
-    let (answers, outcomes): (Vec<_>, Vec<_>) = parts.collect::<Result<_, _>>()?;
+    let mut results = Vec::new();
+    for part in spec.parts() {
+        results.extend(probe_until_pass(&[part], &probe, format)?);
+    }
+    if !results.iter().any(|(_, outcome)| *outcome == Outcome::Pass) {
+        results.extend(probe_until_pass(&alternates, &probe, format)?);
+    }
+    let (answers, outcomes): (Vec<_>, Vec<_>) = results.into_iter().unzip();
     let combine = match spec.addresses {
         Addresses::Any(_) => Combine::Any,
         _ => Combine::All,
@@ -260,19 +274,43 @@ fn probe_configured(
     Ok((answer, outcome))
 }
 
-/// Probes once, and says what came of it.
-fn tell(spec: &CheckSpec, probe: &ProbeOptions, format: Format) -> Result<(), Failure> {
-    let report = once(spec.clone(), probe)?;
-    if format.json {
-        print_json(&as_json(spec, &report))?;
-    } else {
-        print_text(spec, &report);
+/// Probes `specs` in order until one passes, and returns the JSON and the outcome of each probe.
+fn probe_until_pass(
+    specs: &[CheckSpec],
+    probe: &ProbeOptions,
+    format: Format,
+) -> Result<Vec<(serde_json::Value, Outcome)>, Failure> {
+    let mut results = Vec::new();
+    for spec in specs {
+        let report = once(spec.clone(), probe)?;
+        if !format.json {
+            print_text(spec, &report);
+        }
+        results.push((as_json(spec, &report), report.outcome));
+        if report.outcome == Outcome::Pass {
+            break;
+        }
     }
-    ends(report.outcome == Outcome::Pass)
+    Ok(results)
 }
 
-fn spec(options: &Options, target: &Target) -> Result<CheckDraft, Failure> {
-    let addr = target.resolve()?;
+/// Returns the deciding result: the pass, or else the first failure. The results at the other
+/// addresses become its field `other_addresses`.
+fn summarize(
+    mut results: Vec<(serde_json::Value, Outcome)>,
+) -> Result<(serde_json::Value, Outcome), Failure> {
+    let order = |index: &usize| match results[*index].1 {
+        Outcome::Pass => 0,
+        Outcome::Fail(_) => 1,
+        Outcome::NotMeasured(_) => 2,
+    };
+    let deciding = (0..results.len()).min_by_key(order);
+    let (mut answer, outcome) = results.remove(deciding.ok_or("the target has no address")?);
+    answer["other_addresses"] = results.into_iter().map(|(other, _)| other).collect();
+    Ok((answer, outcome))
+}
+
+fn spec(options: &Options, target: &Target, addr: SocketAddr) -> Result<CheckDraft, Failure> {
     let text = |text: &str| KeyValue::Text(text.to_owned());
     let method = match options.method {
         MethodName::Get => "GET",
@@ -294,9 +332,11 @@ fn spec(options: &Options, target: &Target) -> Result<CheckDraft, Failure> {
         None => keys.push(("host", text(&target.host_header()))),
     }
     let host = options.host.as_ref().and_then(|host| host.parse().ok());
-    let name = host.as_ref().map_or(&*target.host, |host: &Authority| {
-        host.host().trim_matches(['[', ']'])
-    });
+    let name = host
+        .as_ref()
+        .map_or(target.host.trim_end_matches('.'), |host: &Authority| {
+            host.host().trim_matches(['[', ']'])
+        });
     let (kind, mut tls) = read_kind(target.kind, keys, &addr, Some(name))?;
     if let Some(tls) = &mut tls {
         tls.verify &= !options.no_verify;

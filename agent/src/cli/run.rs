@@ -78,7 +78,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let listeners = control::Listeners::bind(&config)?;
     let actor = node.actor();
     let (recorder, _recording) = Recorder::start(&config.name, &config.state_dir, &config.events)?;
-    let (names, news) = Names::start(&config)?;
+    let names = Names::start(&config)?;
     let asker = Asker::start(config.remote.clone(), OwnFiles::of(&config).remote)?;
     let configuration = Configuration::new(sources, reading, names, asker);
     let first = configuration.first();
@@ -90,7 +90,6 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         gossip,
         listeners,
         recorder,
-        news,
         lines_lost,
     };
     match control::run(parts, &config)? {

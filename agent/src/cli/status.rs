@@ -136,8 +136,9 @@ fn say_origins(status: &Status) {
     let names = &status.names;
     if names.names > 0 {
         say!(
-            "{} names, {} of them without an address, {} that cannot be resolved just now{}",
+            "{} names ({} resolved only on demand), {} without an address, {} that cannot be resolved just now{}",
             names.names,
+            names.idle,
             names.without_address,
             names.failing,
             match names.shown.join(", ") {

@@ -1,14 +1,16 @@
 //! What a person names on a command line, as something that can be probed.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::path::Path;
 
 use clap::Args;
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
-use watchfire_probe_core::{KIND_KEYS, Kind, TlsSpec};
+use watchfire_probe_core::{HostName, KIND_KEYS, Kind, TlsSpec};
 
-use crate::config::key_value;
+use super::asking::CONFIG;
+use crate::config::{AgentConfig, ResolverConfig, key_value};
 
 /// A target: `KIND://HOST:PORT/PATH`, or `HOST:PORT` for TCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,18 +142,32 @@ impl Target {
         })
     }
 
-    /// Its address; a name is resolved, which may take a while.
-    pub(super) fn resolve(&self) -> Result<SocketAddr, String> {
-        (self.host.as_str(), self.port)
-            .to_socket_addrs()
-            .ok()
-            .and_then(|mut addresses| addresses.next())
-            .ok_or_else(|| {
-                format!(
-                    "cannot resolve \"{}\"\n  help: write its address, or look at /etc/resolv.conf",
-                    self.host
-                )
-            })
+    /// Returns its addresses, at least one. A name is resolved as this host's agent resolves the
+    /// operator's names.
+    pub(super) fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
+        let error = |cause: &dyn std::fmt::Display| {
+            format!(
+                "cannot resolve \"{}\": {cause}\n  help: write its address, or check /etc/hosts and \
+                 /etc/resolv.conf",
+                self.host
+            )
+        };
+        let Ok(name) = HostName::parse(&self.host) else {
+            // An address, possibly with a zone or in a form of inet_aton(3).
+            let addresses = (self.host.as_str(), self.port).to_socket_addrs();
+            return Ok(addresses.map_err(|cause| error(&cause))?.collect());
+        };
+        let agent = AgentConfig::load(Path::new(CONFIG));
+        let config = agent.map_or_else(|_| ResolverConfig::default(), |agent| agent.resolver);
+        let known = crate::names::once(&config, &name.with_trust(true));
+        let known = known.map_err(|cause| error(&cause))?;
+        if known.addresses.is_empty() {
+            return Err(error(&known.failing.as_deref().unwrap_or("no such host")));
+        }
+        let addresses = known.addresses.iter().chain(&*known.backups);
+        Ok(addresses
+            .map(|it| SocketAddr::new(it.ip(), self.port))
+            .collect())
     }
 
     /// Whether its host is an address, not a name.

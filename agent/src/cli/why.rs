@@ -272,6 +272,15 @@ fn name(it: &NameStatus) -> Vec<String> {
         let resolved = format!("{all}{more}, for {}", ago(it.since_ms));
         lines.push(fact("resolved to", &resolved));
     }
+    if let Some(source) = &it.source {
+        lines.push(fact("resolved via", source));
+    }
+    if !it.backups.is_empty() {
+        lines.push(fact("backups", &it.backups.join(", ")));
+    }
+    if let Some(target) = &it.unresolved_target {
+        lines.push(fact("unresolved", target));
+    }
     if let Some(since_ms) = it.missing_since_ms {
         let said = format!("the DNS has said so for {}", ago(since_ms));
         lines.push(fact("not found", &said));

@@ -176,7 +176,7 @@ impl AgentConfig {
         let policy = errors.keep(policy(&source, &raw.probe, gossip.as_ref()));
         let table = errors.keep(table(&source, base, &raw.table));
         let brake = errors.keep(brake(&source, &raw.brake));
-        let resolver = errors.keep(resolver(&source, &raw.resolver));
+        let resolver = errors.keep(resolver(&source, base, &raw.resolver));
         let quotas = errors
             .keep(quotas(&source, &raw.tenants))
             .unwrap_or_default();

@@ -22,7 +22,7 @@ use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 
 pub(super) use super::keyed::{KeyTable, Taken};
 use super::named_files::{HEADERS_FILE, file_of};
-use super::source::{ConfigError, Source, author_of, is_operator};
+use super::source::{ConfigError, Source};
 
 /// The keys that every kind of check has, beside name and address.
 const COMMON: &[&str] = &[
@@ -327,7 +327,12 @@ impl<'a> Layers<'a> {
 
     /// Whether the file is root's or the agent's user's: what that says is the operator's word.
     pub(super) fn is_operators(&self) -> bool {
-        is_operator(author_of(self.source.path()))
+        self.source.is_operators()
+    }
+
+    /// Returns whether the origin is the operator's own: its file is, and it names no tenant.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.is_operators() && !self.file_says("tenant")
     }
 
     /// Whether a layer has a key.

@@ -223,11 +223,17 @@ fn origins_of(all: &[&FileOrigin]) -> Origins {
             checks.map(move |(id, spec)| (*id, spec, entry))
         })
     };
+    // If a tenant has the same check as the operator, it must not change how the name resolves.
+    let is_trusted = |spec: &CheckSpec| spec.name.as_ref().is_some_and(|it| it.is_trusted());
+    let trusted = checks().filter(|(_, spec, _)| is_trusted(spec));
     let names = all.iter().map(|it| (it.name.clone(), it.checks.clone()));
     let references = checks().filter(|(.., entry)| entry.is_reference);
     Origins {
         names: names.collect(),
-        checks: checks().map(|(id, spec, _)| (id, spec.clone())).collect(),
+        checks: (checks()
+            .chain(trusted)
+            .map(|(id, spec, _)| (id, spec.clone())))
+        .collect(),
         tenants: checks()
             .map(|(id, _, it)| (id, it.tenant.clone()))
             .collect(),

@@ -1,6 +1,6 @@
 //! One configuration file as text, and errors that point into it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::fmt;
 use std::fs::Metadata;
 use std::io::Read as _;
@@ -101,6 +101,7 @@ pub(crate) struct Source {
     /// Where each line ends, so that finding a line is no walk over the file.
     line_ends: Vec<usize>,
     named: RefCell<Named>,
+    is_operators: OnceCell<bool>,
 }
 
 impl Source {
@@ -179,6 +180,7 @@ impl Source {
             text,
             line_ends,
             named: RefCell::default(),
+            is_operators: OnceCell::new(),
         })
     }
 
@@ -246,6 +248,11 @@ impl Source {
     /// The file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns whether the file belongs to root or to the agent's user.
+    pub(super) fn is_operators(&self) -> bool {
+        *(self.is_operators).get_or_init(|| is_operator(author_of(&self.path)))
     }
 }
 

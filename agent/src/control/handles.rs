@@ -1,6 +1,7 @@
 //! What every connection gets: whom it may ask, and what it may look at.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -13,7 +14,8 @@ use super::screen::Screens;
 use crate::files;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{HeldStatus, RemoteStatus, Status, of_probes};
-use crate::limits::HISTORY_PATIENCE;
+use crate::gossip::why::Why;
+use crate::limits::{HISTORY_PATIENCE, WHY_RESOLVE_TIMEOUT};
 use crate::remote::Asker;
 
 /// See the module.
@@ -39,6 +41,22 @@ impl Handles {
             return Some("added".to_owned());
         }
         files::has(told.remote.as_ref(), origin).then(|| self.asker.heard().url)?
+    }
+
+    /// Explains the verdict of `origin`. The request makes this agent resolve the origin's names,
+    /// so it waits briefly for those that are not fresh. The outer `None` means shutdown.
+    pub(crate) async fn why(&self, origin: &str) -> Option<Option<Why>> {
+        const POLL: Duration = Duration::from_millis(10);
+        let deadline = Instant::now() + WHY_RESOLVE_TIMEOUT;
+        loop {
+            let request = |reply| Command::Why(origin.to_owned(), reply);
+            let why = self.gossip.ask(request).await?;
+            let is_waiting = why.as_ref().is_some_and(Why::awaits_name);
+            if !is_waiting || Instant::now() >= deadline {
+                return Some(why);
+            }
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     /// Waits until history has all that the table has shown so far.

@@ -87,17 +87,17 @@ impl Inspector {
         let counters = [
             Counter::new(
                 "name_queries",
-                "Questions for an origin's name.",
+                "DNS queries, one per name and record type, not counting retransmissions.",
                 asked.queries,
             ),
             Counter::new(
                 "name_queries_failed",
-                "Questions for an origin's name that nobody answered; what was known stays.",
+                "DNS queries that timed out or returned an error. Known addresses are retained.",
                 asked.failed,
             ),
             Counter::new(
                 "name_queries_missing",
-                "Questions for an origin's name answered by: there is none, or no address.",
+                "Negative DNS answers for names that have no address.",
                 asked.missing,
             ),
             Counter::new(

@@ -36,7 +36,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing_appender::non_blocking::ErrorCounter;
-use watchfire_host::resolve::NameChange;
 use watchfire_table::{Reader, TableError};
 use watchfire_wire::NodeId;
 
@@ -58,7 +57,7 @@ use crate::config::AgentConfig;
 use crate::files::{LastGood, OwnFiles};
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{Ending, Gossip};
-use crate::limits::{COMMANDS, LEAVE_PATIENCE, NEWS_AT_ONCE, SOCKET_WATCH, WAYS_WATCH};
+use crate::limits::{COMMANDS, LEAVE_PATIENCE, SOCKET_WATCH, WAYS_WATCH};
 use crate::recorder::Recorder;
 
 /// What was started before the control loop, and is its own from then on.
@@ -67,8 +66,6 @@ pub(crate) struct Services {
     pub(crate) gossip: Gossip,
     pub(crate) listeners: Listeners,
     pub(crate) recorder: Recorder,
-    /// What becomes known of names.
-    pub(crate) news: mpsc::Receiver<Vec<NameChange>>,
     /// Log lines that found no room.
     pub(crate) lines_lost: ErrorCounter,
 }
@@ -93,7 +90,6 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
         mut configuration,
         mut gossip,
         listeners,
-        mut news,
         ..
     } = parts;
     let mut signals = Signals::listen()?;
@@ -111,7 +107,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
-    let mut heard = Vec::new();
+    let names = configuration.names();
     let mut leaving: Option<tokio::time::Instant> = None;
     configuration.share_out(&gossip.commands).await;
     configuration.watch();
@@ -129,10 +125,8 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
                 ControlRequest::Diff(reply) => configuration.diff(reply),
             },
             _ = look.tick() => socket.mend(),
-            1.. = news.recv_many(&mut heard, NEWS_AT_ONCE) => {
-                let heard = heard.drain(..).flatten().collect();
-                configuration.hear(heard, &gossip.commands).await;
-            }
+            Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
+            () = names.changed() => configuration.apply_name_changes(&gossip.commands).await,
             _ = ways.tick() => {
                 configuration.look_at_ways(&gossip.commands).await;
                 configuration.keep_names();

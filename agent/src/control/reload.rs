@@ -7,9 +7,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
-use watchfire_host::resolve::NameChange;
-use watchfire_host::{OriginChange, Origins};
+use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::{Crowds, Trust};
+use watchfire_wire::CheckId;
 
 use super::readings::{Ended, Readings};
 use super::request::{Diff, DiffReply, ReloadScope, Reply};
@@ -59,7 +59,7 @@ pub(crate) struct ConfigState {
 
 impl Configuration {
     /// Takes what was read at the start, with the names in it, and who asks for more.
-    pub(crate) fn new(sources: Sources, reading: Reading, names: Names, asker: Asker) -> Self {
+    pub(crate) fn new(sources: Sources, reading: Reading, mut names: Names, asker: Asker) -> Self {
         let (mut origins, held, told) = match reading.read {
             Some(read) => (read.origins, read.held, read.told),
             None => Default::default(),
@@ -99,10 +99,15 @@ impl Configuration {
         self.names.keep();
     }
 
-    /// Takes what became known of names.
-    pub(crate) async fn hear(&mut self, news: Vec<NameChange>, gossip: &CommandSender) {
+    /// Sets which checks' names the resolver keeps fresh.
+    pub(crate) fn set_name_demand(&self, changes: &[(CheckId, NameDemand)]) {
+        self.names.set_demand(changes, &self.origins.origins);
+    }
+
+    /// Applies the resolver's results to the checks.
+    pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
         let origins = &mut self.origins.origins;
-        let change = self.names.hear(news, origins, &self.agent.judge());
+        let change = self.names.apply_changes(origins, &self.agent.judge());
         self.move_names(change, gossip).await;
     }
 

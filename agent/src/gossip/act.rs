@@ -172,7 +172,10 @@ impl Executor {
                 drop(reply.send(Box::new(Status::of(shell, generations))));
             }
             Command::Peers(reply) => drop(reply.send(peers(shell.host.node()))),
-            Command::Why(name, reply) => drop(reply.send(why(&name, shell))),
+            Command::Why(name, reply) => {
+                shell.host.request_names(now, &name);
+                drop(reply.send(why(&name, shell)));
+            }
             Command::Recorded(reply) => shell.recorder.tell(now, Happening::Barrier(reply)),
             Command::Glance(reply) => drop(reply.send(Box::new(glance::of(shell)))),
         }

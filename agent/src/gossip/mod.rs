@@ -28,13 +28,13 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use mio::{Poll, Waker};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_host::{CpuBudget, Host, OriginChange};
+use watchfire_host::{CpuBudget, Host, NameDemand, OriginChange};
 use watchfire_probe::{Prober, Statistics};
 use watchfire_table::Writer;
-use watchfire_wire::NodeId;
+use watchfire_wire::{CheckId, NodeId};
 
 use self::bulk::BulkStreams;
 use self::command::CommandSender;
@@ -46,6 +46,7 @@ pub(crate) use self::shell::Ending;
 use self::shell::Shell;
 use self::turn::WAKER;
 use crate::config::AgentConfig;
+use crate::limits::DEMAND_BATCHES;
 use crate::recorder::Recorder;
 use crate::recorder::batch::RecorderBatch;
 
@@ -72,6 +73,8 @@ pub(crate) struct Gossip {
     pub(crate) epoch: watch::Receiver<u64>,
     /// The decisions of operators that belong on disk.
     pub(crate) kept: watch::Receiver<Arc<KeptOverrides>>,
+    /// Changes in which checks' names this member needs.
+    pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
     /// What the probe threads did.
     pub(crate) statistics: Statistics,
     /// How long news took.
@@ -119,6 +122,7 @@ impl Gossip {
         let expects_peers = config.gossip.join.iter().any(|seed| *seed != own);
         let (epoch_sender, epoch) = watch::channel(0);
         let (kept_sender, kept) = watch::channel(Arc::new(KeptOverrides::default()));
+        let (demand_sender, name_demand) = mpsc::channel(DEMAND_BATCHES);
         let (ending, ended) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("gossip".into())
@@ -135,6 +139,7 @@ impl Gossip {
                     host,
                     epoch: epoch_sender,
                     kept: kept_sender,
+                    name_demand: demand_sender,
                     expects_peers,
                     observer,
                     recorder: RecorderBatch::new(recorder),
@@ -148,6 +153,7 @@ impl Gossip {
             statistics,
             timings,
             kept,
+            name_demand,
             ended,
             thread,
         })

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use mio::Registry;
 use mio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_host::{CpuBudget, Host};
+use watchfire_host::{CpuBudget, Host, NameDemand};
 use watchfire_probe::Prober;
 use watchfire_table::FileHome;
-use watchfire_wire::Time;
+use watchfire_wire::{CheckId, Time};
 
 use super::bulk::BulkStreams;
 use super::datagrams::Datagrams;
@@ -47,6 +47,7 @@ pub(super) struct Shell {
     pub(super) host: Host<FileHome>,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) kept: watch::Sender<Arc<KeptOverrides>>,
+    pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
     /// Whether there is anybody to join.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,
@@ -57,6 +58,18 @@ impl Shell {
     /// Seconds since the start.
     pub(super) fn uptime_s(&self) -> u64 {
         clock::now().since(self.started).as_secs()
+    }
+
+    /// Sends the changes in the demand for names to the control thread, if its queue has room.
+    pub(super) fn send_name_demand(&mut self, now: Time) {
+        if self.name_demand.capacity() == 0 {
+            return;
+        }
+        let changes = self.host.poll_name_demand(now);
+        if !changes.is_empty() {
+            // This thread is the only sender, so sending fails only during shutdown.
+            let _ = self.name_demand.try_send(changes);
+        }
     }
 
     /// Accepts bulk streams.

@@ -169,6 +169,7 @@ impl Turn {
             act.upkeep.look(now, shell)?;
             act.effects(shell, registry)?;
         }
+        shell.send_name_demand(now);
         self.unflushed = !shell.prober.flush();
         Ok(())
     }

@@ -47,6 +47,12 @@ pub(crate) struct Why {
 }
 
 impl Why {
+    /// Returns whether the lookup of a check's name has not finished.
+    pub(crate) fn awaits_name(&self) -> bool {
+        let mut checks = self.checks.iter().chain([&self.decides]);
+        checks.any(|check| check.is_unresolved)
+    }
+
     /// Makes it what was known then, milliseconds since 1970: by the last transition that
     /// is kept of before, and what operators had decided.
     pub(crate) fn turn_back(&mut self, at_ms: u64, decisions: &DecisionHistory) {
@@ -124,6 +130,9 @@ pub(crate) struct CheckWhy {
     /// Set if recent probes of this agent timed out although the origin accepted the connection.
     #[serde(default)]
     pub(crate) timeout_advice: Option<TimeoutAdvice>,
+    /// The lookup of its name has not finished.
+    #[serde(skip)]
+    pub(crate) is_unresolved: bool,
     /// Its check, for who looks further.
     #[serde(skip)]
     pub(crate) spec: Option<Arc<CheckSpec>>,
@@ -189,8 +198,9 @@ fn carried(name: &str, shell: &Shell) -> Option<Entry> {
 fn of_check(name: &str, check: CheckId, shell: &Shell) -> Option<CheckWhy> {
     let node = shell.host.node();
     let catalogue = shell.host.catalogue();
-    let spec = catalogue.spec(check)?;
-    let winner = node.winner(check);
+    let substitute = shell.host.probes().substitute(check);
+    let spec = substitute.or(catalogue.spec(check))?;
+    let winner = node.winner(check).or(catalogue.published(check));
     let refusal = catalogue.refusal(check);
     // What others say of it is nothing that this agent goes by.
     let winner = winner.filter(|_| refusal.is_none_or(Refusal::follows));
@@ -256,6 +266,7 @@ fn of_check(name: &str, check: CheckId, shell: &Shell) -> Option<CheckWhy> {
         probes: Vec::new(),
         answers: Vec::new(),
         timeout_advice: None,
+        is_unresolved: !spec.has_address() && refusal.is_none(),
         spec: Some(Arc::clone(spec)),
     })
 }

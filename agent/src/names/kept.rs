@@ -1,17 +1,22 @@
-//! Addresses of names over a restart: an agent that starts while nobody answers for them
-//! goes on where it was, and one that starts while somebody does has no gap.
+//! Persists the addresses of names, so that a restart neither waits for the resolver nor depends
+//! on it.
 //!
-//! A file of lines, each a name and its addresses.
+//! Each line has a name, its addresses, and optionally `|` and its backup addresses. The prefix
+//! `local:` marks a result of the hosts file or the search list, which a tenant must not receive.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use watchfire_host::book::Book;
-use watchfire_host::resolve::Remembered;
+use watchfire_host::resolve::Resolution;
 use watchfire_probe_core::HostName;
 
 use crate::disk::write_whole;
+
+const LOCAL: &str = "local:";
 
 /// The file, and what it says.
 #[derive(Debug)]
@@ -24,7 +29,7 @@ pub(crate) struct KeptNames {
 
 impl KeptNames {
     /// Reads those of one node. A file that is damaged is as good as none.
-    pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, Remembered) {
+    pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, BTreeMap<HostName, Resolution>) {
         let file = state_dir.join(format!("{node}.names"));
         let written = std::fs::read_to_string(&file).unwrap_or_default();
         let remembered = written.lines().filter_map(of_line).collect();
@@ -39,10 +44,17 @@ impl KeptNames {
     /// Writes what is known now, if that is news.
     pub(crate) fn store(&mut self, book: &Book) {
         let mut text = String::new();
-        for (name, addresses) in book.addresses() {
-            let _ = write!(text, "{name}");
-            for address in addresses {
+        let resolutions = book
+            .resolutions()
+            .filter(|(_, it)| !it.addresses.is_empty());
+        for (name, known) in resolutions {
+            let prefix = if known.source.is_some() { LOCAL } else { "" };
+            let _ = write!(text, "{prefix}{}", name.to_key());
+            for address in &*known.addresses {
                 let _ = write!(text, " {address}");
+            }
+            for (index, address) in known.backups.iter().enumerate() {
+                let _ = write!(text, "{} {address}", if index == 0 { " |" } else { "" });
             }
             text.push('\n');
         }
@@ -64,16 +76,21 @@ impl KeptNames {
     }
 }
 
-fn of_line(line: &str) -> Option<(HostName, std::sync::Arc<[SocketAddr]>)> {
-    let mut words = line.split(' ');
-    let name = words.next()?;
-    let name = match name.starts_with('_') {
-        true => HostName::parse_service(name),
-        false => HostName::parse(name),
+fn of_line(line: &str) -> Option<(HostName, Resolution)> {
+    let parse = |text: &str| -> Option<Arc<[SocketAddr]>> {
+        text.split_whitespace().map(|it| it.parse().ok()).collect()
     };
-    let addresses: Result<Vec<SocketAddr>, _> = words.map(str::parse).collect();
-    let addresses = addresses.ok().filter(|addresses| !addresses.is_empty())?;
-    Some((name.ok()?, addresses.into()))
+    let (key, addresses) = line.split_once(' ')?;
+    let (addresses, backups) = addresses.split_once('|').unwrap_or((addresses, ""));
+    let local = key.strip_prefix(LOCAL);
+    let name = HostName::from_key(local.unwrap_or(key))?;
+    let known = Resolution {
+        addresses: parse(addresses).filter(|it| !it.is_empty())?,
+        backups: parse(backups)?,
+        source: local.map(|_| "the previous run".into()),
+        ..Resolution::default()
+    };
+    Some((name.with_trust(local.is_some()), known))
 }
 
 #[cfg(test)]
@@ -89,7 +106,15 @@ mod tests {
         let (mut kept, remembered) = KeptNames::load(dir.path(), "n");
         let names: Vec<_> = remembered.keys().map(ToString::to_string).collect();
         assert_eq!(names, ["_http._tcp.a.example", "a.example"]);
-        assert_eq!(remembered[&HostName::parse("a.example").unwrap()].len(), 2);
+        assert_eq!(
+            remembered[&HostName::parse("a.example").unwrap()]
+                .addresses
+                .len(),
+            2
+        );
+        let (name, known) = of_line("local:srv:web 192.0.2.1:80 | 192.0.2.2:81").unwrap();
+        assert!(name.is_trusted() && name.service_of().is_some() && known.source.is_some());
+        assert_eq!((known.addresses.len(), known.backups.len()), (1, 1));
         kept.store(&Book::default());
         assert!(KeptNames::load(dir.path(), "n").1.is_empty());
     }

@@ -1,79 +1,104 @@
-//! Origins by name: the thread that asks for them, what answers make of checks, and what is
-//! shown of them. What is decided about them is [`watchfire_host::book`]'s.
+//! Origins by name: connects the resolver thread, the checks and the state directory. The
+//! decisions are in [`watchfire_host::dns`] and [`watchfire_host::book`].
 
 mod kept;
+mod lock;
 mod resolver;
+mod servers;
 mod shown;
+mod system;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use tokio::sync::mpsc;
 use watchfire_host::book::{Book, Judge};
-use watchfire_host::resolve::{NameChange, Queries};
-use watchfire_host::{OriginChange, Origins};
+use watchfire_host::resolve::Queries;
+use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::Families;
+use watchfire_wire::CheckId;
 
 use self::kept::KeptNames;
-use self::resolver::Resolver;
+use self::lock::lock;
 pub(crate) use self::resolver::once;
+use self::resolver::{Resolver, SharedCache};
 pub(crate) use self::shown::{AddressStatus, NameStatus, NamesStatus};
+use crate::clock;
 use crate::config::AgentConfig;
+use crate::limits::NAME_CHANGES_PER_TURN;
 
-/// The names of an agent's origins. Dropping it ends the thread that asks for them.
+/// The names of an agent's origins. Dropping it ends the resolver thread.
 pub(crate) struct Names {
     book: Arc<Mutex<Book>>,
     resolver: Resolver,
     kept: KeptNames,
-    /// Which families of addresses this server had when names were judged last.
+    /// The book may differ from the file.
+    is_dirty: bool,
+    /// The address families that this server had when addresses were last validated.
     families: Families,
 }
 
-/// What is known of names and how asking goes, for whoever shows it.
+/// Read access to the resolutions and the resolver's counters.
 #[derive(Clone)]
 pub(crate) struct NamesView {
     book: Arc<Mutex<Book>>,
-    asked: Arc<Mutex<Queries>>,
+    cache: Arc<SharedCache>,
 }
 
 impl Names {
-    /// Starts the thread, with what an earlier start of this node kept. What becomes known
-    /// comes by the receiver and is for [`hear`](Self::hear).
-    pub(crate) fn start(
-        config: &AgentConfig,
-    ) -> std::io::Result<(Self, mpsc::Receiver<Vec<NameChange>>)> {
+    /// Starts the resolver thread, with the addresses that the previous run persisted.
+    pub(crate) fn start(config: &AgentConfig) -> std::io::Result<Self> {
         let (kept, remembered) = KeptNames::load(&config.state_dir, &config.name);
-        let (resolver, news) = Resolver::start(&config.resolver, remembered.clone())?;
-        let names = Self {
-            book: Arc::new(Mutex::new(Book::remembering(remembered))),
-            resolver,
+        Ok(Self {
+            book: Arc::new(Mutex::new(Book::restoring(remembered))),
+            resolver: Resolver::start(&config.resolver)?,
             kept,
+            is_dirty: false,
             families: Families::here(),
-        };
-        Ok((names, news))
+        })
     }
 
     pub(crate) fn view(&self) -> NamesView {
         NamesView {
             book: Arc::clone(&self.book),
-            asked: self.resolver.asked(),
+            cache: Arc::clone(self.resolver.cache()),
         }
     }
 
-    /// Gives checks of names the addresses that are known already, and lets the rest be
-    /// asked for.
-    pub(crate) fn open(&self, origins: &mut Origins, judge: Judge<'_>) {
-        let wanted = lock(&self.book).open(origins, judge);
-        self.resolver.want(wanted);
+    /// Gives the checks in `origins` their known addresses, and passes their names to the resolver.
+    pub(crate) fn open(&mut self, origins: &mut Origins, judge: Judge<'_>) {
+        let mut book = lock(&self.book);
+        let wanted = book.open(origins, judge);
+        self.is_dirty = true;
+        self.resolver.cache().update(|cache| {
+            cache.set_names(&wanted, |name| book.known(name));
+            let now = clock::now();
+            for name in wanted.keys() {
+                if let Some(demand) = book.demand_for(name) {
+                    cache.set_demand(now, name, demand);
+                }
+            }
+        });
     }
 
-    /// Takes what became known, and says what of the origins changed by it.
-    pub(crate) fn hear(
-        &self,
-        news: Vec<NameChange>,
+    /// Sets which checks' names the resolver keeps fresh.
+    pub(crate) fn set_demand(&self, changes: &[(CheckId, NameDemand)], origins: &Origins) {
+        let names = lock(&self.book).set_demand(changes, origins);
+        self.resolver.cache().update(|cache| {
+            let now = clock::now();
+            for (name, demand) in &names {
+                cache.set_demand(now, name, *demand);
+            }
+        });
+    }
+
+    /// Applies the resolver's results to `origins`, and returns the difference.
+    pub(crate) fn apply_changes(
+        &mut self,
         origins: &mut Origins,
         judge: Judge<'_>,
     ) -> Option<OriginChange> {
-        told(lock(&self.book).hear(news, origins, judge))
+        let changes = self.resolver.cache().take_changes(NAME_CHANGES_PER_TURN);
+        self.is_dirty = true;
+        told(lock(&self.book).hear(changes, origins, judge))
     }
 
     /// Judges addresses again where this server has gained or lost what checks need of it.
@@ -93,7 +118,9 @@ impl Names {
 
     /// Keeps the addresses for the next start.
     pub(crate) fn keep(&mut self) {
-        self.kept.store(&lock(&self.book));
+        if std::mem::take(&mut self.is_dirty) {
+            self.kept.store(&lock(&self.book));
+        }
     }
 }
 
@@ -104,7 +131,12 @@ impl NamesView {
 
     /// What was asked and answered until now.
     pub(crate) fn asked(&self) -> Queries {
-        *lock(&self.asked)
+        self.cache.counters()
+    }
+
+    /// Waits until there is something for [`Names::apply_changes`].
+    pub(crate) async fn changed(&self) {
+        self.cache.changed().await;
     }
 }
 
@@ -114,8 +146,4 @@ fn told((change, lines): (Option<OriginChange>, Vec<String>)) -> Option<OriginCh
         tracing::warn!("{line}");
     }
     change
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use watchfire_host::book::{Book, NAMES_SHOWN, shown};
-use watchfire_probe_core::{CheckSpec, HostName};
+use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
 
 use crate::clock;
@@ -27,6 +27,15 @@ pub(crate) struct NameStatus {
     pub(crate) probed: Vec<AddressStatus>,
     /// All that the last answer had, the lowest first.
     pub(crate) addresses: Vec<String>,
+    /// Addresses that are tried after those, such as SRV targets of a worse priority.
+    #[serde(default)]
+    pub(crate) backups: Vec<String>,
+    /// The hosts file or the search candidate that matched; null for the name as written.
+    #[serde(default)]
+    pub(crate) source: Option<String>,
+    /// The first SRV target without an address, and the cause.
+    #[serde(default)]
+    pub(crate) unresolved_target: Option<String>,
     /// Addresses of that answer beyond the limit.
     pub(crate) left_out: usize,
     /// Since when it has exactly these, milliseconds since 1970.
@@ -52,7 +61,10 @@ pub(crate) struct AddressStatus {
 pub(crate) struct NamesStatus {
     /// Names that checks have.
     pub(crate) names: usize,
-    /// Those without an address.
+    /// Those that this agent resolves only on demand, because others rank higher for their checks.
+    #[serde(default)]
+    pub(crate) idle: usize,
+    /// Those that this agent needs and has no address of.
     pub(crate) without_address: usize,
     /// Those whose last question failed; they keep what was known.
     pub(crate) failing: usize,
@@ -87,6 +99,9 @@ impl NameStatus {
             counts: spec.addresses.to_string(),
             probed: parts.collect(),
             addresses: known.addresses.iter().map(|it| shown(*it)).collect(),
+            backups: known.backups.iter().map(|it| shown(*it)).collect(),
+            source: known.source.as_deref().map(str::to_owned),
+            unresolved_target: known.unresolved_target.as_deref().map(str::to_owned),
             left_out: known.left_out,
             since_ms: if known.addresses.is_empty() {
                 0
@@ -102,17 +117,24 @@ impl NameStatus {
 impl NamesStatus {
     /// All names in short.
     pub(crate) fn of(book: &Book) -> Self {
-        let lacks = |name: &&HostName| book.known(name).addresses.is_empty();
-        let failing = |name: &&HostName| book.is_failing(name);
-        let troubled = book.names().filter(|name| failing(name) || lacks(name));
-        Self {
-            names: book.names().count(),
-            without_address: book.names().filter(lacks).count(),
-            failing: book.names().filter(failing).count(),
-            shown: troubled
-                .take(NAMES_SHOWN)
-                .map(ToString::to_string)
-                .collect(),
+        let mut status = Self::default();
+        // Both iterators are sorted by name.
+        let mut resolutions = book.resolutions().peekable();
+        for name in book.names() {
+            status.names += 1;
+            let known = resolutions.next_if(|(it, _)| *it == name).map(|it| it.1);
+            if known.is_some_and(|known| known.is_idle) {
+                status.idle += 1;
+                continue;
+            }
+            let lacks_address = known.is_none_or(|known| known.addresses.is_empty());
+            let is_failing = known.is_some_and(|known| known.failing.is_some());
+            status.without_address += usize::from(lacks_address);
+            status.failing += usize::from(is_failing);
+            if (lacks_address || is_failing) && status.shown.len() < NAMES_SHOWN {
+                status.shown.push(name.to_string());
+            }
         }
+        status
     }
 }

@@ -1,5 +1,9 @@
 //! Origins by name: real agents that ask a DNS server of the test's own.
 
+mod addresses;
+mod demand;
+mod system;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -49,6 +53,33 @@ fn origins(name: &str, port: u16) -> String {
 fn why(agent: &Agent) -> serde_json::Value {
     let output = agent.ask(&["why", "shop", "--json"]);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}\n{}", agent.log()))
+}
+
+/// Returns an HTTP origin that is probed every 250 ms, with the keys `more`.
+fn origin(name: &str, address: &str, more: &str) -> String {
+    format!(
+        "[[origin]]\nname = \"{name}\"\naddress = \"{address}\"\ninterval = \"250ms\"\n\
+         timeout = \"2s\"\n{more}\n"
+    )
+}
+
+/// Starts a POP whose agents use `dns` and check `origins`.
+fn start_pop(agents: usize, dns: &Dns, origins: &str) -> Pop {
+    let mut pop = Pop::new(agents);
+    for agent in &mut pop.agents {
+        resolve_by(agent, dns);
+        agent.write_origins(origins);
+        agent.start();
+    }
+    pop
+}
+
+/// Returns the verdicts to which `name` has changed, in order.
+fn transitions(agent: &Agent, name: &str) -> Vec<String> {
+    let output = agent.ask(&["events", "--json", "--name", name]);
+    let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let to = |event: serde_json::Value| event["to"].as_str().unwrap().to_owned();
+    events.map(|event| to(event.unwrap())).collect()
 }
 
 fn wait(what: &str, agent: &Agent, holds: impl Fn(&Agent) -> bool) {
@@ -483,13 +514,13 @@ fn names_are_taken_and_what_is_none_is_refused_with_what_to_write() {
         ("shop.example:", "does not end with a port"),
         ("shop.example:0", "port 0"),
         ("shop.example:65536", "does not end with a port"),
-        ("shop_1.example:443", "underscore"),
-        ("shop.example.:443", "ends with a dot"),
+        ("shop 1.example:443", "letters, digits"),
+        ("shop.example..:443", "0 bytes between"),
         ("bücher.example:443", "punycode"),
         ("1.2.3:443", "neither an address nor a name"),
         (&format!("{long}.example:443"), "64 bytes"),
         ("::1:443", "is not an address and port"),
-        ("srv:shop.example", "not the name of a service"),
+        ("srv:shop.example:443", "not the name of a service"),
     ] {
         let (taken, text) = check(address);
         assert!(

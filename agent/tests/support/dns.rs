@@ -16,6 +16,8 @@ pub(crate) enum Says {
     NxDomain,
     /// Something is wrong with it.
     ServFail,
+    /// The query is not understood.
+    FormErr,
     /// Nothing at all.
     Nothing,
     /// An answer with these addresses, from another socket than the one that was asked,
@@ -23,7 +25,12 @@ pub(crate) enum Says {
     FromElsewhere(Ipv4Addr),
 }
 
-type Plan = dyn FnMut(&str) -> Says + Send;
+/// One query.
+pub(crate) struct Query<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) is_aaaa: bool,
+    pub(crate) has_edns: bool,
+}
 
 /// The server; it ends with the process.
 #[derive(Clone)]
@@ -34,14 +41,18 @@ pub(crate) struct Dns {
 
 impl Dns {
     /// `plan` is asked what to say of each name.
-    pub(crate) fn new(plan: impl FnMut(&str) -> Says + Send + 'static) -> Self {
+    pub(crate) fn new(mut plan: impl FnMut(&str) -> Says + Send + 'static) -> Self {
+        Self::by_query(move |query| plan(query.name))
+    }
+
+    /// `plan` returns the response to each query.
+    pub(crate) fn by_query(mut plan: impl FnMut(&Query<'_>) -> Says + Send + 'static) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let server = Self {
             addr: socket.local_addr().unwrap(),
             asked: Arc::default(),
         };
         let asked = Arc::clone(&server.asked);
-        let mut plan: Box<Plan> = Box::new(plan);
         std::thread::spawn(move || {
             let elsewhere = UdpSocket::bind("127.0.0.1:0").unwrap();
             let mut buffer = [0; 1_500];
@@ -53,7 +64,11 @@ impl Dns {
                 if is_a {
                     asked.lock().unwrap().push((Instant::now(), name.clone()));
                 }
-                let says = plan(&name);
+                let says = plan(&Query {
+                    name: &name,
+                    is_aaaa: kind == 28,
+                    has_edns: bytes > end,
+                });
                 let socket = match says {
                     Says::Nothing => continue,
                     Says::FromElsewhere(_) => &elsewhere,
@@ -72,6 +87,12 @@ impl Dns {
         let says = Arc::new(Mutex::new(says));
         let told = Arc::clone(&says);
         (Self::new(move |_| told.lock().unwrap().clone()), says)
+    }
+
+    /// Returns the names of all A queries so far.
+    pub(crate) fn queried_names(&self) -> Vec<String> {
+        let asked = self.asked.lock().unwrap();
+        asked.iter().map(|(_, name)| name.clone()).collect()
     }
 
     /// Questions for addresses of IPv4 within the last so long.
@@ -111,6 +132,7 @@ fn answer(question: &[u8], says: &Says, kind: u16) -> Vec<u8> {
         Says::Addresses(addresses, ttl) if is_a => (0, addresses.clone(), *ttl),
         Says::FromElsewhere(address) if is_a => (0, vec![*address], 1),
         Says::NxDomain => (3, Vec::new(), 0),
+        Says::FormErr => (1, Vec::new(), 0),
         Says::ServFail => (2, Vec::new(), 0),
         _ => (0, Vec::new(), 0),
     };

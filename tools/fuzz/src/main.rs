@@ -7,6 +7,7 @@
 
 mod mutate;
 mod origin;
+mod resolver;
 mod targets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -8,7 +8,7 @@ use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
 
-use crate::origin;
+use crate::{origin, resolver};
 
 /// Takes one input; it panics if that is not taken as it should.
 type Take = Box<dyn Fn(&[u8])>;
@@ -204,6 +204,16 @@ pub(crate) fn all() -> Vec<FuzzTarget> {
             DNS,
         ),
         probe("quic", "quic", "", QUIC),
+        FuzzTarget {
+            name: "resolver",
+            corpus: resolver::RESPONSES,
+            take: Box::new(resolver::take_response),
+        },
+        FuzzTarget {
+            name: "resolv-conf",
+            corpus: resolver::SYSTEM_FILES,
+            take: Box::new(resolver::take_system_files),
+        },
         FuzzTarget {
             name: "keys",
             corpus: KEYS,

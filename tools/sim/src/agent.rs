@@ -137,6 +137,14 @@ impl Agent {
         self.host.configure(now, change);
     }
 
+    /// See [`Host::poll_name_demand`].
+    pub fn poll_name_demand(
+        &mut self,
+        now: Time,
+    ) -> Vec<(watchfire_wire::CheckId, watchfire_host::NameDemand)> {
+        self.host.poll_name_demand(now)
+    }
+
     /// See [`Host::decide`].
     ///
     /// # Errors

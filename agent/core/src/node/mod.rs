@@ -427,6 +427,18 @@ impl Node {
             .unwrap_or_default()
     }
 
+    /// Returns how close this node is to probing `check`, or `None` if it is not configured.
+    #[must_use]
+    pub fn proximity(&self, now: Time, check: CheckId) -> Option<crate::io::Proximity> {
+        (self.ownership).proximity(now, check, self.store(), &self.config.ownership)
+    }
+
+    /// Returns whether all living members configure the same checks.
+    #[must_use]
+    pub const fn is_configured_alike(&self) -> bool {
+        self.ownership.holdings().all_alike()
+    }
+
     /// Digest of the replicated state: slots on checks, and operators'
     /// decisions.
     #[must_use]

@@ -14,11 +14,13 @@ use super::brake::{
 };
 use super::check::Backoff;
 use super::checks::Checks;
+use super::config::OwnershipConfig;
 use super::context::Ctx;
 use super::doubt::{Confirmation, RECHECKS};
 use super::late::Lateness;
 use super::members::Candidacy;
 use super::opinions::{Opinions, Panel};
+use super::proximity;
 use super::ranks::{CheckIx, Ranks};
 use super::reconcile::Reconciler;
 use super::roster::Roster;
@@ -26,10 +28,10 @@ use super::standing::reading;
 use super::timers::Timers;
 use super::windows::excess;
 use crate::holdings::Holdings;
-use crate::io::{CheckMeta, Event, Output, Released, Report, ReportKind};
+use crate::io::{CheckMeta, Event, Output, Proximity, Released, Report, ReportKind};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::replica::AuthoredSlot;
+use crate::replica::{AuthoredSlot, Store};
 
 /// What a node has to do with its checks.
 #[derive(Clone, Debug)]
@@ -98,6 +100,19 @@ impl Ownership {
     #[must_use]
     pub const fn ranks(&self) -> &Ranks {
         self.roster.ranks()
+    }
+
+    /// Returns how close this node is to probing `check`, or `None` if it is not configured.
+    #[must_use]
+    pub fn proximity(
+        &self,
+        now: Time,
+        check: CheckId,
+        store: &Store,
+        config: &OwnershipConfig,
+    ) -> Option<Proximity> {
+        let check = &self.checks[self.checks.ix(check)?];
+        Some(proximity::of(now, check, &self.roster, store, config))
     }
 
     /// Who configures what.
@@ -217,8 +232,12 @@ impl Ownership {
     /// What this node wrote after `written` it has only just given up.
     fn add(&mut self, ctx: &mut Ctx<'_>, checks: &[(CheckId, CheckMeta)], written: u64) {
         let mut added = Vec::with_capacity(checks.len());
+        let mut resolved = Vec::new();
         for &(id, meta) in checks {
             if let Some(ix) = self.checks.ix(id) {
+                if self.checks[ix].meta.unresolved && !meta.unresolved {
+                    resolved.push(ix);
+                }
                 self.checks.set_meta(ix, meta);
                 continue;
             }
@@ -242,7 +261,7 @@ impl Ownership {
         let able = able.filter(|check| check.meta.able);
         let able: Vec<CheckId> = able.map(|check| check.id).collect();
         self.roster.holdings_mut().change(ctx.now, &able, &[]);
-        self.reconcile(ctx, added);
+        self.reconcile(ctx, added.into_iter().chain(resolved));
     }
 
     /// Checks are no longer configured: they are released, and the next rank

@@ -39,6 +39,7 @@ mod machine;
 mod members;
 mod opinions;
 mod path;
+mod proximity;
 pub mod ranks;
 mod reconcile;
 mod roster;

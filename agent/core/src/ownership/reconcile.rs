@@ -213,6 +213,10 @@ impl Reconciler<'_, '_> {
                     self.timers.set(self.ctx.now, ix, until);
                     return standing.winner;
                 }
+                RoleChange::Start { .. } if check.meta.unresolved => {
+                    self.ctx.out.push_back(Output::Resolve { check: check.id });
+                    return standing.winner;
+                }
                 RoleChange::Start { basis, overlap } => {
                     self.start(ix, &standing, basis, overlap);
                     break;

@@ -75,6 +75,7 @@ impl Bench {
             network: 0,
             reference: false,
             able: true,
+            unresolved: false,
         };
         let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
         bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));

@@ -388,7 +388,7 @@ impl Pop {
                     }
                 }
                 // These probers have no fast interval.
-                Output::Hurry(_) => {}
+                Output::Hurry(_) | Output::Resolve { .. } => {}
                 Output::BulkConnect { conn, to, hello } => {
                     let to = host_of(to);
                     let open = !self.slots_lost
@@ -527,5 +527,6 @@ fn meta() -> CheckMeta {
         network: 0,
         reference: false,
         able: true,
+        unresolved: false,
     }
 }

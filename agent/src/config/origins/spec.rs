@@ -90,7 +90,14 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
         ))
     })?;
     let tls = if in_tls {
-        let server_name = kind.server_name().or(name.as_ref().map(domain));
+        let mut server_name = kind.server_name().or(name.as_ref().map(domain));
+        if name
+            .as_ref()
+            .is_some_and(|name| name.as_str().ends_with('.'))
+        {
+            // SNI and certificates never have the trailing dot (RFC 6066, section 3).
+            server_name = server_name.map(|it| it.trim_end_matches('.'));
+        }
         Some(TlsSpec::read(layers, server_name, target.ip())?)
     } else {
         None
@@ -113,6 +120,7 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
     }
     let interval = span(layers, "interval")?.unwrap_or(DEFAULT_INTERVAL);
     let addresses = addresses(layers, name.is_some())?;
+    let name = name.map(|name| name.with_trust(layers.is_trusted()));
     Ok(CheckDraft {
         target,
         name,

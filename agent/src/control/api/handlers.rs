@@ -112,10 +112,7 @@ pub(super) async fn remove(
 )]
 pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) -> JsonResult<Why> {
     let WhyAsked { origin, at_ms } = asked(query)?;
-    let why = handles
-        .gossip
-        .ask(|reply| Command::Why(origin.clone(), reply))
-        .await;
+    let why = handles.why(&origin).await;
     let Some(mut why) = why.ok_or_else(ending)? else {
         return Err(ApiError(
             StatusCode::NOT_FOUND,

@@ -284,6 +284,7 @@ impl Page {
                 "Names of those without any address: their checks are not probed here.",
                 status.names.without_address,
             ),
+            ("names_idle", "Names that this agent resolves only on demand.", status.names.idle),
             (
                 "names_failing",
                 "Names of those that could not be resolved the last time; they keep what was known.",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// Which addresses of a name are probed. Of a check without a name nothing but its target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Addresses {
-    /// The target alone, whichever it is at the time.
+    /// One address at a time. The agent tries the others before it reports Down.
     #[default]
     First,
     /// Each of these, which are as little part of what the check is as the target. It is

@@ -39,7 +39,7 @@ impl CheckDraft {
             // The name is what the check is of; its addresses come and go.
             (Some(name), target) => {
                 out.byte(self.addresses.number());
-                out.text(name.as_str());
+                out.text(&name.to_key());
                 if let Addresses::This(whole) = self.addresses {
                     out.byte(whole);
                     out.text(&target.to_string());

@@ -152,7 +152,9 @@ impl CheckDraft {
     /// Whether the same check is probed elsewhere.
     #[must_use]
     pub fn has_moved(&self, before: &Self) -> bool {
-        self.target != before.target || self.addresses != before.addresses
+        self.target != before.target
+            || self.addresses != before.addresses
+            || self.name != before.name
     }
 
     /// Whether there is an address to connect to.

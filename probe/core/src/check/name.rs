@@ -1,22 +1,27 @@
-//! A name in an address's place: which ones there are, and what a check keeps of it.
+//! The DNS name of an origin: a host name, or the name of a service's SRV records.
 
 use core::fmt;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::keys::KeyError;
 use crate::limits::{LABEL_BYTES, NAME_BYTES};
 
-/// The name of a host, in lower case, without a dot at its end. It is asked for as it
-/// is: no search list is tried.
+/// A host or service name as it was written, in lower case. A trailing dot is preserved; it
+/// exempts the name from the search list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct HostName(Arc<str>);
+pub struct HostName {
+    text: Arc<str>,
+    is_service: bool,
+    is_trusted: bool,
+}
 
 impl HostName {
-    /// Reads a name.
+    /// Parses a host name.
     ///
     /// # Errors
     ///
-    /// What is wrong with it, and what to write. The key is `address`.
+    /// Returns the cause and the remedy, for the key `address`.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let error = |what: String, hint: &str| Err(KeyError::new("address", what, hint));
         if !text.is_ascii() {
@@ -25,21 +30,14 @@ impl HostName {
                 "write its punycode, like \"xn--bcher-kva.example\"; `idn2 NAME` makes it",
             );
         }
-        if let Some(bare) = text.strip_suffix('.') {
+        let bare = text.strip_suffix('.').unwrap_or(text);
+        if bare.is_empty() || bare.len() > NAME_BYTES {
             return error(
-                format!("\"{text}\" ends with a dot"),
-                &format!(
-                    "write \"{bare}\": each name is asked for as it is, without a search list"
-                ),
-            );
-        }
-        if text.is_empty() || text.len() > NAME_BYTES {
-            return error(
-                format!("the name has {} bytes", text.len()),
+                format!("the name has {} bytes", bare.len()),
                 &format!("write a name of 1 to {NAME_BYTES} bytes"),
             );
         }
-        for label in text.split('.') {
+        for label in bare.split('.') {
             if label.is_empty() || label.len() > LABEL_BYTES {
                 return error(
                     format!(
@@ -49,79 +47,111 @@ impl HostName {
                     &format!("each part of a name has 1 to {LABEL_BYTES} bytes"),
                 );
             }
-            if label.contains('_') {
-                return error(
-                    format!("\"{text}\" has an underscore, which no host's name has"),
-                    "names with one are of services and not of hosts; write the host's name, or \
-                     its address",
-                );
-            }
-            let strange = |byte: &u8| !byte.is_ascii_alphanumeric() && *byte != b'-';
-            if let Some(byte) = label.bytes().find(|byte| strange(byte)) {
+            // The name is sent in the Host header, where other bytes have a meaning.
+            let invalid = |byte: &u8| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte);
+            if let Some(byte) = label.bytes().find(invalid) {
                 return error(
                     format!("\"{text}\" has {:?} in it", char::from(byte)),
-                    "a host's name has letters, digits, hyphens and dots",
-                );
-            }
-            if label.starts_with('-') || label.ends_with('-') {
-                return error(
-                    format!("\"{text}\" has a part that begins or ends with a hyphen"),
-                    "hyphens stand between letters and digits",
+                    "a name consists of letters, digits, hyphens, underscores and dots",
                 );
             }
         }
-        // What looks like an address is one to many programs, and a mistake here.
-        let last = text.rsplit('.').next().unwrap_or_default();
+        // Many programs read such a name as an IPv4 address (see inet_aton(3)).
+        let last = bare.rsplit('.').next().unwrap_or_default();
         if last.bytes().all(|byte| byte.is_ascii_digit()) || last.starts_with("0x") {
             return error(
                 format!("\"{text}\" is neither an address nor a name"),
                 "write an address like \"192.0.2.10:8080\", or a name like \"app.example:8080\"",
             );
         }
-        Ok(Self(text.to_ascii_lowercase().into()))
+        Ok(Self {
+            text: text.to_ascii_lowercase().into(),
+            is_service: false,
+            is_trusted: false,
+        })
     }
 
-    /// Reads the name of a service, like `_http._tcp.shop.example`: whose SRV records say
-    /// at which hosts and ports it is.
+    /// Parses the name of a service's SRV records, such as `_http._tcp.shop.example` or Consul's
+    /// `web.service.consul`.
     ///
     /// # Errors
     ///
-    /// What is wrong with it, and what to write. The key is `address`.
+    /// Returns the cause and the remedy, for the key `address`.
     pub fn parse_service(text: &str) -> Result<Self, KeyError> {
-        let mut parts = text.splitn(3, '.');
-        let [service, proto, domain] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        let is_label = |label: &str| {
-            let bare = label.strip_prefix('_').unwrap_or_default();
-            Self::parse(bare).is_ok_and(|name| !name.as_str().contains('.'))
-        };
-        if !is_label(service) || !matches!(proto, "_tcp" | "_udp" | "_sctp" | "_tls") {
+        if text.contains(':') {
             return Err(KeyError::new(
                 "address",
-                format!("\"{text}\" is not the name of a service"),
-                "write it like \"srv:_http._tcp.shop.example\"",
+                format!("\"{text}\" is not the name of a service: SRV records supply the port"),
+                "write it like \"srv:_http._tcp.shop.example\" or \"srv:web.service.consul\"",
             ));
         }
-        let domain = Self::parse(domain)?;
-        let name = format!("{}.{proto}.{domain}", service.to_ascii_lowercase());
-        Ok(Self(name.into()))
+        Ok(Self {
+            is_service: true,
+            ..Self::parse(text)?
+        })
     }
 
-    /// The domain of a service; nothing of a host's name.
+    /// Returns the domain of a service: its name without a leading `_service._proto.`. Returns
+    /// `None` for a host name.
     #[must_use]
     pub fn service_of(&self) -> Option<&str> {
-        self.0.strip_prefix('_')?.splitn(3, '.').nth(2)
+        let domain = || {
+            let (_, rest) = self.text.strip_prefix('_')?.split_once('.')?;
+            let (_, domain) = rest.strip_prefix('_')?.split_once('.')?;
+            Some(domain).filter(|domain| !domain.is_empty())
+        };
+        self.is_service.then(|| domain().unwrap_or(&self.text))
     }
 
-    /// The name.
+    /// Returns the same name, marked as configured by the operator or by a tenant. The mark
+    /// selects whether the hosts file and the search list apply. It is not part of a check's id.
+    #[must_use]
+    pub fn with_trust(&self, is_trusted: bool) -> Self {
+        Self {
+            is_trusted,
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether the operator configured the name; see [`with_trust`](Self::with_trust).
+    #[must_use]
+    pub const fn is_trusted(&self) -> bool {
+        self.is_trusted
+    }
+
+    /// Returns the name.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
+    }
+
+    /// Returns the form that check ids and the state directory use. A leading underscore denotes
+    /// a service, and a prefix marks the exceptions.
+    #[must_use]
+    pub fn to_key(&self) -> Cow<'_, str> {
+        match (self.is_service, self.text.starts_with('_')) {
+            (true, false) => format!("srv:{self}").into(),
+            (false, true) => format!("host:{self}").into(),
+            _ => self.as_str().into(),
+        }
+    }
+
+    /// Parses the result of [`to_key`](Self::to_key).
+    #[must_use]
+    pub fn from_key(key: &str) -> Option<Self> {
+        match key.split_once(':') {
+            Some(("srv", name)) => Self::parse_service(name),
+            Some(("host", name)) => Self::parse(name),
+            _ if key.starts_with('_') => Self::parse_service(key),
+            _ => Self::parse(key),
+        }
+        .ok()
     }
 }
 
 impl fmt::Display for HostName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -138,6 +168,10 @@ mod tests {
             ("3com.example", "3com.example"),
             ("xn--bcher-kva.example", "xn--bcher-kva.example"),
             ("1.2.3.4.example", "1.2.3.4.example"),
+            ("shop_web_1", "shop_web_1"),
+            ("_a.example", "_a.example"),
+            ("App.Example.", "app.example."),
+            ("-a-.example", "-a-.example"),
         ] {
             assert_eq!(HostName::parse(text).unwrap().as_str(), name);
         }
@@ -153,18 +187,32 @@ mod tests {
         assert_eq!(service.as_str(), "_http._tcp.shop.example");
         assert_eq!(service.service_of(), Some("shop.example"));
         assert_eq!(HostName::parse("a.b.c.d").unwrap().service_of(), None);
-        for text in [
-            "",
-            "_http",
-            "_http._tcp",
-            "_http._tcp.",
-            "_http.tcp.shop.example",
-            "http._tcp.shop.example",
-            "_._tcp.shop.example",
-            "_http._tcp.a_b.example",
-            "_http._tcp.shop.example:80",
+        for (text, domain) in [
+            ("web.service.consul", "web.service.consul"),
+            ("_web._blue.service.consul", "service.consul"),
+            ("_8080._tcp.a_b.example.", "a_b.example."),
+            ("_http._tcp", "_http._tcp"),
+            ("_http._tcp.", "_http._tcp."),
         ] {
+            let service = HostName::parse_service(text).unwrap();
+            assert_eq!(service.service_of(), Some(domain));
+        }
+        for text in ["", "_http..example", "_http._tcp.shop.example:80"] {
             assert!(HostName::parse_service(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn keys_distinguish_hosts_from_services() {
+        for (name, key) in [
+            (HostName::parse("a.example"), "a.example"),
+            (HostName::parse("_a.example"), "host:_a.example"),
+            (HostName::parse_service("a.example"), "srv:a.example"),
+            (HostName::parse_service("_a._tcp.b"), "_a._tcp.b"),
+        ] {
+            let name = name.unwrap();
+            assert_eq!(name.with_trust(true).to_key(), key);
+            assert_eq!(HostName::from_key(key), Some(name));
         }
     }
 
@@ -174,14 +222,13 @@ mod tests {
         let long = ["a"; 128].join(".");
         for (text, what, hint) in [
             ("", "0 bytes", "1 to 253"),
-            ("a_b.example", "underscore", "host's name"),
-            ("app.example.", "ends with a dot", "write \"app.example\""),
+            (".", "0 bytes", "1 to 253"),
+            ("app.example..", "0 bytes between", "1 to 63"),
             ("bücher.example", "beyond ASCII", "punycode"),
             ("a..example", "0 bytes between", "1 to 63"),
             (&label, "64 bytes between", "1 to 63"),
             (&long, "255 bytes", "1 to 253"),
-            ("-a.example", "hyphen", "between"),
-            ("a-.example", "hyphen", "between"),
+            ("192.0.2.1.", "neither", "192.0.2.10"),
             ("a b", "' '", "letters"),
             ("a/b", "'/'", "letters"),
             ("1.2.3", "neither", "192.0.2.10"),

@@ -58,6 +58,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::Resolvers { dead } => {
             if let Some(dns) = &mut world.dns {
                 dns.is_dead = dead;
+                dns.changed_us = world.now_us;
             }
         }
         Action::Move => {

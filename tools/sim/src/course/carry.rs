@@ -89,7 +89,10 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             check, spec, ask, ..
         } => {
             let check = world.catalog.number(check);
-            probing::note_address(world, host, check, &spec);
+            // A host has one address per check here, and its regular probes keep theirs.
+            if !world.hosts[host].probed.contains(&check) {
+                probing::note_address(world, host, check, &spec);
+            }
             probing::command(world, host, ProbeCommand::Ask { check, ask });
         }
     }

@@ -15,7 +15,7 @@ use crate::cpu::threads::Charged;
 use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
-use crate::world::event::WorldEvent;
+use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::places::Party;
 
 /// Gives an input to a node and carries out all that it wants.
@@ -59,7 +59,26 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
         carry::out(world, host, effect);
     }
     world.effects = effects;
+    update_name_demand(world, host);
     arm(world, host);
+}
+
+/// Passes the host's demand for names to its resolver.
+fn update_name_demand(world: &mut World, host: usize) {
+    let it = &mut world.hosts[host];
+    let now = it.clock.local(world.now_us);
+    let (Some(resolving), Some(agent)) = (&mut it.resolving, &mut it.agent) else {
+        return;
+    };
+    let changes = agent.poll_name_demand(now);
+    if changes.is_empty() {
+        return;
+    }
+    for (name, demand) in resolving.book.set_demand(&changes, &resolving.origins) {
+        resolving.names.set_demand(now, &name, demand);
+    }
+    // The control thread acts after the gossip thread's turn.
+    world.later(host, world.now_us + 1, ProcessEvent::Names);
 }
 
 /// Makes sure that the node is woken when it wants to be.

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use watchfire_host::OriginChange;
-use watchfire_host::resolve::FamilyAnswer;
-use watchfire_probe_core::HostName;
+use watchfire_host::dns::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 use watchfire_wire::Time;
 
 use crate::agent::Mutation;
@@ -24,7 +23,6 @@ const TTL_S: u64 = 1;
 /// Gives a server other origins, with what is known of their names.
 pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u32], first: bool) {
     let it = &mut world.hosts[host];
-    let now = it.clock.local(world.now_us);
     let Some(resolving) = &mut it.resolving else {
         return;
     };
@@ -41,6 +39,7 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
         origins.names.remove(world.catalog.name(check));
         origins.checks.remove(&id);
         origins.refused.remove(&id);
+        origins.alternates.remove(&id);
     }
     for &check in add {
         let id = world.catalog.id(check);
@@ -50,14 +49,31 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
         origins.checks.insert(id, spec);
     }
     let wanted = resolving.book.open(origins, &|_| None);
-    resolving.names.want(now, &wanted);
+    resolving
+        .names
+        .set_names(&wanted, |name| resolving.book.known(name));
     let change = OriginChange::between((!first).then_some(&old), &resolving.origins);
     feed::with(world, host, |agent, now| agent.configure(now, &change));
     ask(world, host);
 }
 
+/// Applies the resolver's results to the checks.
+fn apply_changes(world: &mut World, host: usize) {
+    let Some(resolving) = &mut world.hosts[host].resolving else {
+        return;
+    };
+    let changes = resolving.names.take_changes(usize::MAX);
+    if let (Some(change), _) = resolving
+        .book
+        .hear(changes, &mut resolving.origins, &|_| None)
+    {
+        change_addresses(world, host, change);
+    }
+}
+
 /// Asks what is due, and comes back when more may be.
 pub(crate) fn ask(world: &mut World, host: usize) {
+    apply_changes(world, host);
     let it = &mut world.hosts[host];
     let (now, boots) = (it.clock.local(world.now_us), it.boots);
     let Some(resolving) = it.resolving.as_mut().filter(|_| it.agent.is_some()) else {
@@ -79,7 +95,7 @@ pub(crate) fn ask(world: &mut World, host: usize) {
 }
 
 /// A question comes to an end.
-pub(crate) fn resolved(world: &mut World, host: usize, name: &HostName) {
+pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
     let (Some(dns), it) = (&world.dns, &mut world.hosts[host]) else {
         return;
     };
@@ -87,28 +103,19 @@ pub(crate) fn resolved(world: &mut World, host: usize, name: &HostName) {
     let Some(resolving) = &mut it.resolving else {
         return;
     };
-    let check = dns.names[name];
+    let check = dns.names[&*question.name];
     let seen_us = world.now_us.saturating_sub(resolving.behind_us);
     let lasts = Duration::from_secs(TTL_S);
-    let v4 = if !dns.is_dead {
-        FamilyAnswer::Answered(vec![(dns.address(check, seen_us), 0).into()], lasts)
-    } else if world.options.mutation == Some(Mutation::DeadResolverIsNoAddress) {
-        FamilyAnswer::Answered(Vec::new(), lasts)
-    } else {
-        FamilyAnswer::Failed("no answer".into())
+    let has_no_address = world.options.mutation == Some(Mutation::DeadResolverIsNoAddress);
+    let answer = match question.kind {
+        _ if dns.is_dead && !has_no_address => DnsAnswer::NoResponse("no answer".into()),
+        RecordKind::A if !dns.is_dead => DnsAnswer::Records(
+            vec![AnswerData::Address(dns.address(check, seen_us))],
+            lasts,
+        ),
+        _ => DnsAnswer::Records(Vec::new(), lasts),
     };
-    let v6 = match &v4 {
-        FamilyAnswer::Answered(..) => FamilyAnswer::Answered(Vec::new(), lasts),
-        failed => failed.clone(),
-    };
-    if let Some(news) = resolving.names.answered(now, name, v4, v6) {
-        let heard = resolving
-            .book
-            .hear(vec![news], &mut resolving.origins, &|_| None);
-        if let Some(change) = heard.0 {
-            change_addresses(world, host, change);
-        }
-    }
+    resolving.names.answer(now, question, answer);
     ask(world, host);
 }
 

@@ -7,6 +7,7 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::options::Options;
 use crate::world::World;
+use crate::world::dns::{Resolving, name};
 
 /// Invariants 1 and 2, over all checks.
 pub(crate) fn judge_coverage(world: &mut World) {
@@ -106,13 +107,16 @@ pub(crate) fn judge_budget(world: &mut World) {
 fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usize> + '_ {
     let limit_us = world.options.period_us() + takeover_bound_us(&world.options);
     let long_ago = move |at_us: u64| at_us + limits::JOIN_BOUND_US + limit_us < world.now_us;
+    let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
     world.living().filter(move |&host| {
         let it = &world.hosts[host];
+        let has_address = |it: &Resolving| !it.book.known(&name(check)).addresses.is_empty();
         it.config[check as usize]
             && world.net.component(host) == component
             && long_ago(it.started_us)
             && long_ago(it.stalled_until_us)
             && long_ago(it.held_until_us)
+            && (resolves || it.resolving.as_deref().is_some_and(has_address))
             && !it.sick
             && !(it.unmeasurable && check.is_multiple_of(2))
     })

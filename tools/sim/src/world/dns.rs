@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use watchfire_host::Origins;
 use watchfire_host::book::Book;
-use watchfire_host::resolve::{NameCache, ResolveConfig};
+use watchfire_host::dns::{Cache, CacheConfig};
+use watchfire_host::resolve::ResolveConfig;
 use watchfire_probe_core::HostName;
 use watchfire_testkit::SeededRng;
 
@@ -28,9 +29,11 @@ pub(crate) const GRACE_US: u64 = BEHIND_US + 10 * SECOND_US;
 #[derive(Debug)]
 pub(crate) struct Dns {
     /// By name: the check.
-    pub(crate) names: BTreeMap<HostName, u32>,
+    pub(crate) names: BTreeMap<String, u32>,
     /// All resolvers are.
     pub(crate) is_dead: bool,
+    /// When `is_dead` last changed.
+    pub(crate) changed_us: u64,
     /// When all origins moved for good.
     pub(crate) moved_us: Option<u64>,
 }
@@ -38,7 +41,7 @@ pub(crate) struct Dns {
 /// What one server knows of names.
 #[derive(Debug)]
 pub(crate) struct Resolving {
-    pub(crate) names: NameCache,
+    pub(crate) names: Cache,
     pub(crate) book: Book,
     pub(crate) origins: Origins,
     pub(crate) behind_us: u64,
@@ -50,9 +53,10 @@ impl Dns {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             names: (0..options.checks as u32)
-                .map(|check| (name(check), check))
+                .map(|check| (name(check).to_string(), check))
                 .collect(),
             is_dead: false,
+            changed_us: 0,
             moved_us: None,
         }
     }
@@ -80,11 +84,11 @@ impl Resolving {
     pub(crate) fn new(options: &Options, rng: &mut SeededRng) -> Self {
         let second = Duration::from_secs(1);
         Self {
-            names: NameCache::new(ResolveConfig {
+            names: Cache::new(CacheConfig::new(ResolveConfig {
                 ttl_min: second,
                 ttl_max: second * 300,
                 missing_after: second * 30,
-            }),
+            })),
             book: Book::default(),
             origins: Origins::default(),
             behind_us: rng.below(BEHIND_US),

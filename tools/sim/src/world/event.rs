@@ -1,7 +1,7 @@
 //! What happens next in the [world](super).
 
 use watchfire_core::io::ConnId;
-use watchfire_probe_core::HostName;
+use watchfire_host::dns::DnsQuestion;
 use watchfire_probe_core::engine::Slot;
 
 use crate::cpu::{SocketEvent, Task};
@@ -43,7 +43,7 @@ pub(crate) enum ProcessEvent {
     /// A name may be due to be asked for.
     Names,
     /// A question for a name comes to an end.
-    Resolved(HostName),
+    Resolved(DnsQuestion),
     /// Something happens to a socket of its probe thread.
     Socket {
         slot: Slot,

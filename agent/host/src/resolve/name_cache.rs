@@ -1,9 +1,8 @@
-//! Which names are asked for when, and what their answers mean. It asks nobody itself:
-//! time and answers come in, questions and news go out.
-//!
-//! One question per name is on its way at most, however many checks use it. A resolver
-//! that fails changes nothing that was known. A name that is said not to exist keeps its
-//! addresses for a while too: an answer is as easily wrong for a moment as late.
+//! The released name-level cache. It remains for programs that use it; the agent uses
+//! [`dns::Cache`](crate::dns::Cache).
+
+// The deprecated type is implemented and tested here.
+#![allow(deprecated)]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,36 +12,13 @@ use std::time::Duration;
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
-pub use crate::turns::IN_FLIGHT;
+use super::resolution::{
+    AGAIN_MAX, NameChange, Queries, Remembered, Resolution, ResolveConfig, Wanted, lowest,
+};
 use crate::turns::QuestionQueue;
 
-/// Names that are to be known, and whose each is.
-pub type Wanted = BTreeMap<HostName, Arc<str>>;
-
-/// Addresses of names that an earlier life of this agent knew.
-pub type Remembered = BTreeMap<HostName, Arc<[SocketAddr]>>;
-
-/// Addresses of one name that are looked at: the lowest of each family. The rest of a
-/// longer answer is left out, and said to be.
-pub const ADDRESSES: usize = 64;
-
-/// From one question to the next: a hundred a second, whatever their number.
+/// The time between two lookups.
 const PACE: Duration = Duration::from_millis(10);
-
-/// A question that failed, or whose answer is that there is none, is asked again after
-/// so long at most.
-pub const AGAIN_MAX: Duration = Duration::from_secs(10);
-
-/// Which times answers are held to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResolveConfig {
-    /// An answer counts for so long at least.
-    pub ttl_min: Duration,
-    /// An answer is asked for again after so long.
-    pub ttl_max: Duration,
-    /// A name that had addresses keeps them for so long while it is said not to exist.
-    pub missing_after: Duration,
-}
 
 /// What a question for the addresses of one family came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,61 +45,14 @@ impl FamilyAnswer {
     }
 }
 
-/// What is known of a name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resolution {
-    /// Its addresses, the lowest of IPv4 first and those of IPv6 after them. Those of a
-    /// service have its ports, and others none.
-    pub addresses: Arc<[SocketAddr]>,
-    /// Addresses of the answer beyond [`ADDRESSES`].
-    pub left_out: usize,
-    /// Since when it has exactly these.
-    pub since: Time,
-    /// Since when its name is said not to exist, or to have no address.
-    pub missing: Option<Time>,
-    /// Why the last question failed, if it did.
-    pub failing: Option<Arc<str>>,
-}
-
-impl Resolution {
-    /// What is known before there is any answer.
-    pub(crate) fn remembered(addresses: Option<Arc<[SocketAddr]>>) -> Self {
-        Self {
-            addresses: addresses.unwrap_or_default(),
-            ..Self::default()
-        }
-    }
-}
-
-/// A name whose state has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NameChange {
-    /// Which.
-    pub name: HostName,
-    /// What is known of it now.
-    pub known: Resolution,
-}
-
-/// What was asked and answered, since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queries {
-    /// Questions for a name.
-    pub queries: u64,
-    /// Of those that nobody answered.
-    pub failed: u64,
-    /// Of those whose answer was that there is no such name, or no address.
-    pub missing: u64,
-    /// Answers with other addresses than before.
-    pub changed: u64,
-}
-
-/// The names that are wanted.
+/// Resolves every wanted name, one lookup of both address families at a time.
+#[deprecated(note = "use `dns::Cache`")]
 #[derive(Debug)]
 pub struct NameCache {
     config: ResolveConfig,
     names: BTreeMap<HostName, State>,
     /// When each is asked for next, unless a question is on its way.
-    turns: QuestionQueue,
+    turns: QuestionQueue<HostName>,
     next_query: Time,
     asked: Queries,
     remembered: Remembered,
@@ -318,25 +247,12 @@ fn combine(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Durati
     (ttl, found)
 }
 
-/// The lowest addresses, each once, and how many there are beyond them: of the same
-/// answer, whatever its order, all servers take the same one.
-fn lowest(mut addresses: Vec<SocketAddr>) -> (Vec<SocketAddr>, usize) {
-    // An address of IPv4 in IPv6's form is that address; and IPv4 sorts first.
-    for address in &mut addresses {
-        address.set_ip(address.ip().to_canonical());
-    }
-    addresses.sort_unstable();
-    addresses.dedup();
-    let left_out = addresses.len().saturating_sub(ADDRESSES);
-    addresses.truncate(ADDRESSES);
-    (addresses, left_out)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::resolve::{ADDRESSES, IN_FLIGHT};
 
     const SECOND: Duration = Duration::from_secs(1);
     const CONFIG: ResolveConfig = ResolveConfig {

@@ -1,0 +1,47 @@
+//! Which members must be ready to probe a check, and therefore keep its name resolved.
+
+use watchfire_wire::Time;
+use watchfire_wire::message::replica::Hold;
+
+use super::check::Check;
+use super::config::OwnershipConfig;
+use super::roster::Roster;
+use crate::io::Proximity;
+use crate::limits::RANKS_WITHOUT_EVIDENCE;
+use crate::replica::Store;
+
+/// Returns how close this node is to probing `check`.
+pub(super) fn of(
+    now: Time,
+    check: &Check,
+    roster: &Roster,
+    store: &Store,
+    config: &OwnershipConfig,
+) -> Proximity {
+    let (ranks, holdings) = (roster.ranks(), roster.holdings());
+    let rank_among = |counts: &dyn Fn(_) -> bool| {
+        ranks.place(check.ix, roster.me(), RANKS_WITHOUT_EVIDENCE, counts)
+    };
+    if rank_among(&|_| true) < RANKS_WITHOUT_EVIDENCE {
+        return Proximity::Ranked;
+    }
+    if holdings.all_alike() || now < roster.news_at(now, check.learnt_at, config) {
+        return Proximity::Distant;
+    }
+    let holds = |node| holdings.may_hold(node, check.id);
+    if rank_among(&holds) < RANKS_WITHOUT_EVIDENCE {
+        return Proximity::Fallback;
+    }
+    // If the name does not resolve on the first ranks, all members try at once. Three at a time
+    // would leave their sets of checks different for minutes in a large POP.
+    let first_holder = ranks.best(check.ix, holds);
+    let above = |node| ranks.place(check.ix, node, RANKS_WITHOUT_EVIDENCE, |_| true);
+    let is_probed = store.winner(check.id).is_some_and(|winner| {
+        winner.slot.hold == Hold::Live && roster.is_evidence_of(winner.actor)
+    });
+    if !is_probed && first_holder.is_none_or(|node| above(node) >= RANKS_WITHOUT_EVIDENCE) {
+        Proximity::Fallback
+    } else {
+        Proximity::Distant
+    }
+}

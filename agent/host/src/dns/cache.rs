@@ -1,0 +1,377 @@
+//! The addresses of all configured names, kept fresh for those that are in demand.
+//!
+//! A resolver failure never removes a known address. A name that no longer exists keeps its
+//! addresses for `missing_after`, because a negative answer may be a transient error too.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use watchfire_probe_core::HostName;
+use watchfire_wire::Time;
+
+use super::lookup::{LookupInputs, NameLookup, evaluate};
+use super::records::{DnsAnswer, DnsQuestion};
+use super::schedule::Questions;
+use super::system::{Hosts, ResolvConf};
+use crate::demand::NameDemand;
+use crate::resolve::{
+    ADDRESSES, AGAIN_MAX, NameChange, Queries, Resolution, ResolveConfig, Wanted, lowest,
+};
+
+/// The names to which the hosts file and the search list apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LocalNames {
+    /// Names that the operator configured; see [`HostName::is_trusted`].
+    #[default]
+    Operator,
+    /// All names, including those of tenants.
+    All,
+    /// No names.
+    None,
+}
+
+/// The settings of a [`Cache`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CacheConfig {
+    /// The bounds on TTLs.
+    pub times: ResolveConfig,
+    /// The rate limit. At the limit, due queries wait, and tenants take turns.
+    pub queries_per_s: u32,
+    /// The names to which the hosts file and the search list apply.
+    pub local_names: LocalNames,
+}
+
+impl CacheConfig {
+    /// Returns the default settings with `times`.
+    #[must_use]
+    pub const fn new(times: ResolveConfig) -> Self {
+        Self {
+            times,
+            queries_per_s: 5_000,
+            local_names: LocalNames::Operator,
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Cache {
+    config: CacheConfig,
+    conf: ResolvConf,
+    hosts: Hosts,
+    names: BTreeMap<HostName, NameState>,
+    questions: Questions,
+    /// Names whose resolution changed since [`take_changes`](Self::take_changes).
+    changed: BTreeSet<HostName>,
+    counters: Queries,
+}
+
+#[derive(Debug)]
+struct NameState {
+    tenant: Arc<str>,
+    demand: NameDemand,
+    known: Resolution,
+    /// The questions that the name depends on, sorted.
+    questions: Vec<DnsQuestion>,
+    /// The smallest TTL of the records that it last had.
+    ttl: Duration,
+    /// Since when it has been failing or missing.
+    troubled_since: Option<Time>,
+}
+
+impl Cache {
+    /// Creates a cache without names, hosts file or search list.
+    #[must_use]
+    pub fn new(config: CacheConfig) -> Self {
+        Self {
+            config,
+            conf: ResolvConf::default(),
+            hosts: Hosts::default(),
+            names: BTreeMap::new(),
+            questions: Questions::new(config.times, config.queries_per_s),
+            changed: BTreeSet::new(),
+            counters: Queries::default(),
+        }
+    }
+
+    /// Replaces the system's configuration, and evaluates the names in demand again.
+    pub fn set_system(&mut self, now: Time, conf: ResolvConf, hosts: Hosts) {
+        (self.conf, self.hosts) = (conf, hosts);
+        for name in self.names.keys().cloned().collect::<Vec<_>>() {
+            self.refresh(now, &name);
+        }
+    }
+
+    /// Replaces the set of names. A new name starts with `initial(name)`, and is not queried until
+    /// it is in demand.
+    pub fn set_names(&mut self, wanted: &Wanted, initial: impl Fn(&HostName) -> Resolution) {
+        self.names.retain(|name, state| {
+            let stays = wanted.contains_key(name);
+            if !stays {
+                for question in &state.questions {
+                    self.questions.unsubscribe(question, name);
+                }
+                self.changed.remove(name);
+            }
+            stays
+        });
+        for (name, tenant) in wanted {
+            let state = self.names.entry(name.clone()).or_insert_with(|| NameState {
+                tenant: Arc::clone(tenant),
+                demand: NameDemand::Idle,
+                known: initial(name),
+                questions: Vec::new(),
+                ttl: Duration::ZERO,
+                troubled_since: None,
+            });
+            state.tenant = Arc::clone(tenant);
+        }
+    }
+
+    /// Sets how urgently `name` is needed.
+    pub fn set_demand(&mut self, now: Time, name: &HostName, demand: NameDemand) {
+        let Some(state) = self.names.get_mut(name) else {
+            return;
+        };
+        let before = std::mem::replace(&mut state.demand, demand);
+        if demand > before {
+            self.refresh(now, name);
+        } else if demand == NameDemand::Idle {
+            for question in std::mem::take(&mut state.questions) {
+                self.questions.unsubscribe(&question, name);
+            }
+            // The addresses remain as a fallback, in case the next lookup fails.
+            let known = &mut state.known;
+            (known.missing, known.failing, state.troubled_since) = (None, None, None);
+            if !std::mem::replace(&mut known.is_idle, true) {
+                self.changed.insert(name.clone());
+            }
+        }
+    }
+
+    /// Returns the next query to send. Its result must be passed to [`answer`](Self::answer).
+    pub fn poll_query(&mut self, now: Time) -> Option<DnsQuestion> {
+        let question = self.questions.poll(now)?;
+        self.counters.queries += 1;
+        Some(question)
+    }
+
+    /// Returns when [`poll_query`](Self::poll_query) may have another query.
+    #[must_use]
+    pub fn next_timeout(&self) -> Time {
+        self.questions.next_timeout()
+    }
+
+    /// Applies the result of a query.
+    pub fn answer(&mut self, now: Time, question: &DnsQuestion, answer: DnsAnswer) {
+        self.counters.failed += u64::from(matches!(
+            answer,
+            DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)
+        ));
+        // The absence of a record type is not queried more often than the name's records are.
+        let first_user = self
+            .questions
+            .get(question)
+            .and_then(|it| self.names.get(it.users.first()?));
+        let healthy_user = first_user.filter(|state| state.troubled_since.is_none());
+        let negative_ttl_min = healthy_user.map_or(Duration::ZERO, |state| state.ttl);
+        let is_negative = match &answer {
+            DnsAnswer::Records(records, _) => records.is_empty(),
+            other => matches!(other, DnsAnswer::NoSuchName(_)),
+        };
+        if !self
+            .questions
+            .apply(now, question, answer, negative_ttl_min)
+        {
+            return;
+        }
+        let users = self.questions.get(question).map(|it| it.users.clone());
+        for name in users.unwrap_or_default() {
+            self.refresh(now, &name);
+            let is_missing = self.names[&name].known.missing.is_some();
+            self.counters.missing += u64::from(is_negative && is_missing);
+        }
+    }
+
+    /// Removes and returns up to `limit` names whose resolution has changed.
+    pub fn take_changes(&mut self, limit: usize) -> Vec<NameChange> {
+        let names = std::iter::from_fn(|| self.changed.pop_first()).take(limit);
+        let change = |name| NameChange {
+            known: self.names[&name].known.clone(),
+            name,
+        };
+        names.map(change).collect()
+    }
+
+    /// Returns whether [`take_changes`](Self::take_changes) has something.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Returns whether no names are configured.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    /// Returns the counters since the start.
+    #[must_use]
+    pub const fn counters(&self) -> Queries {
+        self.counters
+    }
+
+    /// Evaluates a name that is in demand, and schedules the queries that it needs.
+    fn refresh(&mut self, now: Time, name: &HostName) {
+        let state = self.names.get_mut(name);
+        let Some(state) = state.filter(|state| state.demand != NameDemand::Idle) else {
+            return;
+        };
+        let is_local = match self.config.local_names {
+            LocalNames::Operator => name.is_trusted(),
+            LocalNames::All => true,
+            LocalNames::None => false,
+        };
+        let inputs = LookupInputs {
+            questions: &self.questions,
+            conf: &self.conf,
+            hosts: is_local.then_some(&self.hosts),
+        };
+        let mut lookup = evaluate(name, inputs);
+        state.depend_on(
+            now,
+            name,
+            std::mem::take(&mut lookup.questions),
+            &mut self.questions,
+        );
+        state.ttl = lookup.ttl.unwrap_or(state.ttl);
+
+        let before = state.known.clone();
+        let is_service = name.service_of().is_some();
+        let times = self.config.times;
+        let has_result = apply(
+            &mut state.known,
+            now,
+            lookup,
+            is_service,
+            times.missing_after,
+        );
+        let known = &state.known;
+        if has_result && (*known != before || before == Resolution::default()) {
+            let has_moved = known.addresses != before.addresses
+                && !(known.addresses.is_empty() || before.addresses.is_empty())
+                && !before.is_pending;
+            self.counters.changed += u64::from(has_moved);
+            self.changed.insert(name.clone());
+        }
+        state.schedule_retry(now, times, &mut self.questions);
+    }
+}
+
+impl NameState {
+    /// Replaces the questions that the name depends on.
+    fn depend_on(
+        &mut self,
+        now: Time,
+        name: &HostName,
+        mut needed: Vec<DnsQuestion>,
+        all: &mut Questions,
+    ) {
+        needed.sort_unstable();
+        needed.dedup();
+        needed.shrink_to_fit();
+        let due = if self.demand == NameDemand::Needed {
+            Time::ZERO
+        } else {
+            now
+        };
+        for question in &needed {
+            if self.questions.binary_search(question).is_err() {
+                all.subscribe(question, name, &self.tenant, due);
+            } else if all.get(question).is_some_and(|state| state.is_pending) {
+                all.expedite(question, due);
+            }
+        }
+        for question in &self.questions {
+            if needed.binary_search(question).is_err() {
+                all.unsubscribe(question, name);
+            }
+        }
+        self.questions = needed;
+    }
+
+    /// Queries a failing or missing name again soon. A member that is only a fallback backs off,
+    /// because all members of the POP may be fallbacks for that name.
+    fn schedule_retry(&mut self, now: Time, times: ResolveConfig, all: &mut Questions) {
+        if self.known.failing.is_none() && self.known.missing.is_none() {
+            self.troubled_since = None;
+            return;
+        }
+        let troubled_for = now.since(*self.troubled_since.get_or_insert(now));
+        let is_missing = self.known.missing.is_some();
+        let delay = match self.demand {
+            NameDemand::Fallback => troubled_for.max(AGAIN_MAX),
+            _ if is_missing => AGAIN_MAX,
+            _ => self.ttl.min(AGAIN_MAX),
+        };
+        let due = now + delay.min(times.ttl_max).max(times.ttl_min);
+        for question in &self.questions {
+            if is_missing || all.get(question).is_some_and(|it| it.failure.is_some()) {
+                all.expedite(question, due);
+            }
+        }
+    }
+}
+
+/// Updates `known` from `lookup`. Returns `false` if outstanding answers must be awaited first.
+fn apply(
+    known: &mut Resolution,
+    now: Time,
+    mut lookup: NameLookup,
+    is_service: bool,
+    missing_after: Duration,
+) -> bool {
+    let is_v6 = |address: &SocketAddr| usize::from(address.is_ipv6());
+    let has_family = |of: &SocketAddr| lookup.addresses.iter().any(|it| is_v6(it) == is_v6(of));
+    let loses_family = !known.is_idle && !known.addresses.iter().all(has_family);
+    if lookup.is_pending && (lookup.addresses.is_empty() || loses_family) {
+        return false;
+    }
+    let was_idle = std::mem::take(&mut known.is_idle);
+    known.is_pending = lookup.is_pending;
+    known.unresolved_target = lookup.unresolved_target;
+    known.failing = lookup.failure;
+    if lookup.addresses.is_empty() {
+        if known.failing.is_none() {
+            let since = *known.missing.get_or_insert(now);
+            let has_expired = was_idle || now.since(since) >= missing_after;
+            if has_expired && !known.addresses.is_empty() {
+                (known.addresses, known.backups) = Default::default();
+                (known.since, known.source) = (now, None);
+            }
+        }
+        return true;
+    }
+    if !is_service {
+        let retained = known
+            .addresses
+            .iter()
+            .filter(|it| lookup.unanswered[is_v6(it)]);
+        lookup.addresses.extend(retained);
+    }
+    let (addresses, left_out) = lowest(lookup.addresses);
+    let mut seen: HashSet<_> = addresses.iter().copied().collect();
+    lookup.backups.retain(|address| seen.insert(*address));
+    known.left_out = lookup.left_out + left_out + lookup.backups.len().saturating_sub(ADDRESSES);
+    lookup.backups.truncate(ADDRESSES);
+    if *addresses != *known.addresses {
+        (known.addresses, known.since) = (addresses.into(), now);
+    }
+    known.backups = lookup.backups.into();
+    (known.missing, known.source) = (None, lookup.source);
+    true
+}

@@ -1,0 +1,19 @@
+//! A stub resolver without IO. It decides which DNS queries to send and when, and derives each
+//! name's addresses from the answers, the hosts file and the search list.
+//!
+//! The unit of scheduling is the [`DnsQuestion`]: one name and one record type. Each has its own TTL
+//! and its own failures, so a dropped AAAA query or a broken SRV target affects nothing else.
+
+mod cache;
+mod lookup;
+pub mod message;
+mod records;
+mod rotation;
+mod schedule;
+mod system;
+#[cfg(test)]
+mod tests;
+
+pub use cache::{Cache, CacheConfig, LocalNames};
+pub use records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
+pub use system::{Hosts, ResolvConf};

@@ -1,0 +1,237 @@
+//! The state of each question, and the order and rate in which queries are sent.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use watchfire_probe_core::HostName;
+use watchfire_wire::Time;
+
+use super::records::{DnsAnswer, DnsQuestion, RecordKind};
+use super::rotation::RecordSet;
+use crate::resolve::ResolveConfig;
+use crate::turns::QuestionQueue;
+
+/// Concurrent queries per lane. At the limit, the lane waits for answers.
+const IN_FLIGHT: usize = 128;
+
+/// The lanes are A and SRV queries, AAAA queries, and retries of failed queries. Each has its own
+/// concurrency limit, so queries that time out do not hold up the others.
+const LANES: usize = 3;
+
+/// After a pause, the queries of this much time may be sent at once.
+const BURST: Duration = Duration::from_millis(20);
+
+/// The delay before a query that samples a possibly rotating set of records.
+const SAMPLE_DELAY: Duration = Duration::from_millis(20);
+
+/// Added to a TTL. A caching resolver counts in whole seconds, and would answer a query at the
+/// moment of expiry with the old records and a TTL of 0.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
+
+/// The state of one question.
+#[derive(Debug)]
+pub(super) struct QuestionState {
+    /// The records of the last successful query.
+    pub(super) records: RecordSet,
+    /// Their TTL within the configured bounds; `None` until a query has succeeded.
+    pub(super) ttl: Option<Duration>,
+    /// The last successful query returned NXDOMAIN.
+    pub(super) is_nxdomain: bool,
+    /// The result of the last query, if it failed.
+    pub(super) failure: Option<DnsAnswer>,
+    /// A result is awaited: the first one, or one that confirms doubtful records.
+    pub(super) is_pending: bool,
+    /// The names whose lookup depends on this question.
+    pub(super) users: SmallVec<[HostName; 1]>,
+    failures: u8,
+    tenant: Arc<str>,
+    /// The lane and time of the next query; `None` while one is in flight.
+    queued: Option<(usize, Time)>,
+}
+
+/// All questions that some name depends on.
+#[derive(Debug)]
+pub(super) struct Questions {
+    states: HashMap<DnsQuestion, QuestionState>,
+    lanes: [QuestionQueue<DnsQuestion>; LANES],
+    next_lane: usize,
+    times: ResolveConfig,
+    /// The time between two queries at the rate limit.
+    pace: Duration,
+    next_query: Time,
+}
+
+impl Questions {
+    pub(super) fn new(times: ResolveConfig, queries_per_s: u32) -> Self {
+        Self {
+            states: HashMap::new(),
+            lanes: std::array::from_fn(|_| QuestionQueue::with_limit(IN_FLIGHT)),
+            next_lane: 0,
+            times,
+            pace: Duration::from_secs(1) / queries_per_s.max(1),
+            next_query: Time::ZERO,
+        }
+    }
+
+    pub(super) fn get(&self, question: &DnsQuestion) -> Option<&QuestionState> {
+        self.states.get(question)
+    }
+
+    /// Makes `user` depend on `question`. A new question is due at `due`.
+    pub(super) fn subscribe(
+        &mut self,
+        question: &DnsQuestion,
+        user: &HostName,
+        tenant: &Arc<str>,
+        due: Time,
+    ) {
+        if let Some(state) = self.states.get_mut(question) {
+            state.users.push(user.clone());
+            return;
+        }
+        let state = QuestionState {
+            records: RecordSet::default(),
+            ttl: None,
+            is_nxdomain: false,
+            failure: None,
+            is_pending: true,
+            users: SmallVec::from_buf([user.clone()]),
+            failures: 0,
+            tenant: Arc::clone(tenant),
+            queued: None,
+        };
+        self.states.insert(question.clone(), state);
+        self.enqueue(question, due);
+    }
+
+    /// Removes `user` from `question`, and drops the question if no name depends on it.
+    pub(super) fn unsubscribe(&mut self, question: &DnsQuestion, user: &HostName) {
+        let Some(state) = self.states.get_mut(question) else {
+            return;
+        };
+        state.users.retain(|other| other != user);
+        if state.users.is_empty() {
+            if let Some((lane, due)) = state.queued {
+                self.lanes[lane].remove(&state.tenant, due, question.clone());
+            }
+            self.states.remove(question);
+        }
+    }
+
+    /// Moves the next query for `question` forward to `due`, unless it is earlier or in flight.
+    pub(super) fn expedite(&mut self, question: &DnsQuestion, due: Time) {
+        let queued = self.states.get(question).and_then(|state| state.queued);
+        if queued.is_some_and(|(_, at)| at > due) {
+            self.enqueue(question, due);
+        }
+    }
+
+    fn enqueue(&mut self, question: &DnsQuestion, due: Time) {
+        let Some(state) = self.states.get_mut(question) else {
+            return;
+        };
+        let lane = match question.kind {
+            _ if state.failures > 0 => 2,
+            RecordKind::Aaaa => 1,
+            RecordKind::A | RecordKind::Srv => 0,
+        };
+        if let Some((lane, due)) = state.queued.replace((lane, due)) {
+            self.lanes[lane].remove(&state.tenant, due, question.clone());
+        }
+        self.lanes[lane].add(&state.tenant, due, question.clone());
+    }
+
+    /// Returns the next question to send, if one is due and the limits allow it.
+    pub(super) fn poll(&mut self, now: Time) -> Option<DnsQuestion> {
+        if self.next_query > now {
+            return None;
+        }
+        let question = (0..LANES).find_map(|_| {
+            self.next_lane = (self.next_lane + 1) % LANES;
+            self.lanes[self.next_lane].take(now)
+        })?;
+        if let Some(state) = self.states.get_mut(&question) {
+            state.queued = None;
+        }
+        let earliest = Time::ZERO + now.since(Time::ZERO).saturating_sub(BURST);
+        self.next_query = self.next_query.max(earliest) + self.pace;
+        Some(question)
+    }
+
+    pub(super) fn next_timeout(&self) -> Time {
+        let due = self.lanes.iter().filter_map(QuestionQueue::next).min();
+        due.map_or(Time::NEVER, |due| due.max(self.next_query))
+    }
+
+    /// Applies `answer` and schedules the next query. A negative answer is valid for at least
+    /// `negative_ttl_min`. Returns whether the lookups that depend on `question` may be affected.
+    pub(super) fn apply(
+        &mut self,
+        now: Time,
+        question: &DnsQuestion,
+        answer: DnsAnswer,
+        negative_ttl_min: Duration,
+    ) -> bool {
+        // `any` stops at the lane that has the query in flight.
+        let _ = self.lanes.iter_mut().any(|lane| lane.ended(question));
+        let ResolveConfig {
+            ttl_min, ttl_max, ..
+        } = self.times;
+        let Some(state) = self.states.get_mut(question) else {
+            return false;
+        };
+        let was_unsettled = std::mem::take(&mut state.is_pending) | state.failure.take().is_some();
+        let (records, ttl, is_nxdomain) = match answer {
+            DnsAnswer::Records(records, ttl) => (records, ttl, false),
+            DnsAnswer::NoSuchName(ttl) => (Vec::new(), ttl, true),
+            failure @ (DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)) => {
+                let backoff = ttl_min.saturating_mul(1 << state.failures.min(16));
+                state.failures = state.failures.saturating_add(1);
+                state.failure = Some(failure);
+                self.enqueue(question, now + backoff.min(ttl_max));
+                return true;
+            }
+        };
+        let had_records = !state.records.is_empty();
+        let has_changed = state.records.update(now, records);
+        let is_negative = state.records.is_empty();
+        let ttl = if is_negative {
+            ttl.max(negative_ttl_min)
+        } else {
+            ttl
+        };
+        let ttl = ttl.min(ttl_max).max(ttl_min);
+        (state.ttl, state.is_nxdomain, state.failures) = (Some(ttl), is_nxdomain, 0);
+        let delay = if state.records.wants_sample() {
+            SAMPLE_DELAY
+        } else if ttl > ttl_min {
+            ttl + EXPIRY_MARGIN
+        } else {
+            ttl
+        };
+        self.enqueue(question, now + delay);
+        if had_records && is_negative {
+            self.confirm_other_family(now, question);
+        }
+        has_changed || was_unsettled || is_negative
+    }
+
+    /// Queries the other address family at once, because the whole name may have been removed.
+    fn confirm_other_family(&mut self, now: Time, question: &DnsQuestion) {
+        let kind = match question.kind {
+            RecordKind::A => RecordKind::Aaaa,
+            RecordKind::Aaaa => RecordKind::A,
+            RecordKind::Srv => return,
+        };
+        let name = Arc::clone(&question.name);
+        let other = DnsQuestion { name, kind };
+        if let Some(state) = self.states.get_mut(&other)
+            && !state.records.is_empty()
+        {
+            state.is_pending = true;
+            self.expedite(&other, now);
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! Tries the other addresses of a name before a check is reported Down.
+//!
+//! With `addresses = "first"` or `"any"`, only the *active* addresses are probed regularly; the
+//! rest are *alternates*. If the active addresses fail, a sweep probes the alternates once. The
+//! check moves to an address that passes, and Down is withheld from the core until none has.
+//! While the check is Down, its regular probes rotate through all addresses, so recovery is
+//! detected at no extra cost to the origin.
+
+mod sweep;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use watchfire_probe_core::check::Addresses;
+use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
+use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
+use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
+
+use self::sweep::{Purpose, SweepResult, Sweeps, at, is_transient};
+use crate::book::PROBED_ADDRESSES;
+use crate::effect::ProbeEffect;
+
+/// Concurrent sweeps beyond which no failover starts. A Down then waits for the check's next probe.
+const SWEEPS: usize = 512;
+
+/// The failover state of all checks.
+#[derive(Debug, Default)]
+pub(crate) struct Failovers {
+    alternates: HashMap<CheckId, Arc<[SocketAddr]>>,
+    /// The checks probed here that have a name and need only one working address.
+    running: HashMap<CheckId, Failover>,
+    sweeps: Sweeps,
+    /// Commands for the probe threads.
+    pub(crate) out: VecDeque<ProbeEffect>,
+}
+
+#[derive(Debug)]
+struct Failover {
+    /// The check at its preferred addresses.
+    preferred: Arc<CheckSpec>,
+    /// The check at the addresses that replace the preferred ones.
+    substitute: Option<Arc<CheckSpec>>,
+    tenant: Tenant,
+    generation: u32,
+    /// The verdict that the core last received.
+    verdict: Verdict,
+    /// The probe thread's Down, while it is withheld.
+    withheld: Option<Report>,
+    sweep: Option<u64>,
+    /// Consecutive sweeps that a local problem left inconclusive.
+    inconclusive: u32,
+    /// Addresses that this host cannot reach, which the rotation skips.
+    unreachable: Vec<SocketAddr>,
+    next_rotation: Time,
+}
+
+impl Failovers {
+    /// Sets the alternates of `check`.
+    pub(crate) fn set_alternates(&mut self, check: CheckId, alternates: Arc<[SocketAddr]>) {
+        if alternates.is_empty() {
+            self.alternates.remove(&check);
+        } else {
+            self.alternates.insert(check, alternates);
+        }
+    }
+
+    /// Returns the check at its active addresses, if they are not the preferred ones.
+    pub(crate) fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
+        self.running.get(&check)?.substitute.as_ref()
+    }
+
+    /// Handles a command of the core.
+    pub(crate) fn command(&mut self, now: Time, command: ProbeEffect) {
+        match &command {
+            ProbeEffect::Start {
+                check,
+                spec,
+                tenant,
+                generation,
+                inherited,
+                ..
+            } if spec.name.is_some() && !matches!(spec.addresses, Addresses::All(_)) => {
+                let failover = Failover {
+                    preferred: Arc::clone(spec),
+                    substitute: None,
+                    tenant: *tenant,
+                    generation: *generation,
+                    verdict: inherited.map_or(Verdict::Unknown, |it| it.verdict),
+                    withheld: None,
+                    sweep: None,
+                    inconclusive: 0,
+                    unreachable: Vec::new(),
+                    next_rotation: now,
+                };
+                self.stop(*check);
+                self.running.insert(*check, failover);
+            }
+            ProbeEffect::Stop(check) => self.stop(*check),
+            ProbeEffect::Retarget { check, spec, .. } if self.running.contains_key(check) => {
+                return self.retarget(*check, spec);
+            }
+            ProbeEffect::Ask {
+                check,
+                spec,
+                tenant,
+                ask,
+            } if self.alternates.contains_key(check) => {
+                let (all, purpose) = (self.addresses(*check, spec), Purpose::Opinion(*ask));
+                let subject = (*check, spec, *tenant);
+                self.sweeps.start(now, subject, all, purpose, &mut self.out);
+                return;
+            }
+            _ => {}
+        }
+        self.out.push_back(command);
+    }
+
+    fn stop(&mut self, check: CheckId) {
+        if let Some(sweep) = self.running.remove(&check).and_then(|it| it.sweep) {
+            self.sweeps.cancel(sweep);
+        }
+    }
+
+    /// Applies new addresses. A substitute stays active while the name still has its addresses.
+    fn retarget(&mut self, check: CheckId, spec: &Arc<CheckSpec>) {
+        let all = self.addresses(check, spec);
+        let has_alternates = self.alternates.contains_key(&check);
+        let Some(it) = self.running.get_mut(&check) else {
+            return;
+        };
+        let before = Arc::clone(it.active());
+        let is_valid = |spec: &Arc<CheckSpec>| targets(spec).iter().all(|it| all.contains(it));
+        it.substitute
+            .take_if(|spec| !has_alternates || !is_valid(spec));
+        it.preferred = Arc::clone(spec);
+        it.unreachable.clear();
+        if it.active().has_moved(&before) {
+            self.out.push_back(it.retarget(check));
+        }
+        if it.verdict == Verdict::Down && has_alternates {
+            self.out.push_back(ProbeEffect::Attend(check));
+        }
+    }
+
+    /// Handles a report of the probe threads, and returns the report for the core.
+    pub(crate) fn report(&mut self, now: Time, report: Report) -> Option<Report> {
+        if let ReportKind::Opinion {
+            ask,
+            outcome,
+            phases,
+            ..
+        } = report.kind
+            && Sweeps::owns(ask)
+        {
+            let result = self
+                .sweeps
+                .record(now, ask, (outcome, phases), &mut self.out)?;
+            return self.finish_sweep(now, &result);
+        }
+        let it = self.running.get_mut(&report.check);
+        let Some(it) = it.filter(|it| it.generation == report.generation) else {
+            return Some(report);
+        };
+        match report.kind {
+            ReportKind::Measured { .. } => self.measured(now, report),
+            ReportKind::Unmeasured { reason, .. } if !is_transient(reason) => {
+                let Some(substitute) = &it.substitute else {
+                    return Some(report);
+                };
+                it.unreachable.extend(targets(substitute));
+                it.next_rotation = now;
+                self.rotate(now, report.check);
+                None
+            }
+            _ => Some(report),
+        }
+    }
+
+    fn measured(&mut self, now: Time, report: Report) -> Option<Report> {
+        let ReportKind::Measured {
+            verdict,
+            reason,
+            contrary,
+            latency_us,
+        } = report.kind
+        else {
+            return Some(report);
+        };
+        let check = report.check;
+        let has_alternates = self.alternates.contains_key(&check);
+        let it = self.running.get_mut(&check)?;
+        let is_new_down = verdict == Verdict::Down && it.verdict != Verdict::Down;
+        if is_new_down && has_alternates && contrary == 0 {
+            it.withheld = Some(report);
+            // The core expects an outcome in time, so it gets the failure without the verdict.
+            let kind = ReportKind::Measured {
+                verdict: it.verdict,
+                reason,
+                contrary: u8::from(it.verdict == Verdict::Up),
+                latency_us,
+            };
+            let interim = (it.inconclusive == 0).then_some(Report { kind, ..report });
+            self.start_sweep(now, check);
+            return interim;
+        }
+        let was_withheld = it.withheld.take().is_some();
+        it.inconclusive = 0;
+        let has_failed = !matches!(reason, Reason::Passed | Reason::Degraded);
+        if let Some(sweep) = it.sweep.take_if(|_| was_withheld || !has_failed) {
+            self.sweeps.cancel(sweep);
+        }
+        if is_new_down && contrary > 0 && was_withheld {
+            // An active address has passed, so the withheld Down is void.
+            it.restart(now, check, &mut self.out);
+            return None;
+        }
+        it.verdict = verdict;
+        let is_single = it.preferred.addresses.several().is_none();
+        if has_alternates && verdict == Verdict::Down && contrary == 0 {
+            self.rotate(now, check);
+        } else if has_alternates && verdict != Verdict::Down && has_failed && is_single {
+            self.start_sweep(now, check);
+        }
+        Some(report)
+    }
+
+    fn start_sweep(&mut self, now: Time, check: CheckId) {
+        let Some(it) = self.running.get(&check).filter(|it| it.sweep.is_none()) else {
+            return;
+        };
+        let active = targets(it.active());
+        let mut others = self.addresses(check, &it.preferred);
+        others.retain(|address| !active.contains(address));
+        if others.is_empty() {
+            // A substitute can cover all addresses; confirming them ends in a verdict as well.
+            others.extend(active);
+        }
+        if self.sweeps.len() >= SWEEPS {
+            return self.out.push_back(ProbeEffect::Attend(check));
+        }
+        let subject = (check, &it.preferred, it.tenant);
+        let sweep = (self.sweeps).start(now, subject, others, Purpose::Failover, &mut self.out);
+        self.running
+            .entry(check)
+            .and_modify(|it| it.sweep = Some(sweep));
+    }
+
+    fn finish_sweep(&mut self, now: Time, result: &SweepResult) -> Option<Report> {
+        let check = result.check;
+        if let Purpose::Opinion(ask) = result.purpose {
+            return Some(opinion(check, ask, result.outcome, result.phases));
+        }
+        let all = self.addresses(check, &self.running.get(&check)?.preferred);
+        let it = self.running.get_mut(&check)?;
+        it.sweep = None;
+        let withheld = it.withheld.take();
+        match result.outcome {
+            Outcome::Pass if all.contains(&result.address) => {
+                let mut active = targets(&it.preferred).to_vec();
+                active.retain(|address| *address != result.address);
+                active.insert(0, result.address);
+                active.truncate(PROBED_ADDRESSES);
+                it.set_active(&active);
+                it.restart(now, check, &mut self.out);
+                None
+            }
+            // The address has left the name meanwhile; the next outcome starts another sweep.
+            Outcome::Pass => {
+                self.out.push_back(ProbeEffect::Attend(check));
+                None
+            }
+            Outcome::NotMeasured(reason) if is_transient(reason) => {
+                let withheld = withheld?;
+                self.out.push_back(ProbeEffect::Attend(check));
+                it.inconclusive += 1;
+                let in_a_row = it.inconclusive;
+                let kind = ReportKind::Unmeasured { reason, in_a_row };
+                Some(Report { kind, ..withheld })
+            }
+            Outcome::Fail(_) | Outcome::NotMeasured(_) => {
+                let down = withheld?;
+                (it.verdict, it.inconclusive) = (Verdict::Down, 0);
+                self.out.push_back(ProbeEffect::Attend(check));
+                Some(down)
+            }
+        }
+    }
+
+    /// Moves the regular probes to the next addresses, and requests their outcome.
+    fn rotate(&mut self, now: Time, check: CheckId) {
+        let Some(it) = self.running.get(&check) else {
+            return;
+        };
+        let mut all = self.addresses(check, &it.preferred);
+        let Some(it) = self.running.get_mut(&check) else {
+            return;
+        };
+        if now >= it.next_rotation {
+            let preferred = targets(&it.preferred).to_vec();
+            let last = targets(it.active()).last();
+            let done = all.iter().position(|address| Some(address) == last);
+            all.drain(..done.map_or(0, |index| index + 1));
+            all.retain(|address| !it.unreachable.contains(address));
+            all.truncate(PROBED_ADDRESSES);
+            it.set_active(if all.is_empty() { &preferred } else { &all });
+            if it.preferred.addresses.several().is_some() {
+                // Each address reports separately, and all need time for one probe.
+                let interval = it.preferred.down_interval.unwrap_or(it.preferred.interval);
+                it.next_rotation = now + interval.max(it.preferred.interval) + it.preferred.timeout;
+            }
+            self.out.push_back(it.retarget(check));
+        }
+        self.out.push_back(ProbeEffect::Attend(check));
+    }
+
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.sweeps.next_timeout()
+    }
+
+    /// Ends the sweeps whose deadline has passed, and returns the reports for the core.
+    pub(crate) fn expire(&mut self, now: Time) -> Vec<Report> {
+        let mut reports = Vec::new();
+        while let Some(result) = self.sweeps.expire(now) {
+            reports.extend(self.finish_sweep(now, &result));
+        }
+        reports
+    }
+
+    /// Returns the addresses of `spec`, followed by the alternates of `check`.
+    fn addresses(&self, check: CheckId, spec: &CheckSpec) -> Vec<SocketAddr> {
+        let alternates = self.alternates.get(&check).map_or(&[][..], |it| it);
+        [targets(spec), alternates].concat()
+    }
+}
+
+impl Failover {
+    fn active(&self) -> &Arc<CheckSpec> {
+        self.substitute.as_ref().unwrap_or(&self.preferred)
+    }
+
+    /// Makes `addresses` active; a check of one address takes the first.
+    fn set_active(&mut self, addresses: &[SocketAddr]) {
+        let spec = at(&self.preferred, addresses);
+        self.substitute = spec.has_moved(&self.preferred).then_some(spec);
+    }
+
+    fn retarget(&self, check: CheckId) -> ProbeEffect {
+        ProbeEffect::Retarget {
+            check,
+            spec: Arc::clone(self.active()),
+            tenant: self.tenant,
+        }
+    }
+
+    /// Restarts probing at the active addresses, without the failures counted so far.
+    fn restart(&mut self, now: Time, check: CheckId, out: &mut VecDeque<ProbeEffect>) {
+        self.inconclusive = 0;
+        out.push_back(ProbeEffect::Stop(check));
+        out.push_back(ProbeEffect::Start {
+            check,
+            spec: Arc::clone(self.active()),
+            tenant: self.tenant,
+            generation: self.generation,
+            inherited: (self.verdict != Verdict::Unknown).then_some(Inherited {
+                verdict: self.verdict,
+                contrary: 0,
+                passing: false,
+            }),
+            first: First::At(now),
+        });
+    }
+}
+
+/// Returns the report that answers the core's request `ask`.
+pub(crate) const fn opinion(
+    check: CheckId,
+    ask: u64,
+    outcome: Outcome,
+    phases: watchfire_probe_core::Phases,
+) -> Report {
+    let answer = match outcome {
+        Outcome::Pass => Vote::Pass,
+        Outcome::Fail(_) => Vote::Fail,
+        Outcome::NotMeasured(_) => Vote::Silent,
+    };
+    Report {
+        check,
+        generation: 0,
+        kind: ReportKind::Opinion {
+            ask,
+            answer,
+            outcome,
+            phases,
+        },
+        degraded: false,
+    }
+}
+
+fn targets(spec: &CheckSpec) -> &[SocketAddr] {
+    let several = spec.addresses.several();
+    several.map_or(std::slice::from_ref(&spec.target), |all| all)
+}

@@ -1,0 +1,94 @@
+//! A host without other members.
+
+use watchfire_core::node::NodeConfig;
+use watchfire_probe_core::CheckDraft;
+
+use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
+
+use super::*;
+use crate::change::Origins;
+
+/// An agent that is alone: from its configuration to its table.
+#[test]
+fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
+    let node = Node::new(
+        NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
+        Time::ZERO,
+    );
+    let home = HeapHome::new();
+    let options = WriterOptions::new(node.actor(), "me");
+    let table = Writer::open_in(home.clone(), &options, 1).unwrap();
+    let mut host = Host::new(node, "me", table);
+    let spec = CheckDraft::tcp(([127, 0, 0, 1], 80).into())
+        .build()
+        .unwrap();
+    let mut origins = Origins::default();
+    origins.names.insert("shop".into(), spec.id().into());
+    origins.checks.insert(spec.id(), Arc::new(spec.clone()));
+    host.configure(Time::ZERO, &OriginChange::between(None, &origins));
+    let mut now = Time::ZERO;
+    let generation = loop {
+        match host.poll_effect() {
+            Some(Effect::Probe(ProbeEffect::Start {
+                spec: given,
+                generation,
+                ..
+            })) => {
+                assert_eq!(*given, spec);
+                break generation;
+            }
+            Some(_) => {}
+            None => {
+                now = host.next_timeout().max(now);
+                assert!(now < Time::from_millis(10_000), "it never began");
+                host.handle(now, Input::Tick);
+            }
+        }
+    };
+    let report = engine::Report {
+        degraded: false,
+        check: spec.id(),
+        generation,
+        kind: engine::ReportKind::Measured {
+            verdict: Verdict::Up,
+            reason: Reason::Passed,
+            contrary: 0,
+            latency_us: 300,
+        },
+    };
+    host.report(now, report);
+    let mut reader = HeapReader::open(&home).unwrap();
+    let entry = reader.get(b"shop", 1).entry().expect("it is configured");
+    assert_eq!(entry.verdict, TableVerdict::Up);
+    assert_eq!(host.publisher().tally().up, 1);
+    let certificate = |check| engine::Report {
+        check,
+        kind: engine::ReportKind::Certificate { not_after_s: 7 },
+        ..report
+    };
+    host.report(now, certificate(spec.id()));
+    host.report(now, certificate(CheckId([9; 16])));
+    assert_eq!(host.probes().certificates(9), (vec![(7, spec.id())], 1));
+    let none = OriginChange::between(Some(&origins), &Origins::default());
+    host.configure(now, &none);
+    while host.poll_effect().is_some() {}
+    assert_eq!(
+        host.probes().certificates(9),
+        (vec![], 0),
+        "it is probed no more"
+    );
+}
+
+#[test]
+fn only_news_of_the_probe_threads_reaches_the_core() {
+    let node = Node::new(
+        NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
+        Time::ZERO,
+    );
+    let options = WriterOptions::new(node.actor(), "me");
+    let table = Writer::open_in(HeapHome::new(), &options, 1).unwrap();
+    let mut host = Host::new(node, "me", table);
+    assert!(!host.prober_healthy(Time::ZERO, true));
+    assert!(host.prober_healthy(Time::ZERO, false));
+    assert!(!host.prober_healthy(Time::ZERO, false));
+}

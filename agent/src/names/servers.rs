@@ -1,0 +1,230 @@
+//! Sends one query to the name servers: in their order, with EDNS if they support it, and over
+//! TCP if the response is truncated.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, timeout, timeout_at};
+use watchfire_host::dns::message::{CNAME_HOPS, DnsResponse, decode_response, encode_query};
+use watchfire_host::dns::{DnsAnswer, DnsQuestion, RecordKind};
+
+use super::lock::lock;
+
+/// The receive buffer for a datagram, in bytes. Some servers exceed the advertised size.
+const DATAGRAM_BYTES: usize = 4_096;
+
+/// Transmissions of a UDP query, spread evenly over the timeout.
+const TRANSMISSIONS: u32 = 3;
+
+/// After this many consecutive queries without a response, a server is tried last.
+const UNRESPONSIVE_AFTER: u32 = 8;
+
+/// How long an unresponsive server is tried last.
+const UNRESPONSIVE_FOR: Duration = Duration::from_secs(10);
+
+/// How long a server that rejected or dropped EDNS is queried without it.
+const WITHOUT_EDNS_FOR: Duration = Duration::from_secs(60);
+
+/// The name servers, and what has been learned about each.
+#[derive(Debug)]
+pub(super) struct NameServers {
+    servers: Vec<NameServer>,
+    timeout: Duration,
+    use_tcp: bool,
+}
+
+#[derive(Debug)]
+struct NameServer {
+    address: SocketAddr,
+    state: Mutex<ServerState>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ServerState {
+    /// The server has answered an EDNS query, so a timeout is not a reason to omit EDNS.
+    accepts_edns: bool,
+    without_edns_until: Option<Instant>,
+    last_response: Option<Instant>,
+    /// Consecutive queries during which the server responded to nothing.
+    timeouts: u32,
+    /// Until when the server is tried last.
+    last_until: Option<Instant>,
+}
+
+impl ServerState {
+    /// Records whether the server responded to the query that began at `started`.
+    fn record(&mut self, started: Instant, question: &DnsQuestion, has_responded: bool) {
+        let now = Instant::now();
+        if has_responded {
+            (self.last_response, self.timeouts, self.last_until) = (Some(now), 0, None);
+        } else if question.kind != RecordKind::Aaaa && self.last_response < Some(started) {
+            // Dropped AAAA queries are common, and do not show that the server is down.
+            self.timeouts = self.timeouts.saturating_add(1);
+            if self.timeouts >= UNRESPONSIVE_AFTER {
+                self.last_until = Some(now + UNRESPONSIVE_FOR);
+            }
+        }
+    }
+}
+
+impl NameServers {
+    pub(super) fn new(addresses: &[SocketAddr], timeout: Duration, use_tcp: bool) -> Self {
+        let server = |&address| NameServer {
+            address,
+            state: Mutex::default(),
+        };
+        Self {
+            servers: addresses.iter().map(server).collect(),
+            timeout,
+            use_tcp,
+        }
+    }
+
+    /// Resolves `question`, and follows the aliases that the servers do not.
+    pub(super) async fn query(&self, mut question: DnsQuestion) -> DnsAnswer {
+        let mut alias_ttl = Duration::MAX;
+        for _ in 0..CNAME_HOPS {
+            match self.query_in_order(&question).await {
+                DnsResponse::Alias(target, ttl) => {
+                    (question.name, alias_ttl) = (target, alias_ttl.min(ttl))
+                }
+                DnsResponse::Complete(DnsAnswer::Records(records, ttl), _) => {
+                    return DnsAnswer::Records(records, ttl.min(alias_ttl));
+                }
+                DnsResponse::Complete(answer, _) => return answer,
+                _ => return DnsAnswer::Error("the response is truncated over TCP too".into()),
+            }
+        }
+        DnsAnswer::Error("CNAME chain too long".into())
+    }
+
+    /// Returns the first response that is not an error. A negative answer is final.
+    async fn query_in_order(&self, question: &DnsQuestion) -> DnsResponse {
+        let now = Instant::now();
+        let mut order: Vec<_> = self.servers.iter().collect();
+        order.sort_by_key(|server| {
+            lock(&server.state)
+                .last_until
+                .is_some_and(|until| until > now)
+        });
+        let mut failure = DnsAnswer::NoResponse("no name server is configured".into());
+        for server in order {
+            let started = Instant::now();
+            let result = self.query_server(server, question).await;
+            lock(&server.state).record(started, question, result.is_ok());
+            let describe = |cause: &dyn std::fmt::Display| -> Arc<str> {
+                format!("name server {}: {cause}", server.address).into()
+            };
+            match result {
+                Ok(DnsResponse::Complete(DnsAnswer::Error(cause), _)) => {
+                    failure = DnsAnswer::Error(describe(&cause))
+                }
+                Ok(response) => return response,
+                Err(_) if matches!(failure, DnsAnswer::Error(_)) => {}
+                Err(error) => failure = DnsAnswer::NoResponse(describe(&error)),
+            }
+        }
+        DnsResponse::Complete(failure, false)
+    }
+
+    async fn query_server(
+        &self,
+        server: &NameServer,
+        question: &DnsQuestion,
+    ) -> io::Result<DnsResponse> {
+        let state = *lock(&server.state);
+        if state
+            .without_edns_until
+            .is_some_and(|until| until > Instant::now())
+        {
+            return self.exchange(server.address, question, false).await;
+        }
+        let is_error =
+            |it: &DnsResponse| matches!(it, DnsResponse::Complete(DnsAnswer::Error(_), _));
+        let result = self.exchange(server.address, question, true).await;
+        let may_lack_edns = match &result {
+            // A server that supports EDNS includes an OPT record in its errors (RFC 6891).
+            Ok(DnsResponse::Complete(DnsAnswer::Error(_), has_opt)) => !has_opt,
+            Ok(_) => {
+                lock(&server.state).accepts_edns = true;
+                false
+            }
+            Err(error) => error.kind() == ErrorKind::TimedOut && !lock(&server.state).accepts_edns,
+        };
+        if !may_lack_edns {
+            return result;
+        }
+        match self.exchange(server.address, question, false).await {
+            Ok(plain) if !is_error(&plain) => {
+                let mut state = lock(&server.state);
+                state.accepts_edns = false;
+                state.without_edns_until = Some(Instant::now() + WITHOUT_EDNS_FOR);
+                Ok(plain)
+            }
+            _ => result,
+        }
+    }
+
+    async fn exchange(
+        &self,
+        server: SocketAddr,
+        question: &DnsQuestion,
+        with_edns: bool,
+    ) -> io::Result<DnsResponse> {
+        let id = getrandom::u32().map_err(io::Error::other)? as u16;
+        let query = encode_query(id, question, with_edns).ok_or(ErrorKind::InvalidInput)?;
+        let decode = |bytes: &[u8]| decode_response(id, question, bytes);
+        if !self.use_tcp {
+            let response = exchange_udp(server, &query, self.timeout, decode).await?;
+            if response != DnsResponse::Truncated {
+                return Ok(response);
+            }
+        }
+        let bytes = timeout(self.timeout, exchange_tcp(server, &query)).await??;
+        decode(&bytes).ok_or_else(|| io::Error::other("the response does not match the query"))
+    }
+}
+
+/// Sends `query` from a new socket, whose random port makes responses hard to forge.
+async fn exchange_udp(
+    server: SocketAddr,
+    query: &[u8],
+    limit: Duration,
+    decode: impl Fn(&[u8]) -> Option<DnsResponse>,
+) -> io::Result<DnsResponse> {
+    let any: IpAddr = match server {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    let mut buffer = vec![0; DATAGRAM_BYTES];
+    for _ in 0..TRANSMISSIONS {
+        socket.send(query).await?;
+        let deadline = Instant::now() + limit / TRANSMISSIONS;
+        while let Ok(received) = timeout_at(deadline, socket.recv(&mut buffer)).await {
+            match decode(&buffer[..received?]) {
+                Some(response) => return Ok(response),
+                None if Instant::now() >= deadline => break,
+                None => {}
+            }
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
+/// Sends `query` over a new connection. The length prefix limits the response to 65,535 bytes.
+async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes(), query].concat())
+        .await?;
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
+}
