@@ -139,6 +139,28 @@ const KEYS: &[&[u8]] = &[
 
 /// Every target.
 pub(crate) fn all() -> Vec<FuzzTarget> {
+    let parsers = [
+        FuzzTarget {
+            name: "resolver",
+            corpus: resolver::RESPONSES,
+            take: Box::new(resolver::take_response),
+        },
+        FuzzTarget {
+            name: "resolv-conf",
+            corpus: resolver::SYSTEM_FILES,
+            take: Box::new(resolver::take_system_files),
+        },
+        FuzzTarget {
+            name: "keys",
+            corpus: KEYS,
+            take: Box::new(|input| drop(check(&String::from_utf8_lossy(input)))),
+        },
+    ];
+    probes().into_iter().chain(parsers).collect()
+}
+
+/// Returns the targets that feed an origin's response to a probe.
+fn probes() -> Vec<FuzzTarget> {
     let tls = TlsContext::new([].into(), 1_700_000_000).expect("the libraries work");
     let tls = Arc::new(tls);
     let probe = |name, kind: &str, keys: &str, corpus| {
@@ -204,21 +226,6 @@ pub(crate) fn all() -> Vec<FuzzTarget> {
             DNS,
         ),
         probe("quic", "quic", "", QUIC),
-        FuzzTarget {
-            name: "resolver",
-            corpus: resolver::RESPONSES,
-            take: Box::new(resolver::take_response),
-        },
-        FuzzTarget {
-            name: "resolv-conf",
-            corpus: resolver::SYSTEM_FILES,
-            take: Box::new(resolver::take_system_files),
-        },
-        FuzzTarget {
-            name: "keys",
-            corpus: KEYS,
-            take: Box::new(|input| drop(check(&String::from_utf8_lossy(input)))),
-        },
     ]
 }
 

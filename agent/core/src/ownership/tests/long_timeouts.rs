@@ -14,6 +14,7 @@ fn with_two_checks() -> (Bench, u32, u32) {
         network: 0,
         reference: false,
         able: true,
+        unresolved: false,
     };
     let ranked = Bench::new(3, 40);
     let is_first = |n: &u32| ranked.ownership.checks().is_probed(check(*n));
