@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::nginx::Nginx;
 use common::openssl::{authority, file, https};
-use common::{Bench, backends, options};
+use common::{Bench, UNHURRIED, backends, options};
 use watchfire_probe::{CheckDraft, Options, ReportKind, Start, Trust};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::KeyValue;
@@ -49,7 +49,8 @@ fn trusting(dir: &Path, options: Options) -> Options {
 fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
     CheckDraft {
         interval: Duration::from_millis(100),
-        timeout: Duration::from_millis(100),
+        // The timeout is not under test, and a full handshake can take longer than the interval.
+        timeout: UNHURRIED,
         ..https(nginx.addrs[place], keys)
     }
 }

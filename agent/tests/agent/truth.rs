@@ -105,7 +105,8 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     let mut periods: Vec<Period> = Vec::new();
     let pace = (lasts() / 1_200).max(Duration::from_millis(150));
     let mut killed = false;
-    while begin.elapsed() < lasts() {
+    // How many periods end within a fixed time depends on the seed and on the machine's load.
+    while begin.elapsed() < lasts() || (periods.len() < ASKED && begin.elapsed() < PATIENCE) {
         std::thread::sleep(pace);
         let n = rng.index(ORIGINS as usize);
         let (from_ms, fault): (u64, Option<(OriginFault, Reason)>) = since[n];
