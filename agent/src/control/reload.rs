@@ -268,16 +268,7 @@ impl Configuration {
         let mut told = None;
         self.take_keys(reading.keys, gossip).await;
         self.take_trust(reading.trust, gossip).await;
-        let mut waiting = Vec::new();
-        let mut summary = None;
-        let mut held = reading.held;
-        if let Some(read) = reading.read {
-            waiting = read.waiting;
-            told = Some(read.told);
-            self.held_origins = read.held;
-            summary = Some(self.take_origins(read.origins, gossip).await);
-        }
-        held.extend(self.held_origins.iter().cloned());
+        // This comes first, so that the addresses of names are validated against the new policy.
         if matches!(how, How::Reload { .. }) {
             let restart = restart::waiting(&self.agent, &reading.agent);
             if !restart.is_empty() {
@@ -288,6 +279,16 @@ impl Configuration {
             }
             self.take_agent(reading.agent, gossip).await;
         }
+        let mut waiting = Vec::new();
+        let mut summary = None;
+        let mut held = reading.held;
+        if let Some(read) = reading.read {
+            waiting = read.waiting;
+            told = Some(read.told);
+            self.held_origins = read.held;
+            summary = Some(self.take_origins(read.origins, gossip).await);
+        }
+        held.extend(self.held_origins.iter().cloned());
         let errors = in_words(&held);
         self.state.send_modify(|state| {
             if took {

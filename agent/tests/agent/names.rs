@@ -345,10 +345,18 @@ fn a_name_that_is_gone_or_leads_inside_is_not_measured_and_says_why() {
         vec![[127, 0, 0, 0].into(), a, [169, 254, 169, 254].into()],
         1,
     ));
+    wait("the lowest one", agent, |agent| {
+        why(agent)["resolved"]["addresses"][0] == "127.0.0.0"
+    });
     agent.edit("allow = [\"127.0.0.0/8\"]", "allow = [\"127.60.0.0/16\"]");
     agent.ask(&["reload"]);
     wait("the other one", agent, |agent| {
         why(agent)["resolved"]["address"] == a.to_string()
+    });
+    agent.edit("allow = [\"127.60.0.0/16\"]", "allow = []");
+    agent.ask(&["reload"]);
+    wait("a reload applies the new policy", agent, |agent| {
+        why(agent)["reason"] == "denied"
     });
 }
 
