@@ -409,7 +409,8 @@ impl<H: Home> Host<H> {
 
     /// Writes the POP's verdict on `check` to the table, or the retained one if there is none.
     fn publish(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
-        let what = what.or_else(|| self.publisher.retained(check));
+        let decided = what.filter(|what| !what.is_undecided());
+        let what = decided.or_else(|| self.publisher.retained(check)).or(what);
         self.publisher.publish(check, what, wall_ms);
         Effect::Published { check, what }
     }

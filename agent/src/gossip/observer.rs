@@ -103,7 +103,9 @@ impl Observer {
             self.last.remove(&check);
             return None;
         };
-        let (verdict, owner) = (what.verdict, what.owner);
+        // The table keeps its verdict while a new start of the check is undecided.
+        let shown = self.last.get(&check).filter(|_| what.is_undecided());
+        let (verdict, owner) = (shown.map_or(what.verdict, |it| it.verdict), what.owner);
         let before = self.last.insert(check, Last { verdict, owner });
         let mut took_over = false;
         if let Some(before) = before
@@ -192,6 +194,10 @@ mod tests {
         assert_eq!(see(1_000_000, word(Verdict::Up, ME, 500)), None);
         assert!(see(1_000_010, word(Verdict::Down, OTHER, 1_000_000)).is_some());
         assert_eq!(count(&timings.transition_to_table), "h_count 1");
+        assert_eq!(
+            see(1_000_020, word(Verdict::Unknown, OTHER, 1_000_020)),
+            None
+        );
         // A partition healed: an old word that is new here.
         assert!(see(9_000_000, word(Verdict::Up, OTHER, 1_100_000)).is_some());
         assert_eq!(count(&timings.transition_to_table), "h_count 1");
