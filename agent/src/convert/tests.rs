@@ -48,7 +48,7 @@ fn names_that_are_the_same_are_told_apart() {
 #[test]
 fn what_our_own_reader_refuses_is_written_as_comments() {
     let (text, converted) = haproxy(
-        "backend b\nserver s a_b:80 check\nserver t a:80 check\n\
+        "backend b\nserver s a..b:80 check\nserver t a:80 check\n\
          server u a:80 check ssl verify required verifyhost x ca-file /none.pem\n",
     );
     assert_eq!(names(&text), ["b/t"]);
@@ -59,7 +59,7 @@ fn what_our_own_reader_refuses_is_written_as_comments() {
         .map(|remark| remark.what.as_str())
         .collect();
     assert!(
-        what[0].contains("underscore") && what[1].contains("/none.pem"),
+        what[0].contains("between its dots") && what[1].contains("/none.pem"),
         "{what:?}"
     );
 }

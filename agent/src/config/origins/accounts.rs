@@ -7,6 +7,29 @@ use crate::config::Source;
 
 const GOOD: &str = "[[origin]]\nname = \"a\"\naddress = \"192.0.2.1:80\"\n";
 
+#[test]
+fn only_the_operators_own_names_are_trusted() {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("skipped: only the superuser can give files away");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("origins.toml");
+    let is_trusted = |more: &str, owner| {
+        std::fs::write(&file, GOOD.replace("192.0.2.1", "db") + more).unwrap();
+        std::os::unix::fs::chown(&file, Some(owner), None).unwrap();
+        let read = parse(&Source::read(&file).unwrap(), &OriginDefaults::default()).unwrap();
+        read.origins[0].specs()[0]
+            .name
+            .as_ref()
+            .unwrap()
+            .is_trusted()
+    };
+    assert!(is_trusted("", 0));
+    assert!(!is_trusted("tenant = \"acme\"\n", 0));
+    assert!(!is_trusted("", 65_534));
+}
+
 /// An account that may write an origins file has the agent read nothing that it could
 /// not read itself, and speaks for nobody else.
 #[test]
