@@ -37,11 +37,13 @@ fn by_default_a_name_is_down_only_if_all_its_addresses_fail() {
     let address = format!("shop.example:{}", server.addr.port());
     let pop = start_pop(3, &dns, &origin("shop", &address, ""));
     pop.wait_for(Up, 1, PATIENCE);
-    let owner = pop.agents.iter().find(|it| why(it)["probed_here"] == true);
-    assert_eq!(
-        why(owner.unwrap())["resolved"]["address"],
-        ips[1].to_string()
-    );
+    let probes_the_working_address = |agent| {
+        let why = why(agent);
+        why["probed_here"] == true && why["resolved"]["address"] == ips[1].to_string()
+    };
+    pop.agents[0].wait("the failover", PATIENCE, || {
+        pop.agents.iter().any(probes_the_working_address)
+    });
     let once = pop.agents[0].ask(&["check", "shop", "--json"]);
     let answer: serde_json::Value = serde_json::from_slice(&once.stdout).unwrap();
     assert_eq!(answer["outcome"], "pass");
@@ -199,7 +201,7 @@ fn when_names_disappear_down_stays_down_and_up_becomes_unknown_with_an_event() {
         stays_down(agent);
         assert_eq!(transitions(agent, "other"), ["up", "unknown"]);
     }
-    pop.agents[0].kill();
+    pop.agents[0].stop();
     pop.agents[0].start();
     stays_down(&pop.agents[0]);
 
