@@ -10,7 +10,10 @@ use crate::limits::{LABEL_BYTES, NAME_BYTES};
 /// A host or service name as it was written, in lower case. A trailing dot is preserved; it
 /// exempts the name from the search list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct HostName {
+pub struct HostName(Parts);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Parts {
     text: Arc<str>,
     is_service: bool,
     is_trusted: bool,
@@ -64,11 +67,11 @@ impl HostName {
                 "write an address like \"192.0.2.10:8080\", or a name like \"app.example:8080\"",
             );
         }
-        Ok(Self {
+        Ok(Self(Parts {
             text: text.to_ascii_lowercase().into(),
             is_service: false,
             is_trusted: false,
-        })
+        }))
     }
 
     /// Parses the name of a service's SRV records, such as `_http._tcp.shop.example` or Consul's
@@ -85,10 +88,10 @@ impl HostName {
                 "write it like \"srv:_http._tcp.shop.example\" or \"srv:web.service.consul\"",
             ));
         }
-        Ok(Self {
+        Ok(Self(Parts {
             is_service: true,
-            ..Self::parse(text)?
-        })
+            ..Self::parse(text)?.0
+        }))
     }
 
     /// Returns the domain of a service: its name without a leading `_service._proto.`. Returns
@@ -96,40 +99,40 @@ impl HostName {
     #[must_use]
     pub fn service_of(&self) -> Option<&str> {
         let domain = || {
-            let (_, rest) = self.text.strip_prefix('_')?.split_once('.')?;
+            let (_, rest) = self.0.text.strip_prefix('_')?.split_once('.')?;
             let (_, domain) = rest.strip_prefix('_')?.split_once('.')?;
             Some(domain).filter(|domain| !domain.is_empty())
         };
-        self.is_service.then(|| domain().unwrap_or(&self.text))
+        self.0.is_service.then(|| domain().unwrap_or(&self.0.text))
     }
 
     /// Returns the same name, marked as configured by the operator or by a tenant. The mark
     /// selects whether the hosts file and the search list apply. It is not part of a check's id.
     #[must_use]
     pub fn with_trust(&self, is_trusted: bool) -> Self {
-        Self {
+        Self(Parts {
             is_trusted,
-            ..self.clone()
-        }
+            ..self.0.clone()
+        })
     }
 
     /// Returns whether the operator configured the name; see [`with_trust`](Self::with_trust).
     #[must_use]
     pub const fn is_trusted(&self) -> bool {
-        self.is_trusted
+        self.0.is_trusted
     }
 
     /// Returns the name.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.text
+        &self.0.text
     }
 
     /// Returns the form that check ids and the state directory use. A leading underscore denotes
     /// a service, and a prefix marks the exceptions.
     #[must_use]
     pub fn to_key(&self) -> Cow<'_, str> {
-        match (self.is_service, self.text.starts_with('_')) {
+        match (self.0.is_service, self.0.text.starts_with('_')) {
             (true, false) => format!("srv:{self}").into(),
             (false, true) => format!("host:{self}").into(),
             _ => self.as_str().into(),
@@ -151,7 +154,7 @@ impl HostName {
 
 impl fmt::Display for HostName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.0.text)
     }
 }
 
