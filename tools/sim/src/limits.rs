@@ -47,8 +47,8 @@ pub const TRUTH_INTERVALS: u64 = 8;
 /// interval.
 pub const QUIET_DUPLICATES: f64 = 0.001;
 
-/// A handover overlaps until the taker's first outcome is known to the other:
-/// no longer than so many periods.
+/// The longest overlap of a handover, in probe periods. It ends when the previous owner
+/// receives the new owner's first outcome.
 pub const HANDOVER_INTERVALS: u64 = 2;
 
 /// In the quiet minute a check is written at most once in so many seconds: a

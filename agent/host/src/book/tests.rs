@@ -41,7 +41,7 @@ fn the_lowest_address_that_may_be_probed_is_taken() {
         Err(refusal) => format!("{}: {}", refusal.reason.key(), refusal.because),
     };
     assert_eq!(of(&["192.0.2.1", "192.0.2.2"]), "192.0.2.1");
-    // What is inside is passed over, and alone it is nothing.
+    // Internal addresses are skipped. A name that has only such addresses is denied.
     assert_eq!(
         of(&["127.0.0.1", "169.254.169.254", "192.0.2.2"]),
         "192.0.2.2"

@@ -149,7 +149,7 @@ impl CheckDraft {
         })
     }
 
-    /// Whether the same check is probed elsewhere.
+    /// Returns whether the addresses, or the trust in the name, differ from those of `before`.
     #[must_use]
     pub fn has_moved(&self, before: &Self) -> bool {
         self.target != before.target

@@ -1,4 +1,4 @@
-//! What a login protocol does with the bytes that it has received.
+//! The next action of a login protocol, after it has received bytes.
 
 use watchfire_wire::Reason;
 

@@ -1,9 +1,9 @@
-//! What a `send-expect` check does.
+//! The definition of a `send-expect` check.
 
 use super::login::Login;
 use super::steps::Step;
 
-/// What to send and what to expect, in order.
+/// The sequence of requests and expected responses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
     pub(super) script: Script,
