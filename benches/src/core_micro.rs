@@ -22,17 +22,22 @@ use watchfire_probe_core::trace::{EndedProbe, Trace};
 use watchfire_wire::message::replica::{Claim, Delta, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
+use crate::progress;
+
 const RUNS: usize = 15;
 const NODES: u64 = 168;
 const CHECKS: u32 = 100_000;
 
 /// Runs all and prints a table, or one JSON object on the last line.
 pub(crate) fn run(json: bool) {
+    progress::log("measuring replication");
     let small = delta_of_ten_us(1_000);
     let large = delta_of_ten_us(CHECKS);
     let merge = merge_slots_per_s();
+    progress::log("measuring ownership");
     let (join, leave) = ranks_ms();
     let (suspect, die, back) = ownership_ms();
+    progress::log("measuring the probe history");
     let figures = [
         ("delta_10_of_1k_us", small),
         ("delta_10_of_100k_us", large),

@@ -20,6 +20,8 @@ use watchfire_table::{Entry, Lookup, Reader, TableVerdict, Writer, WriterOptions
 use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, Cause, NodeId};
 
+use crate::progress;
+
 /// Lookups per batch.
 const BATCH: usize = 1 << 18;
 /// Batches per measurement, of which the median counts.
@@ -32,6 +34,7 @@ const NAME_BYTES: usize = 24;
 const WRITES_PER_S: u64 = 100_000;
 /// Entries that the writer of the torn-read hunt works on.
 const HUNTED: u64 = 16;
+const READS_PER_PROGRESS_MESSAGE: u64 = 100_000_000;
 
 type Name = [u8; NAME_BYTES];
 
@@ -66,9 +69,12 @@ pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<(), Box<dyn 
     let path = folder.path().join("table");
     let mut bench = Bench::new(&path, options.names.max(HOT))?;
 
+    progress::log("measuring lookups");
     let hot_ns = bench.hot();
     let random = bench.random();
+    progress::log("measuring lookups during writes");
     let under_write_ratio = bench.under_write();
+    progress::log("comparing with hash maps");
     let maps = bench.maps();
     let hunt = hunt_torn(&folder.path().join("hunted"), options.reads)?;
     let stat = bench.reader.stat(monotonic_ns()).ok_or("the table moved")?;
@@ -89,6 +95,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<(), Box<dyn 
         "vs_concurrent_map": round(maps.concurrent),
     });
     if options.peers {
+        progress::log("comparing with nginx's shared dictionary");
         let peer = nginx::shared_dict(folder.path(), &path, options.names)?;
         report["nginx_table_ns"] = round(peer.repeated.table_ns).into();
         report["nginx_shared_dict_ns"] = round(peer.repeated.dict_ns).into();
@@ -295,6 +302,9 @@ fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
         let now_ns = monotonic_ns();
         let (mut torn, mut overtaken) = (0, 0);
         for n in 0..reads {
+            if n.is_multiple_of(READS_PER_PROGRESS_MESSAGE) {
+                progress::log(format_args!("testing for torn reads: {n} of {reads} reads"));
+            }
             let index = n % HUNTED;
             match reader.get(&names[index as usize], now_ns) {
                 Lookup::Found { entry: found, .. } => {

@@ -8,8 +8,8 @@ use watchfire_floor::{self as floor, FloorKind, FloorOptions};
 use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckDraft};
 
 /// Which kind of check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BenchKind {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum BenchKind {
     /// Half-open TCP.
     Tcp,
     /// A new connection, a request, its response.
@@ -151,7 +151,7 @@ impl BenchKind {
         }
     }
 
-    pub(super) const fn word(self) -> &'static str {
+    pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
             Self::Http => "http",

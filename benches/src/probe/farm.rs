@@ -11,19 +11,55 @@ use watchfire_origin::{Farm, FarmOptions, Listen, OriginFault};
 /// Address of the first origin.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 40, 0, 1);
 
+/// Response times that rise in equal steps from the first origin to the last.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delays {
+    pub(crate) origins: u32,
+    pub(crate) from_ms: u32,
+    pub(crate) to_ms: u32,
+    pub(crate) step_ms: u32,
+}
+
+impl Delays {
+    /// Returns the response time of `origin` in milliseconds.
+    pub(crate) const fn of(self, origin: u32) -> u32 {
+        let steps = (self.to_ms - self.from_ms) / self.step_ms + 1;
+        self.from_ms + origin * steps / self.origins * self.step_ms
+    }
+
+    /// Sets one fault for each range of origins with the same response time.
+    fn apply(self, farm: &Farm) -> Result<(), Box<dyn Error>> {
+        let mut start = 0;
+        for end in 1..=self.origins {
+            if end == self.origins || self.of(end) != self.of(start) {
+                farm.set_fault(start..end, OriginFault::SlowFirstByte(self.of(start)))?;
+                start = end;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// A farm in a child process; it ends with this value.
-pub(super) struct FarmProcess {
+pub(crate) struct FarmProcess {
     child: Child,
     orders: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
+    first: Ipv4Addr,
     port: u16,
 }
 
 impl FarmProcess {
     /// Starts a farm of `count` origins on `core`.
     pub(super) fn start(count: u32, core: usize) -> io::Result<Self> {
+        Self::start_at(FIRST, count, core)
+    }
+
+    /// Starts a farm of `count` origins on `core`, with consecutive addresses from `first`.
+    pub(crate) fn start_at(first: Ipv4Addr, count: u32, core: usize) -> io::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["probe-farm", &count.to_string(), &core.to_string()])
+            .arg(first.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -34,17 +70,21 @@ impl FarmProcess {
             child,
             orders,
             answers,
+            first,
             port: port as u16,
         })
     }
 
     /// The address of this origin.
-    pub(super) fn address(&self, origin: u32) -> SocketAddrV4 {
-        SocketAddrV4::new(Ipv4Addr::from_bits(FIRST.to_bits() + origin), self.port)
+    pub(crate) fn address(&self, origin: u32) -> SocketAddrV4 {
+        SocketAddrV4::new(
+            Ipv4Addr::from_bits(self.first.to_bits() + origin),
+            self.port,
+        )
     }
 
     /// HTTP requests that the farm read so far.
-    pub(super) fn requests(&mut self) -> io::Result<u64> {
+    pub(crate) fn requests(&mut self) -> io::Result<u64> {
         let orders = self
             .orders
             .as_mut()
@@ -53,14 +93,19 @@ impl FarmProcess {
         read_number(&mut self.answers)
     }
 
-    /// From now on the first `origins` answer that many milliseconds after they were
-    /// asked, `from` to `to` of them, spread evenly.
-    pub(super) fn answer_after(&mut self, origins: u32, (from, to): (u32, u32)) -> io::Result<()> {
+    /// Delays all later HTTP responses.
+    pub(crate) fn delay_responses(&mut self, delays: Delays) -> io::Result<()> {
+        let Delays {
+            origins,
+            from_ms,
+            to_ms,
+            step_ms,
+        } = delays;
         let orders = self
             .orders
             .as_mut()
             .expect("the pipe is closed only on drop");
-        writeln!(orders, "{origins} {from} {to}")?;
+        writeln!(orders, "{origins} {from_ms} {to_ms} {step_ms}")?;
         read_number(&mut self.answers).map(|_| ())
     }
 }
@@ -74,15 +119,19 @@ impl Drop for FarmProcess {
 }
 
 /// The child's side: prints the port, then the number of requests for each
-/// line that it reads, until there are no more. A line of three numbers makes
-/// origins slow.
+/// line that it reads, until there are no more. A line with the four fields of
+/// [`Delays`] applies these delays.
 pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
-    let mut number = || args.next().ok_or("usage: probe-farm COUNT CORE");
-    let count = number()?.parse()?;
-    let core = number()?.parse()?;
+    let mut argument = || {
+        args.next()
+            .ok_or("usage: probe-farm COUNT CORE FIRST_ADDRESS")
+    };
+    let count = argument()?.parse()?;
+    let core = argument()?.parse()?;
+    let first = argument()?.parse()?;
     watchfire_origin::raise_open_files()?;
     let farm = Farm::start(FarmOptions {
-        first: FIRST,
+        first,
         count,
         listen: Listen::Wildcard,
         first_core: Some(core),
@@ -95,11 +144,14 @@ pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dy
     for line in io::stdin().lines() {
         let line = line?;
         let words: Result<Vec<u32>, _> = line.split_whitespace().map(str::parse).collect();
-        if let &[origins, from, to] = &*words? {
-            for origin in 0..origins {
-                let after = from + origin * (to - from) / origins;
-                farm.set_fault(origin..origin + 1, OriginFault::SlowFirstByte(after))?;
-            }
+        if let &[origins, from_ms, to_ms, step_ms] = &*words? {
+            let delays = Delays {
+                origins,
+                from_ms,
+                to_ms,
+                step_ms,
+            };
+            delays.apply(&farm)?;
         }
         println!("{}", farm.counts().requests);
     }

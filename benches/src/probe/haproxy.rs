@@ -4,6 +4,7 @@
 use std::error::Error;
 use std::fmt::Write as _;
 use std::fs;
+use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,8 +17,11 @@ use super::farm::FarmProcess;
 /// Longest that it may take to read its configuration.
 const READING_MOST: Duration = Duration::from_secs(30);
 
+/// The number of servers in one backend. HAProxy's start-up time is quadratic in this number.
+const BACKEND_SERVERS: usize = 500;
+
 /// A running HAProxy; it ends with this value.
-pub(super) struct HaProxy {
+pub(crate) struct HaProxy {
     process: ProxyProcess,
     _folder: tempfile::TempDir,
 }
@@ -31,29 +35,54 @@ impl HaProxy {
         origins: u32,
         rate_per_s: u32,
     ) -> Result<Self, Box<dyn Error>> {
+        let interval_ms = u32::try_from(u64::from(origins) * 1_000 / u64::from(rate_per_s))?;
+        Self::with_checks(
+            kind,
+            (0..origins).map(|origin| (farm.address(origin), interval_ms)),
+        )
+    }
+
+    /// Starts HAProxy with one thread on the calling thread's core. Each item of `checks` is the
+    /// address of a server and its check interval in milliseconds.
+    pub(crate) fn with_checks(
+        kind: BenchKind,
+        checks: impl Iterator<Item = (SocketAddrV4, u32)>,
+    ) -> Result<Self, Box<dyn Error>> {
         let folder = tempfile::tempdir()?;
         let stats = folder.path().join("stats");
-        let interval_ms = u64::from(origins) * 1_000 / u64::from(rate_per_s);
+        // HAProxy reserves a file descriptor per server. `maxconn` and `no strict-limits` let it
+        // start with more servers than the limit on open files.
         let mut config = format!(
-            "global\n quiet\n nbthread 1\n no strict-limits\n spread-checks 20\n \
+            "global\n quiet\n nbthread 1\n maxconn 100\n no strict-limits\n spread-checks 20\n \
              stats socket {}\ndefaults\n mode tcp\n timeout connect 5s\n timeout server 5s\n \
-             timeout client 5s\n timeout check 2s\nbackend farm\n",
+             timeout client 5s\n timeout check 2s\n",
             stats.display()
         );
         if kind == BenchKind::Http {
             config.push_str(" option httpchk GET /health\n");
         }
-        for origin in 0..origins {
-            let address = farm.address(origin);
+        for (index, (address, interval_ms)) in checks.enumerate() {
+            if index % BACKEND_SERVERS == 0 {
+                writeln!(config, "backend farm{index}")?;
+            }
             writeln!(
                 config,
-                " server s{origin} {address} check inter {interval_ms}ms"
+                " server s{index} {address} check inter {interval_ms}ms"
             )?;
         }
         Ok(Self {
             process: ProxyProcess::haproxy(folder.path(), &config)?,
             _folder: folder,
         })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    /// Returns an error with HAProxy's log if the process has exited.
+    pub(crate) fn ensure_running(&mut self) -> std::io::Result<()> {
+        self.process.ensure_running()
     }
 
     /// Waits for its first check: ten thousand servers take a slow machine seconds to read.

@@ -20,6 +20,7 @@ use super::datagrams::HERE;
 use super::pairs::{median, ratio};
 use super::report::BenchReport;
 use super::{datagrams, room, schedule};
+use crate::progress;
 
 /// Probes a second: what a busy server has, and each server here can answer.
 const RATE: u32 = 1_000;
@@ -53,10 +54,14 @@ pub(super) fn measure(
     let mut rows = rows(nginx.addrs, grpc, &ca);
     rows.extend(rows_by_datagrams(datagrams));
     let mut columns = vec![Vec::new(); rows.len()];
-    for _ in 0..rounds {
-        for ((_, kind, addr, keys), column) in rows.iter().zip(&mut columns) {
+    for round in 1..=rounds {
+        for ((name, kind, addr, keys), column) in rows.iter().zip(&mut columns) {
             let specs = vec![check(kind, *addr, keys.clone())?];
             let result = schedule::run(specs, Some(core), RATE, INTERVAL, WINDOW)?;
+            progress::log(format_args!(
+                "round {round} of {rounds}: {name} {:.1} us per probe",
+                result.cpu_us_per_probe
+            ));
             column.push(result.cpu_us_per_probe);
         }
     }

@@ -2,17 +2,17 @@
 //! and against HAProxy, all on one core and against one farm on another, in
 //! turn within one run.
 
-mod contender;
+pub(crate) mod contender;
 mod datagrams;
 pub(crate) mod farm;
-mod haproxy;
+pub(crate) mod haproxy;
 pub(crate) mod instructions;
 mod kinds;
 mod packets;
-mod pairs;
+pub(crate) mod pairs;
 mod pop_rate;
 mod report;
-mod room;
+pub(crate) mod room;
 mod schedule;
 
 use std::error::Error;
@@ -22,6 +22,7 @@ use clap::Parser;
 use serde_json::{Map, Value, json};
 use watchfire_origin::KernelCounts;
 
+use crate::progress;
 use contender::{BenchKind, Contender, ContenderRun, Workload};
 use farm::FarmProcess;
 use haproxy::HaProxy;
@@ -180,6 +181,7 @@ impl Bench {
             Some(counted) => Some(counted),
             None if options.no_callgrind => None,
             None => {
+                progress::log(format_args!("{word}: counting instructions with callgrind"));
                 let counted = |contender| {
                     instructions::by_callgrind(contender, kind, &self.load)
                         .map(|count| count as f64)
@@ -248,6 +250,9 @@ impl Bench {
             .and_then(Value::as_f64);
         let half = (greatest.ok_or("no rate was measured")? / 2.0) as u32;
         let (targets, core) = (self.load.targets.clone(), self.load.core);
+        progress::log(format_args!(
+            "measuring the scheduling delay at {half} probes per second"
+        ));
         let seen = schedule::at_rate(&targets, core, half, SCHEDULE_FOR)?;
         self.report
             .note("schedule_rate_per_s", json!(seen.result.rate_per_s.round()));
@@ -286,7 +291,7 @@ impl Bench {
         let mut best: Option<(u32, ContenderRun)> = None;
         for &offered in offers {
             let run = watch_haproxy(kind, options, farm, offered)?;
-            self.report.print(
+            log_run(
                 &format!("haproxy {} offered {offered}/s", kind.word()),
                 &run,
             );
@@ -362,8 +367,7 @@ impl Bench {
             )
             .into());
         }
-        self.report
-            .print(&format!("{contender:?} {}", kind.word()), &run);
+        log_run(&format!("{contender:?} {}", kind.word()), &run);
         Ok(run)
     }
 }
@@ -382,6 +386,14 @@ const PEER_ROUNDS_MAX: usize = 5;
 /// From its start until HAProxy's checks are spread.
 const HAPROXY_WARMUP: Duration = Duration::from_millis(1_500);
 const HAPROXY_WINDOW: Duration = Duration::from_millis(1_500);
+
+fn log_run(name: &str, run: &ContenderRun) {
+    progress::log(format_args!(
+        "{name}: {:.0}/s, {:.2} us per probe",
+        run.rate(),
+        run.cpu_us_each()
+    ));
+}
 
 fn watch_haproxy(
     kind: BenchKind,

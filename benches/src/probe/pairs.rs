@@ -2,7 +2,7 @@
 
 /// The middle one of some figures; of an even number the mean of the middle
 /// two. Nothing of nothing.
-pub(super) fn median(mut figures: Vec<f64>) -> Option<f64> {
+pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
     figures.sort_by(f64::total_cmp);
     let middle = figures.len() / 2;
     match figures.len() {
@@ -14,7 +14,7 @@ pub(super) fn median(mut figures: Vec<f64>) -> Option<f64> {
 
 /// The median of the ratios of neighbours: what disturbs the machine for
 /// longer than one turn disturbs both.
-pub(super) fn ratio(of: &[f64], to: &[f64]) -> Option<f64> {
+pub(crate) fn ratio(of: &[f64], to: &[f64]) -> Option<f64> {
     median(
         of.iter()
             .zip(to)
@@ -25,7 +25,7 @@ pub(super) fn ratio(of: &[f64], to: &[f64]) -> Option<f64> {
 }
 
 /// Three digits are as many as such a figure has.
-pub(super) fn rounded(figure: f64) -> f64 {
+pub(crate) fn rounded(figure: f64) -> f64 {
     (figure * 1_000.0).round() / 1_000.0
 }
 

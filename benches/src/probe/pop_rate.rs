@@ -7,11 +7,12 @@ use std::time::Duration;
 use watchfire_probe::BenchResult;
 
 use super::contender::BenchKind;
-use super::farm::FarmProcess;
+use super::farm::{Delays, FarmProcess};
 use super::haproxy::HaProxy;
 use super::pairs::{median, ratio};
 use super::report::BenchReport;
 use super::schedule;
+use crate::progress;
 
 /// Checks, each due once a second: 600 of five servers.
 const CHECKS: u32 = 120;
@@ -20,8 +21,13 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long one contender is watched: whole intervals, or the count of probes would
 /// depend on when it begins.
 const WINDOW: Duration = Duration::from_secs(5);
-/// When slow origins answer, milliseconds after they were asked.
-const SLOW_MS: (u32, u32) = (5, 50);
+/// The response times of slow origins.
+const SLOW: Delays = Delays {
+    origins: CHECKS,
+    from_ms: 5,
+    to_ms: 50,
+    step_ms: 1,
+};
 
 /// Measures TCP and HTTP with origins that answer at once, then HTTP with slow ones.
 pub(super) fn measure(
@@ -33,7 +39,8 @@ pub(super) fn measure(
     for kind in [BenchKind::Tcp, BenchKind::Http] {
         compare(kind, core, rounds, &mut farm)?.put(kind.word(), report);
     }
-    farm.answer_after(CHECKS, SLOW_MS)?;
+    progress::log("the origins now respond after 5 to 50 ms");
+    farm.delay_responses(SLOW)?;
     compare(BenchKind::Http, core, rounds, &mut farm)?.put("slow_http", report);
     Ok(())
 }
@@ -54,7 +61,8 @@ fn compare(
     let targets: Vec<_> = (0..CHECKS).map(|origin| farm.address(origin)).collect();
     let (mut engines, mut haproxies) = (Vec::new(), Vec::new());
     let mut last = None;
-    for _ in 0..rounds {
+    for round in 1..=rounds {
+        progress::log(format_args!("{}: round {round} of {rounds}", kind.word()));
         let specs = targets
             .iter()
             .map(|&target| kind.spec(target, false))

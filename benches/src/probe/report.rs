@@ -2,7 +2,6 @@
 
 use serde_json::{Map, Value, json};
 
-use super::contender::ContenderRun;
 use super::pairs::rounded;
 
 /// What was found so far.
@@ -32,15 +31,5 @@ impl BenchReport {
             println!("{key:>28} {value}");
         }
         self.figures.insert(key.to_owned(), value);
-    }
-
-    pub(super) fn print(&self, what: &str, run: &ContenderRun) {
-        if self.verbose {
-            println!(
-                "  {what}: {:.0}/s, {:.2} us of CPU each",
-                run.rate(),
-                run.cpu_us_each()
-            );
-        }
     }
 }

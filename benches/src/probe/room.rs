@@ -11,7 +11,7 @@ use nix::unistd::{Pid, getgid};
 /// Moves the calling thread, and all that it will start, into a fresh network
 /// namespace with a loopback device and room for backlogs. False if that is
 /// not permitted; the host's namespace is then measured in.
-pub(super) fn enter() -> io::Result<bool> {
+pub(crate) fn enter() -> io::Result<bool> {
     if unshare(CloneFlags::CLONE_NEWNET).is_err() {
         return Ok(false);
     }
@@ -39,7 +39,7 @@ pub(super) fn enter() -> io::Result<bool> {
 }
 
 /// Ties the calling thread to a core.
-pub(super) fn pin(core: usize) -> io::Result<()> {
+pub(crate) fn pin(core: usize) -> io::Result<()> {
     let mut cores = CpuSet::new();
     cores.set(core)?;
     sched_setaffinity(Pid::from_raw(0), &cores)?;
@@ -47,6 +47,6 @@ pub(super) fn pin(core: usize) -> io::Result<()> {
 }
 
 /// How many cores there are to use.
-pub(super) fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

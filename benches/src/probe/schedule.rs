@@ -63,7 +63,10 @@ pub(super) fn many_against_few(
     let targets = &targets[..targets.len().min(FEW)];
     let (mut many, mut few) = (Vec::new(), Vec::new());
     let mut rss_bytes = 0;
-    for _ in 0..rounds {
+    for round in 1..=rounds {
+        crate::progress::log(format_args!(
+            "{MANY} checks against {FEW}: round {round} of {rounds}"
+        ));
         let run = |checks| {
             // A check's first probe is news, which costs more than a probe: each has had
             // its verdict before it counts.

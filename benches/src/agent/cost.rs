@@ -1,0 +1,157 @@
+//! Compares the CPU time per probe of whole processes at fixed rates.
+
+use std::time::Duration;
+
+use super::Result;
+use super::origins::{Latency, Origins};
+use super::process::{Agent, AgentConfig};
+use super::report::{Report, Target};
+use super::sweep::measure_haproxy;
+use super::testbed::Testbed;
+use super::window::Window;
+use crate::probe::contender::BenchKind;
+use crate::probe::pairs::{median, ratio};
+use crate::progress;
+
+/// Probes per second in the comparison with HAProxy.
+const HAPROXY_RATE: u32 = 15_000;
+/// Probes per second in the comparison of two probe threads with one.
+const THREADS_RATE: u32 = 30_000;
+/// Probes per second of one agent in a typical POP.
+const POP_RATE: u32 = 120;
+
+/// Runs the part `cost`.
+pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Result<()> {
+    for &kind in &testbed.options.kinds {
+        let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
+        let mut backends = match kind {
+            BenchKind::Tcp => [("io_uring", 0.45, Vec::new()), ("epoll", 0.8, Vec::new())],
+            BenchKind::Http => [("io_uring", 0.55, Vec::new()), ("epoll", 0.8, Vec::new())],
+        };
+        let mut haproxy = Vec::new();
+        for _ in 0..testbed.options.rounds {
+            // HAProxy runs between the backends, so that it is adjacent to both.
+            for (index, (backend, _, costs)) in backends.iter_mut().enumerate() {
+                let config = AgentConfig {
+                    backend,
+                    ..AgentConfig::new(testbed)
+                };
+                let load = (HAPROXY_RATE, testbed.window());
+                costs.push(measure_cost(testbed, &config, &mut origins, load, backend)?);
+                if index == 0 {
+                    let window = measure_haproxy(testbed, &mut origins, HAPROXY_RATE)?;
+                    haproxy.push(window.cpu_us_per_probe());
+                }
+            }
+        }
+        let mut section = report.section(format!("cost_{}", kind.word()));
+        for (backend, target, costs) in backends {
+            let name = format!("{backend}_vs_haproxy");
+            section.check(&name, ratio(&costs, &haproxy), Target::AtMost(target));
+            section.add(&format!("{backend}_cpu_us"), median(costs));
+        }
+        section.add("haproxy_cpu_us", median(haproxy));
+    }
+    Ok(())
+}
+
+/// Runs the part `threads`. The second thread uses the origins' core, which is otherwise idle
+/// because half-open probes never reach the server process.
+pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<()> {
+    let mut origins = Origins::start(testbed, BenchKind::Tcp, Latency::Immediate)?;
+    let one_thread = AgentConfig::new(testbed);
+    let two_threads = AgentConfig {
+        cores: vec![testbed.prober_core(), testbed.origin_core()],
+        ..one_thread.clone()
+    };
+    let load = (THREADS_RATE, testbed.window());
+    let (mut one, mut two) = (Vec::new(), Vec::new());
+    for _ in 0..testbed.options.rounds {
+        one.push(measure_cost(
+            testbed,
+            &one_thread,
+            &mut origins,
+            load,
+            "one thread",
+        )?);
+        two.push(measure_cost(
+            testbed,
+            &two_threads,
+            &mut origins,
+            load,
+            "two threads",
+        )?);
+    }
+    let mut section = report.section("threads_tcp".to_owned());
+    section.check("two_vs_one", ratio(&two, &one), Target::AtMost(1.2));
+    section.add("one_cpu_us", median(one));
+    section.add("two_cpu_us", median(two));
+    Ok(())
+}
+
+/// Runs the part `pop-rate`.
+pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result<()> {
+    let config = AgentConfig::new(testbed);
+    let baseline_config = (testbed.options.baseline.as_deref()).map(|binary| AgentConfig {
+        binary,
+        ..config.clone()
+    });
+    // A measurement at this rate contains few probes, so it runs twice as long.
+    let load = (POP_RATE, testbed.window() * 2);
+    for &kind in &testbed.options.kinds {
+        let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
+        let (mut costs, mut baseline) = (Vec::new(), Vec::new());
+        for _ in 0..testbed.options.rounds {
+            costs.push(measure_cost(testbed, &config, &mut origins, load, "agent")?);
+            if let Some(config) = &baseline_config {
+                baseline.push(measure_cost(
+                    testbed,
+                    config,
+                    &mut origins,
+                    load,
+                    "baseline",
+                )?);
+            }
+        }
+        let mut section = report.section(format!("pop_rate_{}", kind.word()));
+        if !baseline.is_empty() {
+            // The target is equality, with a margin for the noise between runs.
+            section.check("vs_baseline", ratio(&costs, &baseline), Target::AtMost(1.1));
+            section.add("baseline_cpu_us", median(baseline));
+        }
+        section.add("cpu_us", median(costs));
+    }
+    Ok(())
+}
+
+/// Starts an agent with `checks` checks and returns its CPU time per probe in microseconds.
+fn measure_cost(
+    testbed: &Testbed,
+    config: &AgentConfig<'_>,
+    origins: &mut Origins,
+    (checks, duration): (u32, Duration),
+    label: &str,
+) -> Result<f64> {
+    let mut agent = Agent::start(testbed, config, origins, checks)?;
+    agent.settle()?;
+    let window = Window::measure_for(origins, agent.pid(), duration)?;
+    let kind = origins.kind.word();
+    let remark = if window.is_on_schedule(checks) {
+        ""
+    } else {
+        " (behind schedule)"
+    };
+    progress::log(format_args!(
+        "{kind} {label}, offered {checks}/s: {window}{remark}"
+    ));
+    let verdicts = agent.read_verdicts()?;
+    if !verdicts.are_all_up() {
+        return Err(format!(
+            "the measurement is invalid because {} healthy origins are not Up; \
+             use a release build on an idle machine, and inspect the agent's log with --logs",
+            verdicts.unknown + verdicts.down
+        )
+        .into());
+    }
+    Ok(window.cpu_us_per_probe())
+}

@@ -1,0 +1,175 @@
+//! Benchmarks the whole agent: real `watchfire run` processes on one core, and origins on
+//! another core that count the probes.
+
+mod capacity;
+mod cost;
+mod delay;
+mod failover;
+mod metrics;
+mod origins;
+mod plot;
+mod process;
+mod report;
+mod sweep;
+mod testbed;
+mod window;
+
+use std::error::Error;
+use std::path::PathBuf;
+
+use clap::{Parser, ValueEnum};
+
+use crate::probe::contender::BenchKind;
+use origins::Latency;
+use report::Report;
+use testbed::Testbed;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Benchmark `watchfire run` on one core against test origins on another core.
+///
+/// Every check has an interval of 1 s, so the number of checks equals the offered load in probes
+/// per second. The benchmark creates a network namespace, which requires root.
+#[derive(Debug, Parser)]
+#[command(name = "watchfire-benches agent")]
+struct Options {
+    /// Parts to run [default: all]
+    #[arg(value_enum)]
+    parts: Vec<Part>,
+    /// Agent binary [default: watchfire in the directory of this program]
+    #[arg(long, value_name = "PATH")]
+    watchfire: Option<PathBuf>,
+    /// Second agent binary, which pop-rate compares with the first
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
+    /// Check kinds; threads and failover always use tcp
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "tcp,http")]
+    kinds: Vec<BenchKind>,
+    /// Number of paired runs; the report shows their medians
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Duration of one measurement, in seconds
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+    /// Capacity in probes per second that overload, sweep and failover assume instead of
+    /// searching for it
+    #[arg(long, value_name = "RATE", value_parser = clap::value_parser!(u32).range(1_000..=250_000))]
+    capacity: Option<u32>,
+    /// Loads of the sweep, as multiples of the capacity from 0.01 to 4
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "0.25,0.5,0.75,1,1.5,2",
+        value_parser = parse_load
+    )]
+    loads: Vec<f64>,
+    /// Response times of the origins in the sweep
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "immediate,delayed"
+    )]
+    origins: Vec<Latency>,
+    /// Leave HAProxy out of the sweep
+    #[arg(long)]
+    no_haproxy: bool,
+    /// I/O backend of the agent; cost always measures both
+    #[arg(long, default_value = "io_uring", value_parser = ["io_uring", "epoll"])]
+    backend: String,
+    /// File to which the sweep writes its plot
+    #[arg(long, value_name = "FILE", default_value = "agent-sweep.svg")]
+    plot: PathBuf,
+    /// Existing directory in which the log of each agent is saved
+    #[arg(long, value_name = "DIR")]
+    logs: Option<PathBuf>,
+    /// CPU core for the agent; the origins use the next core
+    #[arg(long, default_value_t = 0)]
+    core: usize,
+    /// Print the result as one JSON object on the last line
+    #[arg(long)]
+    json: bool,
+}
+
+/// A part of the benchmark that can run alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Highest rate on schedule, relative to `watchfire bench probe`
+    Capacity,
+    /// Rate and verdicts at twice the capacity, and the recovery afterwards
+    Overload,
+    /// Probe rate over offered load, beside HAProxy
+    Sweep,
+    /// CPU time per probe relative to HAProxy at 15,000 probes per second
+    Cost,
+    /// CPU time per probe with two probe threads relative to one
+    Threads,
+    /// Four agents share 80 % of the capacity, and three are killed
+    Failover,
+    /// CPU time per probe at 120 probes per second
+    PopRate,
+}
+
+impl Options {
+    fn includes(&self, part: Part) -> bool {
+        self.parts.is_empty() || self.parts.contains(&part)
+    }
+}
+
+fn parse_load(text: &str) -> std::result::Result<f64, &'static str> {
+    let load = text.parse().ok();
+    load.filter(|load| (0.01..=4.0).contains(load))
+        .ok_or("specify a number from 0.01 to 4")
+}
+
+/// Runs the `agent` subcommand. If a part fails, the earlier results are still printed.
+///
+/// # Errors
+///
+/// Fails if the network namespace, the origins, an agent or HAProxy cannot be started.
+pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
+    let name = "watchfire-benches agent".to_owned();
+    let options = Options::parse_from(std::iter::once(name).chain(args));
+    let testbed = Testbed::enter(options)?;
+    let mut report = Report::default();
+    let result = run_parts(&testbed, &mut report);
+    report.print(testbed.options.json);
+    result
+}
+
+fn run_parts(testbed: &Testbed, report: &mut Report) -> Result<()> {
+    let options = &testbed.options;
+    let mut capacities = capacity::Capacities::default();
+    if options.includes(Part::Capacity) || options.includes(Part::Overload) {
+        for &kind in &options.kinds {
+            capacities.measure(testbed, kind, report)?;
+        }
+    }
+    if options.includes(Part::Cost) {
+        cost::compare_with_haproxy(testbed, report)?;
+    }
+    if options.includes(Part::Threads) {
+        cost::compare_threads(testbed, report)?;
+    }
+    if options.includes(Part::Failover) {
+        let capacity = capacities.get_or_search(testbed, BenchKind::Tcp)?;
+        failover::measure(testbed, capacity, report)?;
+    }
+    if options.includes(Part::PopRate) {
+        cost::measure_pop_rate(testbed, report)?;
+    }
+    if options.includes(Part::Sweep) {
+        for &kind in &options.kinds {
+            let capacity = capacities.get_or_search(testbed, kind)?;
+            sweep::measure(testbed, kind, capacity, &mut report.sweeps)?;
+        }
+        plot::write(&options.plot, &report.sweeps).map_err(|error| {
+            format!(
+                "failed to write the plot {}: {error}",
+                options.plot.display()
+            )
+        })?;
+        crate::progress::log(format_args!("wrote {}", options.plot.display()));
+    }
+    Ok(())
+}

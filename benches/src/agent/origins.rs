@@ -1,0 +1,137 @@
+//! The origins, which answer on all of 127.16.0.0/12 and count the probes that arrive.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use clap::ValueEnum;
+use watchfire_origin::KernelCounts;
+
+use super::Result;
+use super::delay::DelayedListener;
+use super::testbed::Testbed;
+use crate::probe::contender::BenchKind;
+use crate::probe::farm::{Delays, FarmProcess};
+
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 0);
+const ADDRESSES: u32 = 1 << 20;
+/// The distance between the addresses of consecutive origins. It is odd, so no address repeats,
+/// and it is close to the golden section of the range, so any number of origins is spread evenly.
+const STRIDE: u32 = 648_055;
+const DELAYS: Delays = Delays {
+    origins: ADDRESSES,
+    from_ms: 20,
+    to_ms: 200,
+    step_ms: 10,
+};
+
+/// The response time of the origins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Latency {
+    /// The origins answer at once
+    Immediate,
+    /// The origins delay the SYN (tcp) or the response (http) by 20 to 200 ms
+    Delayed,
+}
+
+impl Latency {
+    pub(super) const fn label(self) -> &'static str {
+        match self {
+            Self::Immediate => "immediate",
+            Self::Delayed => "20 to 200 ms",
+        }
+    }
+}
+
+/// Running origins for one check kind.
+pub(super) struct Origins {
+    pub(super) kind: BenchKind,
+    pub(super) latency: Latency,
+    /// The core on which the origins run.
+    pub(super) core: usize,
+    port: u16,
+    server: Server,
+}
+
+enum Server {
+    Farm(FarmProcess),
+    DelayedTcp(DelayedListener),
+}
+
+impl Origins {
+    pub(super) fn start(testbed: &Testbed, kind: BenchKind, latency: Latency) -> Result<Self> {
+        let core = testbed.origin_core();
+        let (port, server) = if (kind, latency) == (BenchKind::Tcp, Latency::Delayed) {
+            let listener = DelayedListener::start(|address| DELAYS.of(offset_of(address)))
+                .map_err(|error| format!("failed to start the delayed TCP origins: {error}"))?;
+            (listener.port(), Server::DelayedTcp(listener))
+        } else {
+            let mut farm = FarmProcess::start_at(FIRST_ADDRESS, ADDRESSES, core)?;
+            if latency == Latency::Delayed {
+                farm.delay_responses(DELAYS)?;
+            }
+            (farm.address(0).port(), Server::Farm(farm))
+        };
+        Ok(Self {
+            kind,
+            latency,
+            core,
+            port,
+            server,
+        })
+    }
+
+    pub(super) fn address(&self, origin: u32) -> SocketAddrV4 {
+        SocketAddrV4::new(ip_of(origin), self.port)
+    }
+
+    /// Returns the response time of `origin` in milliseconds.
+    pub(super) fn delay_ms(&self, origin: u32) -> u32 {
+        match self.latency {
+            Latency::Immediate => 0,
+            Latency::Delayed => DELAYS.of(offset_of(ip_of(origin))),
+        }
+    }
+
+    /// Returns a counter of the probes that have arrived. A half-open probe never reaches the
+    /// server process, so TCP probes are taken from the kernel's counters for the namespace.
+    pub(super) fn count_probes(&mut self) -> Result<u64> {
+        match &mut self.server {
+            Server::Farm(farm) if self.kind == BenchKind::Http => return Ok(farm.requests()?),
+            Server::Farm(_) => {}
+            Server::DelayedTcp(listener) => listener.ensure_running()?,
+        }
+        Ok(KernelCounts::read()?.answered())
+    }
+}
+
+fn ip_of(origin: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + origin.wrapping_mul(STRIDE) % ADDRESSES)
+}
+
+fn offset_of(address: Ipv4Addr) -> u32 {
+    address.to_bits() % ADDRESSES
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn addresses_are_distinct_and_inside_the_range() {
+        let addresses: HashSet<_> = (0..500_000).map(ip_of).collect();
+        assert_eq!(addresses.len(), 500_000);
+        let range = FIRST_ADDRESS..=Ipv4Addr::new(127, 31, 255, 255);
+        assert!(addresses.iter().all(|address| range.contains(address)));
+    }
+
+    #[test]
+    fn a_small_load_covers_all_delays_evenly() {
+        let delays: Vec<_> = (0..1_000)
+            .map(|origin| DELAYS.of(offset_of(ip_of(origin))))
+            .collect();
+        assert_eq!(delays.iter().min(), Some(&20));
+        assert_eq!(delays.iter().max(), Some(&200));
+        assert!((109_000..=111_000).contains(&delays.iter().sum::<u32>()));
+    }
+}

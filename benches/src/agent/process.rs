@@ -1,0 +1,347 @@
+//! Starts, reloads and observes one `watchfire run` process.
+
+use std::fmt::{self, Write as _};
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use watchfire_table::{Cursor, Reader, TableVerdict, monotonic_ns};
+
+use super::Result;
+use super::metrics::Scrape;
+use super::origins::{Latency, Origins};
+use super::testbed::{Testbed, run_to_end};
+use super::window::{SAMPLE_INTERVAL, Window};
+use crate::progress;
+
+/// The most origins that an agent loads.
+pub(super) const CHECKS_MAX: u32 = 500_000;
+/// `probe.in_flight_max` for delayed origins, which is the largest valid value. At their mean
+/// response time of 110 ms, it permits 172,000 probes per second.
+const DELAYED_IN_FLIGHT_MAX: u32 = 19_000;
+/// Both ports are below the ephemeral range, so no probe or origin uses them.
+const GOSSIP_PORT: u16 = 946;
+const METRICS_PORT: u16 = 948;
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time that an agent gets to mark new origins Up before it is measured anyway.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
+/// The time between the last new verdict and a measurement.
+const SETTLE_PAUSE: Duration = Duration::from_millis(500);
+
+/// The settings in which the benchmark's agents differ.
+#[derive(Clone, Debug)]
+pub(super) struct AgentConfig<'a> {
+    pub(super) binary: &'a Path,
+    pub(super) backend: &'a str,
+    /// The cores of the process. Each core gets one probe thread.
+    pub(super) cores: Vec<usize>,
+    /// The agent's number in its POP, from 1. All other members join member 1.
+    pub(super) member: u8,
+}
+
+impl<'a> AgentConfig<'a> {
+    /// Returns the configuration of a single agent on the prober's core.
+    pub(super) fn new(testbed: &'a Testbed) -> Self {
+        Self {
+            binary: &testbed.watchfire,
+            backend: &testbed.options.backend,
+            cores: vec![testbed.prober_core()],
+            member: 1,
+        }
+    }
+
+    fn to_toml(&self, latency: Latency) -> String {
+        let Self {
+            backend, member, ..
+        } = self;
+        let join = if *member == 1 {
+            String::new()
+        } else {
+            format!("\"{}:{GOSSIP_PORT}\"", member_ip(1))
+        };
+        let in_flight_max = match latency {
+            Latency::Immediate => String::new(),
+            Latency::Delayed => format!("in_flight_max = {DELAYED_IN_FLIGHT_MAX}\n"),
+        };
+        format!(
+            "[node]\nname = \"bench-{member}\"\nstate_dir = \".\"\n\
+             [gossip]\nbind = \"{ip}:{GOSSIP_PORT}\"\njoin = [{join}]\n\
+             [origins]\nfiles = [\"origins.toml\"]\nwatch = false\n\
+             [probe]\nbackend = \"{backend}\"\nthreads = {threads}\npin_cores = {cores:?}\n\
+             allow = [\"127.16.0.0/12\"]\njoin_patience = \"100ms\"\n{in_flight_max}\
+             [table]\npath = \"table\"\n\
+             [admin]\nsocket = \"admin.sock\"\n\
+             [metrics]\nlisten = \"{ip}:{METRICS_PORT}\"\n",
+            ip = member_ip(*member),
+            threads = self.cores.len(),
+            cores = self.cores,
+        )
+    }
+}
+
+const fn member_ip(member: u8) -> Ipv4Addr {
+    Ipv4Addr::new(127, 77, 0, member)
+}
+
+/// The numbers of origins that a reader of the table does not find Up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Verdicts {
+    /// Origins that are Unknown or missing. If the table is stale, all origins count.
+    pub(super) unknown: u32,
+    pub(super) down: u32,
+}
+
+impl Verdicts {
+    /// Raises each number to that of `other`.
+    pub(super) fn raise_to(&mut self, other: Self) {
+        self.unknown = self.unknown.max(other.unknown);
+        self.down = self.down.max(other.down);
+    }
+
+    pub(super) fn are_all_up(self) -> bool {
+        self == Self::default()
+    }
+}
+
+/// A measurement of an agent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Observation {
+    pub(super) window: Window,
+    /// The largest numbers in any sample of the table.
+    pub(super) verdicts: Verdicts,
+    /// The mean connect time that the agent reported, in milliseconds.
+    pub(super) connect_ms: Option<f64>,
+    /// The agent's interval stretch at the end of the measurement.
+    pub(super) stretch: Option<f64>,
+}
+
+impl fmt::Display for Observation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Verdicts { unknown, down } = self.verdicts;
+        write!(f, "{}, {unknown} Unknown, {down} Down", self.window)?;
+        if let Some(connect_ms) = self.connect_ms {
+            write!(f, ", connect {connect_ms:.2} ms")?;
+        }
+        if let Some(stretch) = self.stretch {
+            write!(f, ", stretch {stretch:.2}")?;
+        }
+        Ok(())
+    }
+}
+
+/// A running agent. Dropping the value kills the process.
+pub(super) struct Agent {
+    child: Child,
+    binary: PathBuf,
+    directory: TempDir,
+    log: PathBuf,
+    member: u8,
+    checks: u32,
+}
+
+impl Agent {
+    /// Starts an agent with `checks` checks and waits until it has loaded them.
+    pub(super) fn start(
+        testbed: &Testbed,
+        config: &AgentConfig<'_>,
+        origins: &Origins,
+        checks: u32,
+    ) -> Result<Self> {
+        let directory =
+            (tempfile::Builder::new().prefix("watchfire-bench-")).tempdir_in("/dev/shm")?;
+        let config_path = directory.path().join("agent.toml");
+        fs::write(&config_path, config.to_toml(origins.latency))?;
+        write_origins(directory.path(), origins, checks)?;
+        let log = (testbed.options.logs.as_deref().unwrap_or(directory.path()))
+            .join(
+                directory
+                    .path()
+                    .file_name()
+                    .expect("the directory has a name"),
+            )
+            .with_extension("log");
+        let log_file = File::create(&log)?;
+        let cores: Vec<_> = config.cores.iter().map(usize::to_string).collect();
+        // The parent-death signal stops the agent even if the benchmark is killed.
+        let child = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", "taskset", "-c", &cores.join(",")])
+            .arg(config.binary)
+            .args(["run", "--config"])
+            .arg(&config_path)
+            .stdin(Stdio::null())
+            .stdout(log_file.try_clone()?)
+            .stderr(log_file)
+            .spawn()
+            .map_err(|error| format!("failed to run setpriv: {error}; install util-linux"))?;
+        let mut agent = Self {
+            child,
+            binary: config.binary.to_owned(),
+            directory,
+            log,
+            member: config.member,
+            checks,
+        };
+        let started = Instant::now();
+        while !agent.path("admin.sock").exists() || !agent.path("table").exists() {
+            agent.ensure_running()?;
+            if started.elapsed() > START_TIMEOUT {
+                return Err(agent.failure(&format!("did not start within {START_TIMEOUT:?}")));
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(agent)
+    }
+
+    /// Changes the number of checks, and returns when the agent has applied the reload.
+    pub(super) fn reload(&mut self, origins: &Origins, checks: u32) -> Result<()> {
+        self.ensure_running()?;
+        write_origins(self.directory.path(), origins, checks)?;
+        run_to_end(
+            Command::new(&self.binary)
+                .args(["reload", "--allow-removals", "--socket"])
+                .arg(self.path("admin.sock")),
+        )?;
+        self.checks = checks;
+        Ok(())
+    }
+
+    /// Waits until every origin is Up, for at most [`SETTLE_TIMEOUT`]. Returns the largest number
+    /// of origins that were Down meanwhile.
+    pub(super) fn settle(&mut self) -> Result<u32> {
+        let started = Instant::now();
+        let mut down = 0;
+        loop {
+            std::thread::sleep(SAMPLE_INTERVAL);
+            let verdicts = self.read_verdicts()?;
+            down = down.max(verdicts.down);
+            if verdicts.are_all_up() {
+                std::thread::sleep(SETTLE_PAUSE);
+                return Ok(down);
+            }
+            if started.elapsed() > SETTLE_TIMEOUT {
+                progress::log(format_args!(
+                    "  {} of {} origins are not Up after {SETTLE_TIMEOUT:?}",
+                    verdicts.unknown + verdicts.down,
+                    self.checks
+                ));
+                return Ok(down);
+            }
+        }
+    }
+
+    /// Measures the agent for `duration` and samples its table once per second.
+    pub(super) fn observe(
+        &mut self,
+        origins: &mut Origins,
+        duration: Duration,
+    ) -> Result<Observation> {
+        let before = self.scrape()?;
+        let mut verdicts = Verdicts::default();
+        let window = Window::measure(origins, self.child.id(), || {
+            let started = Instant::now();
+            for second in 1..=duration.as_secs() {
+                verdicts.raise_to(self.read_verdicts()?);
+                std::thread::sleep(Duration::from_secs(second).saturating_sub(started.elapsed()));
+            }
+            Ok(())
+        })?;
+        verdicts.raise_to(self.read_verdicts()?);
+        let after = self.scrape()?;
+        Ok(Observation {
+            window,
+            verdicts,
+            connect_ms: after.connect_ms_since(&before),
+            stretch: after.stretch(),
+        })
+    }
+
+    /// Counts the verdicts in the agent's table.
+    pub(super) fn read_verdicts(&mut self) -> Result<Verdicts> {
+        self.ensure_running()?;
+        let reader = Reader::open(&self.path("table"))?;
+        let (mut cursor, mut name) = (Cursor::default(), [0; 255]);
+        let (mut up, mut down) = (0, 0);
+        loop {
+            match reader.next(&mut cursor, &mut name) {
+                Ok(Some((_, entry))) => {
+                    up += u32::from(entry.verdict == TableVerdict::Up);
+                    down += u32::from(entry.verdict == TableVerdict::Down);
+                }
+                Ok(None) => break,
+                // The table has grown into a new file, which happens once per doubling.
+                Err(_) => return self.read_verdicts(),
+            }
+        }
+        let unknown = if reader.freshness(monotonic_ns()).fresh {
+            self.checks.saturating_sub(up + down)
+        } else {
+            self.checks
+        };
+        Ok(Verdicts { unknown, down })
+    }
+
+    pub(super) fn scrape(&self) -> Result<Scrape> {
+        Scrape::fetch(SocketAddrV4::new(member_ip(self.member), METRICS_PORT))
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Sends SIGKILL without waiting for the process to exit.
+    pub(super) fn kill(&mut self) -> Result<()> {
+        Ok(self.child.kill()?)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn ensure_running(&mut self) -> Result<()> {
+        match self.child.try_wait()? {
+            Some(status) => Err(self.failure(&format!("exited ({status})"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns an error that ends with the last lines of the agent's log.
+    fn failure(&self, what: &str) -> Box<dyn std::error::Error> {
+        const LINES: usize = 20;
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<_> = log.lines().collect();
+        let tail = lines[lines.len().saturating_sub(LINES)..].join("\n");
+        format!("the agent {what}; its log ends with:\n{tail}").into()
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn write_origins(directory: &Path, origins: &Origins, checks: u32) -> Result<()> {
+    if checks > CHECKS_MAX {
+        return Err(format!(
+            "the load of {checks} checks exceeds the agent's limit of {CHECKS_MAX} origins; \
+             lower --capacity or --loads"
+        )
+        .into());
+    }
+    let kind = origins.kind.word();
+    let mut text =
+        format!("[defaults]\nkind = \"{kind}\"\ninterval = \"1s\"\npath = \"/health\"\n");
+    for origin in 0..checks {
+        let address = origins.address(origin);
+        writeln!(
+            text,
+            "[[origin]]\nname = \"o{origin}\"\naddress = \"{address}\""
+        )?;
+    }
+    Ok(fs::write(directory.join("origins.toml"), text)?)
+}

@@ -1,0 +1,180 @@
+//! Measures the probe rate at the origins and the CPU time of a prober.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use nix::time::clock_getcpuclockid;
+use nix::unistd::{Pid, SysconfVar, sysconf};
+
+use super::Result;
+use super::origins::Origins;
+
+/// The share of the offered probes that must arrive for a prober to be on schedule.
+const ON_SCHEDULE_SHARE: f64 = 0.98;
+/// The share above which a prober is still catching up, or still probing removed checks.
+const CATCHING_UP_SHARE: f64 = 1.05;
+/// The number of samples per second in a [`Timeline`].
+const SAMPLES_PER_S: usize = 4;
+/// The time for which a prober must stay on schedule to count as recovered, in seconds.
+const STEADY_S: usize = 3;
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(1_000 / SAMPLES_PER_S as u64);
+
+/// The result of one measurement.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Window {
+    /// Probes per second that arrived at the origins.
+    pub(super) rate: f64,
+    /// CPU time of the prober's whole process, as a share of one core.
+    pub(super) prober_utilization: f64,
+    /// The share of the time in which the origins' core was not idle.
+    pub(super) origin_utilization: f64,
+}
+
+impl Window {
+    /// Measures the process `pid` while `wait` runs.
+    pub(super) fn measure(
+        origins: &mut Origins,
+        pid: u32,
+        wait: impl FnOnce() -> Result<()>,
+    ) -> Result<Self> {
+        let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))?;
+        let probes_before = origins.count_probes()?;
+        let started = Instant::now();
+        let (cpu_before, idle_before) = (clock.now()?, idle_seconds(origins.core)?);
+        wait()?;
+        let probes = origins.count_probes()? - probes_before;
+        let seconds = started.elapsed().as_secs_f64();
+        let cpu = Duration::from(clock.now()? - cpu_before);
+        let idle = idle_seconds(origins.core)? - idle_before;
+        Ok(Self {
+            rate: probes as f64 / seconds,
+            prober_utilization: cpu.as_secs_f64() / seconds,
+            origin_utilization: (1.0 - idle / seconds).max(0.0),
+        })
+    }
+
+    /// Measures the process `pid` for `duration`.
+    pub(super) fn measure_for(origins: &mut Origins, pid: u32, duration: Duration) -> Result<Self> {
+        Self::measure(origins, pid, || {
+            std::thread::sleep(duration);
+            Ok(())
+        })
+    }
+
+    pub(super) fn cpu_us_per_probe(&self) -> f64 {
+        self.prober_utilization * 1e6 / self.rate
+    }
+
+    pub(super) fn is_on_schedule(&self, offered: u32) -> bool {
+        self.rate >= f64::from(offered) * ON_SCHEDULE_SHARE
+    }
+}
+
+impl fmt::Display for Window {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:.0}/s, {:.1} us per probe, CPU {:.0} %, origins' core {:.0} %",
+            self.rate,
+            self.cpu_us_per_probe(),
+            self.prober_utilization * 100.0,
+            self.origin_utilization * 100.0
+        )
+    }
+}
+
+/// Returns the time that `core` has spent idle or waiting for I/O since boot.
+fn idle_seconds(core: usize) -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    let prefix = format!("cpu{core} ");
+    let line = (stat.lines().find_map(|line| line.strip_prefix(&prefix)))
+        .ok_or_else(|| format!("/proc/stat does not list core {core}"))?;
+    let idle_fields = line.split_ascii_whitespace().skip(3).take(2);
+    let ticks: std::result::Result<u64, _> = idle_fields.map(str::parse::<u64>).sum();
+    let ticks_per_s = sysconf(SysconfVar::CLK_TCK)?.ok_or("the clock tick is unknown")?;
+    Ok(ticks? as f64 / ticks_per_s as f64)
+}
+
+/// Samples of the origins' probe counter after an event.
+pub(super) struct Timeline {
+    event: Instant,
+    /// The seconds since the event, and the counter at that time.
+    samples: Vec<(f64, u64)>,
+}
+
+impl Timeline {
+    /// Creates a timeline for an event that happens now.
+    pub(super) fn start() -> Self {
+        Self {
+            event: Instant::now(),
+            samples: Vec::new(),
+        }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.event.elapsed()
+    }
+
+    /// Records a sample and waits until the next one is due.
+    pub(super) fn sample(&mut self, origins: &mut Origins) -> Result<()> {
+        let probes = origins.count_probes()?;
+        self.samples.push((self.elapsed().as_secs_f64(), probes));
+        let next = SAMPLE_INTERVAL * self.samples.len() as u32;
+        std::thread::sleep(next.saturating_sub(self.elapsed()));
+        Ok(())
+    }
+
+    /// Returns the seconds from the event until the prober was on schedule in each of
+    /// [`STEADY_S`] consecutive seconds, counted to the start of the first one.
+    pub(super) fn seconds_until_on_schedule(&self, offered: u32) -> Option<f64> {
+        let is_on_schedule = |second: &[(f64, u64)]| {
+            let (first, last) = (second[0], second[SAMPLES_PER_S]);
+            let share = (last.1 - first.1) as f64 / (last.0 - first.0) / f64::from(offered);
+            (ON_SCHEDULE_SHARE..=CATCHING_UP_SHARE).contains(&share)
+        };
+        let mut spans = self.samples.windows(STEADY_S * SAMPLES_PER_S + 1);
+        let steady = spans.find(|span| {
+            let mut seconds = span.windows(SAMPLES_PER_S + 1).step_by(SAMPLES_PER_S);
+            seconds.all(is_on_schedule)
+        });
+        steady.map(|span| span[0].0)
+    }
+
+    /// Returns the probe rate in each second since the event, as text.
+    pub(super) fn format_rates(&self) -> String {
+        let seconds = self
+            .samples
+            .windows(SAMPLES_PER_S + 1)
+            .step_by(SAMPLES_PER_S);
+        let rates = seconds.map(|second| {
+            let (first, last) = (second[0], second[SAMPLES_PER_S]);
+            format!("{:.0}", (last.1 - first.1) as f64 / (last.0 - first.0))
+        });
+        rates.collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn recovery(rates: &[u64]) -> Option<f64> {
+        let mut timeline = Timeline::start();
+        let mut probes = 0;
+        timeline.samples.push((0.0, 0));
+        for rate in rates.iter().flat_map(|rate| [rate; SAMPLES_PER_S]) {
+            probes += rate / SAMPLES_PER_S as u64;
+            let seconds = timeline.samples.len() as f64 / SAMPLES_PER_S as f64;
+            timeline.samples.push((seconds, probes));
+        }
+        timeline.seconds_until_on_schedule(1_000)
+    }
+
+    #[test]
+    fn recovery_requires_three_steady_seconds_at_the_offered_rate() {
+        assert_eq!(recovery(&[1_000, 1_000, 1_000]), Some(0.0));
+        assert_eq!(recovery(&[500, 500, 1_000, 1_000, 1_000]), Some(2.0));
+        assert_eq!(recovery(&[1_400, 1_000, 1_000, 1_000]), Some(1.0));
+        assert_eq!(recovery(&[1_000, 1_000, 500, 1_000, 1_000]), None);
+    }
+}
