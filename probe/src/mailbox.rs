@@ -84,6 +84,8 @@ pub(crate) struct Pulse {
     /// By how much a turn was late at most, since this was last asked,
     /// microseconds.
     pub(crate) late_us: AtomicU64,
+    /// See [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
+    pub(crate) schedule_delay_us: AtomicU64,
     /// Most of its probes failed on our side, and it was not yet tried again.
     pub(crate) sick: AtomicBool,
     /// It ended, in order or not.

@@ -17,7 +17,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{CheckId, Unmeasured, Vote};
 
 use crate::error::StartError;
-use crate::limits::ASKS_WAITING;
+use crate::limits::{ASKS_WAITING, COMMANDS};
 use crate::mailbox::{Mailbox, ThreadCommand};
 use crate::options::{Backend, Options};
 use crate::paces::Paces;
@@ -269,6 +269,15 @@ impl Prober {
         }
         self.turn = (self.turn + 1) % self.lanes.len();
         None
+    }
+
+    /// Returns `true` if commands or reports are queuing up between this handle and a thread.
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        self.lanes.iter().any(|lane| {
+            let reports = &lane.mailbox.reports;
+            lane.order.len() > COMMANDS || 2 * reports.len() > reports.capacity()
+        })
     }
 
     /// What the threads did and whether they can, to be looked at from any thread.

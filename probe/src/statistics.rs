@@ -134,6 +134,14 @@ impl Statistics {
         Duration::from_micros(late.max().unwrap_or(0))
     }
 
+    /// Returns the total time by which overload has delayed the schedule, averaged over the
+    /// threads. See [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
+    #[must_use]
+    pub fn schedule_delay(&self) -> Duration {
+        let delays = (self.pulses()).map(|pulse| pulse.schedule_delay_us.load(Ordering::Relaxed));
+        Duration::from_micros(delays.sum::<u64>() / self.mailboxes.len().max(1) as u64)
+    }
+
     fn pulses(&self) -> impl Iterator<Item = &Pulse> {
         self.mailboxes.iter().map(|mailbox| &*mailbox.pulse)
     }

@@ -101,7 +101,9 @@ impl<'a, D: Driver> Worker<'a, D> {
         if let Some(until) = self.conntrack.poll(looked) {
             self.engine.set_local_loss(until);
         }
-        self.engine.advance(looked);
+        self.engine.advance_from(looked, clock::now());
+        let delay_us = u64::try_from(self.engine.schedule_delay().as_micros()).unwrap_or(u64::MAX);
+        (self.mailbox.pulse.schedule_delay_us).store(delay_us, Ordering::Relaxed);
         self.engine.take_actions(&mut self.actions);
         self.driver.carry_out(&self.engine, &self.actions);
         let all_reported = self.hand_over_reports();

@@ -78,6 +78,10 @@ pub struct Status {
     pub places_used: u64,
     /// The number of checks that are due and are waiting for a free concurrency slot.
     pub places_waiting: u64,
+    /// The current length of the probe intervals, in percent of their configured length. The value
+    /// is 100 on schedule and higher while the agent is overloaded.
+    #[serde(default)]
+    pub interval_stretch_percent: u32,
     /// The CPU time that the gossip thread has used since the agent started, in microseconds.
     #[serde(default)]
     pub gossip_cpu_us: u64,

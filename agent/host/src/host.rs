@@ -28,6 +28,7 @@ use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::per_address::is_template;
 use crate::probing::failover::opinion;
+use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
 
@@ -278,6 +279,21 @@ impl<H: Home> Host<H> {
             self.handle(now, Input::ProberHealthy(healthy));
         }
         is_news
+    }
+
+    /// Records the load of the probe threads; call it with every heartbeat. `delay` is their
+    /// [`schedule_delay`](engine::Engine::schedule_delay), and `is_congested` is `true` while
+    /// their commands or reports queue up.
+    pub fn observe_probe_load(
+        &mut self,
+        now: Time,
+        delay: Duration,
+        is_congested: bool,
+    ) -> Option<OverloadChange> {
+        let meter = &mut self.probes.overload;
+        let change = meter.observe(now, delay, is_congested);
+        (self.node).set_probe_load(meter.stretch(), meter.delayed_at());
+        change
     }
 
     /// An operator decides; see [`Node::decide`].

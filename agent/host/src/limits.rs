@@ -49,6 +49,19 @@ pub const CPU_DEBT: Duration = Duration::from_millis(250);
 /// budget.
 pub const BULK_PACE: Duration = Duration::from_millis(50);
 
+/// Period over which the agent averages the factor by which overload stretches probe intervals.
+pub const STRETCH_WINDOW: Duration = Duration::from_secs(2);
+
+/// Length of the probe intervals, in percent of the configured length, from which an agent counts
+/// as overloaded.
+pub const OVERLOAD_PERCENT: u32 = 105;
+
+/// Time for which an agent must be overloaded before it logs a warning.
+pub const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
+
+/// Time for which an agent must be on schedule before it logs the end of an overload.
+pub const OVERLOAD_ENDS_AFTER: Duration = Duration::from_secs(30);
+
 // Streams at that pace stay within the share; and what a loop takes at full speed from one
 // heartbeat to the next, at which it is charged, is not forgiven.
 const _: () =

@@ -63,6 +63,7 @@ pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snaps
         slots: node.store().len(),
         places_used: stats.slots,
         places_waiting: stats.waiting,
+        interval_stretch_percent: host.probes().stretch().percent(),
         gossip_cpu_us: u64::try_from(clock::thread_cpu().as_micros()).unwrap_or(u64::MAX),
         backend: shell.prober.backend().to_string(),
         counters: counters.collect(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use watchfire_api::Generation;
 use watchfire_core::io::Input;
 use watchfire_core::overrides::{CLOCKS, Wall};
-use watchfire_host::Host;
+use watchfire_host::{Host, OverloadChange};
 use watchfire_probe::{Report, ReportKind};
 use watchfire_table::FileHome;
 use watchfire_wire::{Time, Unmeasured};
@@ -97,6 +97,7 @@ impl Upkeep {
             shell.host.handle(now, Input::Late(late));
         }
         Self::watch_prober(now, shell);
+        Self::watch_overload(now, shell);
         if now >= self.next_look {
             self.next_look = now + GENERATIONS_LOOK;
             let living = living(shell.host.node());
@@ -168,6 +169,23 @@ impl Upkeep {
         let is_known = pop.clocks() >= CLOCKS;
         let ahead_ms = if is_known { pop.own_error_ms() } else { 0 };
         shell.prober.correct_clock(ahead_ms / 1_000);
+    }
+
+    /// Passes the load of the probe threads to the core, and logs the start and the end of an
+    /// overload.
+    fn watch_overload(now: Time, shell: &mut Shell) {
+        let delay = shell.prober.statistics().schedule_delay();
+        let is_congested = shell.prober.is_congested();
+        match shell.host.observe_probe_load(now, delay, is_congested) {
+            Some(OverloadChange::Started(stretch)) => tracing::warn!(
+                factor = stretch.ratio(),
+                "this agent is overloaded and stretches all probe intervals; raise probe.threads \
+                 if the probe threads are out of CPU, raise probe.in_flight_max if \
+                 watchfire_probe_slots is near it, or lengthen the intervals"
+            ),
+            Some(_) => tracing::info!("this agent probes at the configured intervals again"),
+            None => {}
+        }
     }
 
     /// Tells the core when the probe threads can no longer measure, or can

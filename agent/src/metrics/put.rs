@@ -107,6 +107,12 @@ impl Put<'_, '_> {
         })
     }
 
+    pub(super) fn ratio(&mut self, name: &str, help: &str, value: f64) -> Done {
+        self.family(name, help, None, MetricType::Gauge, |to| {
+            ConstGauge::new(value).encode(to)
+        })
+    }
+
     pub(super) fn count(&mut self, name: &str, help: &str, count: u64) -> Done {
         self.family(name, help, None, MetricType::Counter, |to| {
             ConstCounter::new(count).encode(to)

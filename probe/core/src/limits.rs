@@ -186,9 +186,17 @@ pub(crate) const TLS_BROAD_FOR: Duration = Duration::from_secs(600);
 /// again.
 pub(crate) const TLS_FULL_EVERY: Duration = Duration::from_secs(600);
 
-/// Maximum number of TLS sessions that one probe thread caches for resumption (about 4 KB each).
-/// Further checks perform a full handshake for every probe.
-pub(crate) const TLS_SESSIONS: u32 = 8_192;
+/// Maximum time by which a check shortens its interval between full TLS handshakes. The time depends
+/// on the check's id, so that checks that start together repeat their handshakes at different times.
+pub(crate) const TLS_FULL_SPREAD: Duration = Duration::from_secs(150);
+
+/// Maximum number of successful certificate chain verifications that one probe thread caches (about
+/// 80 bytes each). At the limit, a new entry replaces a random one.
+pub(crate) const TLS_VERIFIED_CHAINS: usize = 131_072;
+
+/// Maximum number of parsed intermediate certificates that one probe thread caches. At the limit, a
+/// new entry replaces a random one.
+pub(crate) const TLS_PARSED_INTERMEDIATES: usize = 128;
 
 /// Maximum amount of sent data, and of received data, that is recorded for displaying one probe, in
 /// bytes. Further bytes are only counted.
@@ -198,6 +206,25 @@ pub const TAPE_BYTES: usize = 4 * 1_024;
 /// keep-alive connections. A probe that gets no slot within half of its current interval is
 /// reported as not measured.
 pub const SLOTS: u32 = 20_000;
+
+/// Maximum time that a check waits for a concurrency slot if its previous probe was not measured,
+/// in intervals. At the limit, the probe is reported as not measured.
+pub(crate) const SLOT_WAIT_INTERVALS: u32 = 8;
+
+/// Maximum number of scheduled probes that a probe thread starts in one iteration of its loop. The
+/// other due probes wait for the next iteration, and their timeouts do not run yet.
+pub(crate) const STARTS_PER_TURN: u32 = 64;
+
+/// Number of starts that a probe with a TLS handshake counts as, towards [`STARTS_PER_TURN`].
+pub(crate) const TLS_START_WEIGHT: u32 = 8;
+
+/// Maximum time by which a probe thread falls behind its schedule. At the limit, the thread
+/// stretches the intervals of all its checks by the same factor.
+pub(crate) const BACKLOG_MAX: Duration = Duration::from_millis(100);
+
+/// Divisor of a check's interval that gives the maximum step by which each probe moves back towards
+/// the check's phase after an overload.
+pub(crate) const SLEW_PARTS: u32 = 128;
 
 /// Maximum ratio of the concurrency slots that one tenant holds to the slots that are free. A
 /// single tenant can therefore use 8 of every 9 slots, and its further probes wait.

@@ -15,7 +15,7 @@ use watchfire_wire::{CheckId, First, Time};
 
 use crate::check::CheckSpec;
 use crate::health::Health;
-use crate::limits::{GATHERED, GRIDS_US};
+use crate::limits::{GATHERED, GRIDS_US, SLEW_PARTS};
 
 /// Maps monotonic time to the wall clock as it was sampled at the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,14 +153,39 @@ impl Schedule {
         } else {
             Time(due.0.saturating_add(step_us))
         };
-        if next > now {
-            return NextDue {
-                due: next,
-                skipped: 0,
-            };
-        }
-        let skipped = (now.0 - next.0) / step_us + 1;
-        NextDue {
+        NextDue::after(now, next, step_us)
+    }
+
+    /// Works like an aligned [`next`](Self::next), but approaches the check's phase by at most
+    /// one part in [`SLEW_PARTS`] of `step`.
+    pub(crate) fn next_slewed(
+        &self,
+        check: CheckId,
+        due: Time,
+        step: Duration,
+        now: Time,
+    ) -> NextDue {
+        let (nominal, slew) = (due + step, step / SLEW_PARTS);
+        let nearest = self.first(check, step, due + step / 2);
+        NextDue::after(
+            now,
+            nearest.clamp(nominal - slew, nominal + slew),
+            micros(step),
+        )
+    }
+
+    /// Records that the clock of the due times has lost `by` against the wall clock.
+    pub(crate) fn set_back(&mut self, by: Duration) {
+        let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
+        self.offset_us = self.offset_us.wrapping_add(by_us);
+    }
+}
+
+impl NextDue {
+    /// Returns the first time after `now` in the series that starts at `next`.
+    fn after(now: Time, next: Time, step_us: u64) -> Self {
+        let skipped = now.0.checked_sub(next.0).map_or(0, |us| us / step_us + 1);
+        Self {
             due: Time(next.0.saturating_add(skipped.saturating_mul(step_us))),
             skipped,
         }

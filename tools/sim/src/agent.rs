@@ -182,6 +182,11 @@ impl Agent {
         self.host.prober_healthy(now, healthy)
     }
 
+    /// See [`Host::observe_probe_load`].
+    pub fn observe_probe_load(&mut self, now: Time, delay: std::time::Duration) {
+        self.host.observe_probe_load(now, delay, false);
+    }
+
     /// See [`Host::heartbeat`].
     pub fn heartbeat(&mut self, now: Time) {
         self.host.heartbeat(now.0.saturating_mul(1_000));

@@ -87,3 +87,36 @@ fn storms_that_once_broke_a_bound_do_not() {
         assert!(weathered.is_well(), "{seed}: {:?}", weathered.complaints());
     }
 }
+
+/// Every agent has twice as many probes as its CPU can send. The oracles for coverage and the
+/// probe rate assume the configured interval, so only those for verdicts apply.
+#[test]
+fn overloaded_agents_keep_their_checks_and_their_verdicts() {
+    for scenario in [Trial::Start, Trial::KillThird] {
+        let mut trial = storm(scenario, Cores::Own);
+        trial.options.nodes = 4;
+        trial.options.checks = 8_000;
+        trial.options.interval_us = 500_000;
+        trial.options.timeout_us = Some(250_000);
+        trial.options.fast_us = None;
+        trial.cpu.costs.probe.start_us = 485.0;
+        (trial.at_s, trial.until_s) = (20, 60);
+        let weathered = run(&trial);
+        let counter = |name| weathered.counters.iter().find(|it| it.0 == name).unwrap().1;
+        for name in [
+            "checks_unmeasurable",
+            "checks_given_away",
+            "outcomes_overdue",
+            "weak_slots",
+        ] {
+            assert_eq!(counter(name), 0, "{scenario}: {name}");
+        }
+        assert!(weathered.calm_since_s.is_some(), "{scenario}");
+        let mut violated = weathered.violations.iter().map(|it| it.0.as_str());
+        assert!(
+            violated.all(|name| name == "coverage"),
+            "{:?}",
+            weathered.complaints()
+        );
+    }
+}

@@ -39,7 +39,7 @@ use crate::io::{CheckMeta, ConnId, Input, Output, Published, Report, ReportKind}
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::overrides::{Decided, DecisionError, DecisionRequest, KeptOverrides, Overrides, Wall};
-use crate::ownership::{Ownership, OwnershipCounters};
+use crate::ownership::{Ownership, OwnershipCounters, Stretch};
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
 use crate::rng::Rng;
@@ -348,6 +348,12 @@ impl Node {
     #[must_use]
     pub fn serves(&self, conn: ConnId) -> bool {
         self.replicator.serves(conn)
+    }
+
+    /// Records the load of the probe threads: their current `stretch`, and when overload last
+    /// delayed probes or their reports. An overloaded node keeps its checks and their verdicts.
+    pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
+        self.ownership.set_probe_load(stretch, delayed_at);
     }
 
     /// This node is late with its own work, or was a moment ago.

@@ -97,7 +97,8 @@ impl<'a> Case<'a> {
                 self.rank_among(|node| self.could(node) && unsuspected(node))
             }),
             settled_at: self.settled_at(),
-            lead: self.lead(),
+            // Rendezvous hashing loads all members alike, so the first rank is as slow as this node.
+            lead: self.checks.load.stretch.apply(self.lead()),
             patience: check.meta.timeout + self.config.patience,
             afforded_at,
             start_afforded_at,

@@ -10,6 +10,7 @@ use watchfire_wire::{Actor, CheckId, Time, Verdict};
 use super::check::{Check, Role, Standby};
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
+use super::stretch::ProbeLoad;
 use crate::io::{CheckMeta, Published};
 use crate::prefetch::prefetch;
 use crate::replica::CheckHasher;
@@ -27,6 +28,8 @@ pub struct Checks {
     references: Vec<CheckIx>,
     /// How many nobody has ever had a slot on, as far as is known here.
     unheard: usize,
+    /// The load of the threads that probe these checks.
+    pub(super) load: ProbeLoad,
 }
 
 impl Checks {
@@ -102,6 +105,11 @@ impl Checks {
     /// The same, with all that is known of them.
     pub(super) fn own(&self) -> impl Iterator<Item = &Check> {
         self.probed.iter().map(|&ix| &self[ix])
+    }
+
+    /// Returns the current time between two probes of `check`, if this node probes it.
+    pub(super) fn interval(&self, check: &Check) -> Duration {
+        self.load.stretch.apply(check.meta.interval)
     }
 
     /// Lets the probing of a check begin or end.

@@ -25,6 +25,7 @@ use super::ranks::{CheckIx, Ranks};
 use super::reconcile::Reconciler;
 use super::roster::Roster;
 use super::standing::reading;
+use super::stretch::{ProbeLoad, Stretch};
 use super::timers::Timers;
 use super::windows::excess;
 use crate::holdings::Holdings;
@@ -136,6 +137,14 @@ impl Ownership {
     #[must_use]
     pub fn is_fit(&self, now: Time, prober_healthy: bool) -> bool {
         (prober_healthy || self.roster.members().is_trouble_common(now)) && !self.is_blind()
+    }
+
+    /// See [`Node::set_probe_load`](crate::node::Node::set_probe_load).
+    pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
+        self.checks.load = ProbeLoad {
+            stretch,
+            delayed_at,
+        };
     }
 
     /// When it holds new Downs back.
@@ -544,7 +553,7 @@ impl Ownership {
             if family_of(check.meta.network) != family || !would_be_down(check) {
                 continue;
             }
-            let goes_on = is_real && check.meta.interval <= held_for;
+            let goes_on = is_real && self.checks.interval(check) <= held_for;
             if !goes_on {
                 self.reconciler(ctx).begin_anew(ix);
             }

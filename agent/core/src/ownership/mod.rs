@@ -44,6 +44,7 @@ pub mod ranks;
 mod reconcile;
 mod roster;
 mod standing;
+mod stretch;
 mod timers;
 mod windows;
 mod write;
@@ -52,6 +53,7 @@ pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
 pub use self::machine::Ownership;
 pub use self::members::Candidacy;
+pub use self::stretch::Stretch;
 pub use self::windows::timeout_period;
 
 #[cfg(test)]

@@ -470,20 +470,26 @@ impl Reconciler<'_, '_> {
     /// What time alone makes of a check.
     fn see_to_overdue(&mut self, ix: CheckIx) {
         let (now, config) = (self.ctx.now, self.ctx.config);
+        let delayed_at = self.checks.load.delayed_at;
         let check = &mut self.checks[ix];
-        let next = now + check.meta.interval + check.meta.timeout + config.outcome_slack;
+        let period = check.meta.interval + check.meta.timeout + config.outcome_slack;
         let Some(probing) = check.probing_mut() else {
             if self.ctx.load.late {
                 check.backoff.late_again(now, config.retry_late);
             }
             return;
         };
+        if let Some(delayed_at) = delayed_at {
+            // Overload delays results but loses none. A result is overdue only after one whole
+            // period without overload.
+            probing.outcome_due = probing.outcome_due.max(delayed_at + period);
+        }
         if now.since(probing.outcome_due) >= LATE && !probing.outcome_graced {
             // This node had no time to look when it was due: it may lie unread.
             probing.outcome_due = now + config.outcome_slack;
             probing.outcome_graced = true;
         } else if probing.outcome_due <= now {
-            probing.outcome_due = next;
+            probing.outcome_due = now + period;
             // Of many that measure nothing few are reported: the rest has the same reason.
             let (reason, in_a_row) = probing
                 .unmeasured
@@ -509,8 +515,9 @@ impl Reconciler<'_, '_> {
     fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
-        // A probe that this node's lateness hit says nothing of its way to the origin.
-        let is_excused = self.ctx.load.late && reason == Unmeasured::Late.cause();
+        // A probe that was lost to this node's load says nothing about its route to the origin.
+        let is_excused = reason == Unmeasured::InFlightFull.cause()
+            || self.ctx.load.late && reason == Unmeasured::Late.cause();
         let is_new_here = !check.measured_before && !is_excused;
         let Some(probing) = check.probing_mut() else {
             return;

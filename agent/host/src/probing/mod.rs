@@ -2,5 +2,6 @@
 
 mod certificates;
 pub(crate) mod failover;
+pub(crate) mod overload;
 pub(crate) mod probes;
 mod spread;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use watchfire_core::ownership::Stretch;
 use watchfire_probe_core::crowd::Crowds;
 use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
@@ -13,6 +14,7 @@ use watchfire_wire::{CheckId, Time};
 
 use super::certificates::Certificates;
 use super::failover::Failovers;
+use super::overload::OverloadMeter;
 use super::spread::Spreads;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::destination_load::interval;
@@ -24,6 +26,7 @@ pub struct Probes {
     spreads: Spreads,
     certificates: Certificates,
     crowds: Arc<Crowds>,
+    pub(crate) overload: OverloadMeter,
 }
 
 impl Probes {
@@ -51,6 +54,12 @@ impl Probes {
     #[must_use]
     pub fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
         self.failovers.substitute(check)
+    }
+
+    /// Returns the factor by which overload currently stretches all intervals.
+    #[must_use]
+    pub const fn stretch(&self) -> Stretch {
+        self.overload.stretch()
     }
 
     /// Sets the addresses to try if those of `check` fail.

@@ -52,6 +52,12 @@ impl Page {
                 gauge(stats.waiting),
             ),
         ])?;
+        put.ratio(
+            "probe_interval_stretch_ratio",
+            "Factor by which this agent currently stretches all probe intervals because it is \
+             overloaded. The value is 1 while the agent is on schedule.",
+            f64::from(self.status.interval_stretch_percent) / 100.0,
+        )?;
         put.count_seconds(
             "probe_cpu",
             "CPU time used by the probe threads, in seconds.",

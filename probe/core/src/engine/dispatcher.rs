@@ -17,7 +17,7 @@ use super::probe::{Found, Probe, Then, TimeUp};
 use super::report::Report;
 use super::sessions::Sessions;
 use super::slots::Slots;
-use super::timetable::{Due, Timetable};
+use super::timetable::Timetable;
 use crate::check::CheckSpec;
 use crate::health::Transition;
 use crate::kind::Fresh;
@@ -25,6 +25,7 @@ use crate::limits::ASKS;
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::stats::Stats;
+use crate::wheel::Wheel;
 
 /// The checks of an engine, and everything that their probes need.
 #[derive(Debug)]
@@ -40,8 +41,10 @@ pub(super) struct Dispatcher {
     nonces: Nonces,
     /// Questions that have no answer yet.
     asking: usize,
+    /// Fires when a check stops waiting for a slot, in monotonic time.
+    pub(super) slot_waits: Wheel,
     /// Scratch for timers that fired.
-    fired: Vec<u32>,
+    pub(super) fired: Vec<u32>,
 }
 
 impl Dispatcher {
@@ -56,6 +59,7 @@ impl Dispatcher {
             local_loss_until: None,
             nonces: Nonces::new(config.seed),
             asking: 0,
+            slot_waits: Wheel::new(now),
             fired: Vec::new(),
         }
     }
@@ -111,7 +115,9 @@ impl Dispatcher {
         let flight = core::mem::replace(&mut entry.flight, NONE);
         if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
             entry.flags.clear(CheckFlags::WAITING);
-            self.slots.places.forgo(entry.destination, index);
+            let slow = entry.flags.has(CheckFlags::SLOW);
+            self.slots.places.forgo(entry.destination, slow, index);
+            self.slot_waits.disarm(index);
         }
         if entry.flags.has(CheckFlags::ONCE) {
             self.asking -= 1;
@@ -147,8 +153,9 @@ impl Dispatcher {
         let before = entry.destination;
         let destination = places.enroll(caps.tenant, spec.target.ip().to_canonical());
         if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
-            places.forgo(before, index);
-            places.wait(destination, entry.flags.has(CheckFlags::SLOW), index);
+            let slow = entry.flags.has(CheckFlags::SLOW);
+            places.forgo(before, slow, index);
+            places.wait(destination, slow, index);
         }
         for _ in 0..entry.slots {
             places.give(before);
@@ -162,7 +169,7 @@ impl Dispatcher {
     }
 
     /// Forgets a check that was taken out, once nothing refers to it.
-    fn release_if_idle(&mut self, index: u32) {
+    pub(super) fn release_if_idle(&mut self, index: u32) {
         let entry = &mut self.entries[index];
         let held = CheckFlags::WAITING | CheckFlags::LISTED | CheckFlags::FREE;
         if entry.flags.has(CheckFlags::STOPPED) && !entry.flags.any(held) && entry.slots == 0 {
@@ -189,95 +196,21 @@ impl Dispatcher {
         None
     }
 
-    /// Lets deadlines pass and starts what is due.
-    pub(super) fn advance(&mut self, now: Time) {
+    /// Ends the probes whose deadlines had passed at `now`.
+    pub(super) fn expire_probes(&mut self, now: Time) {
         let mut fired = core::mem::take(&mut self.fired);
         self.slots.expire(now, |slot| fired.push(slot));
         for slot in fired.drain(..) {
             self.deadline_passed(slot, now);
         }
-        self.timetable.expire(now, |index| fired.push(index));
-        for index in fired.drain(..) {
-            if self.entries[index].flags.has(CheckFlags::WAITING) {
-                self.give_up(index, now);
-            } else {
-                self.fall_due(index, now);
-            }
-        }
         self.fired = fired;
-        while let Some(index) = self.slots.places.next(self.slots.left()) {
-            self.entries[index].flags.clear(CheckFlags::WAITING);
-            self.timetable.disarm(index);
-            self.launch(index, now);
-        }
-        // What joins the round meanwhile waits for the next turn.
-        for _ in 0..self.timetable.in_line() {
-            let Some(index) = self.timetable.first_in_line() else {
-                break;
-            };
-            let entry = &mut self.entries[index];
-            let stopped = entry.flags.has(CheckFlags::STOPPED);
-            if !stopped && entry.parked == NONE && self.slots.left() == 0 {
-                break;
-            }
-            self.timetable.take_first();
-            entry.flags.clear(CheckFlags::WAITING);
-            if stopped {
-                self.release_if_idle(index);
-            } else {
-                self.launch(index, now);
-            }
-        }
-    }
-
-    /// A check's time has come: it is probed, or waits for a slot.
-    fn fall_due(&mut self, index: u32, now: Time) {
-        let entry = &mut self.entries[index];
-        match self.timetable.fall_due(index, entry, now) {
-            Due::Missed(skipped) => {
-                self.stats.skipped += skipped;
-                self.conclude_unstarted(index, Unmeasured::Late, now);
-            }
-            Due::Until(until) => {
-                let slow = entry.flags.has(CheckFlags::SLOW);
-                let left = self.slots.left();
-                let keeps = entry.parked != NONE;
-                if keeps || self.slots.places.admits(entry.destination, slow, left) {
-                    self.launch(index, now);
-                } else {
-                    self.wait(index, until);
-                }
-            }
-        }
-    }
-
-    /// Queues a due check for a place, until then.
-    fn wait(&mut self, index: u32, until: Time) {
-        let entry = &mut self.entries[index];
-        entry.flags.set(CheckFlags::WAITING);
-        let slow = entry.flags.has(CheckFlags::SLOW);
-        self.slots.places.wait(entry.destination, slow, index);
-        self.timetable.arm(index, until);
-    }
-
-    /// A check has waited for a place for as long as it may: this probe measured
-    /// nothing.
-    fn give_up(&mut self, index: u32, now: Time) {
-        let entry = &mut self.entries[index];
-        entry.flags.clear(CheckFlags::WAITING);
-        self.slots.places.forgo(entry.destination, index);
-        if !entry.flags.has(CheckFlags::ONCE) {
-            self.stats.skipped += self.timetable.reschedule(index, entry, now);
-            self.timetable.shift(index, entry);
-        }
-        self.conclude_unstarted(index, Unmeasured::InFlightFull, now);
     }
 
     /// Starts a probe: on the parked connection, or on a new one.
-    fn launch(&mut self, index: u32, now: Time) {
+    pub(super) fn launch(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
         if !entry.flags.has(CheckFlags::ONCE) && self.timetable.is_scheduled() {
-            let late_us = now.0.saturating_sub(entry.due.0);
+            let late_us = self.timetable.lateness_us(entry, now);
             self.stats.lateness_us.saturating_record(late_us.max(1));
         }
         if entry.caps_apply && !entry.caps.take(now) {
@@ -537,7 +470,7 @@ impl Dispatcher {
     }
 
     /// Accounts for a due probe that was not started.
-    fn conclude_unstarted(&mut self, index: u32, unmeasured: Unmeasured, now: Time) {
+    pub(super) fn conclude_unstarted(&mut self, index: u32, unmeasured: Unmeasured, now: Time) {
         self.judge(index, &Found::nothing(unmeasured), now);
     }
 

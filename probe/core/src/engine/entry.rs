@@ -23,7 +23,7 @@ const REPORTED_IN_A_ROW: u32 = 8;
 /// A check and its state.
 #[derive(Debug)]
 pub(super) struct RunningCheck {
-    /// The time for which the current or the next probe is scheduled.
+    /// When the current or the next probe is due, on the schedule clock.
     pub(super) due: Time,
     /// The slot of the probe in flight.
     pub(super) flight: u32,
@@ -133,6 +133,8 @@ impl CheckFlags {
     pub(super) const SLOW: u16 = 512;
     /// The end of its certificate is to be reported.
     pub(super) const CERTIFICATE: u16 = 1_024;
+    /// Its due time was on its phase, apart from any delay of the schedule clock.
+    pub(super) const ON_PHASE: u16 = 2_048;
 
     pub(super) const fn has(self, flag: u16) -> bool {
         self.0 & flag != 0
@@ -148,6 +150,14 @@ impl CheckFlags {
 
     pub(super) const fn clear(&mut self, flag: u16) {
         self.0 &= !flag;
+    }
+
+    pub(super) const fn assign(&mut self, flag: u16, value: bool) {
+        if value {
+            self.set(flag);
+        } else {
+            self.clear(flag);
+        }
     }
 }
 

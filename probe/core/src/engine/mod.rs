@@ -11,6 +11,7 @@
 //! answer that came in time, and that we were late to read, from being taken
 //! for a timeout.
 
+mod admission;
 mod boundary;
 mod credit;
 mod datagram;
@@ -21,6 +22,7 @@ mod news;
 mod nonces;
 mod places;
 mod probe;
+mod queue;
 mod report;
 mod sessions;
 mod slots;
@@ -28,6 +30,7 @@ mod timetable;
 mod turn;
 
 use core::net::SocketAddr;
+use core::time::Duration;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -252,6 +255,13 @@ impl Engine {
         stats
     }
 
+    /// Returns the total time by which overload has delayed the schedule of all checks. While it
+    /// grows by `d` in a period `t`, every interval is stretched by the factor `t / (t - d)`.
+    #[must_use]
+    pub const fn schedule_delay(&self) -> Duration {
+        self.dispatcher.timetable.delay()
+    }
+
     /// Outcomes since the last call that failed on our side, and all of them:
     /// see [`Sickness`](crate::sickness::Sickness). Where most tenants fare well
     /// none is this thread's own.
@@ -278,7 +288,15 @@ impl Engine {
     /// Lets deadlines pass and starts what is due. Everything that had
     /// happened by `now` must have been told before.
     pub fn advance(&mut self, now: Time) {
-        self.dispatcher.advance(now);
+        self.advance_from(now, now);
+    }
+
+    /// Works like [`advance`](Self::advance) for a driver that took time to handle its events.
+    /// Deadlines pass up to `polled`, when the driver last polled for events. New probes start at
+    /// `now`, so that the time in between does not count as their latency.
+    pub fn advance_from(&mut self, polled: Time, now: Time) {
+        self.dispatcher.expire_probes(polled);
+        self.dispatcher.start_due(now);
     }
 
     /// What the driver is to do, in order; `into` takes the place of the
@@ -287,16 +305,13 @@ impl Engine {
         self.dispatcher.slots.take_actions(into);
     }
 
-    /// When something may fall due next, if nothing happens before.
+    /// Returns when the next turn is needed if no event arrives. That time has already come
+    /// if due checks are left over from this turn.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
-        let Dispatcher {
-            timetable, slots, ..
-        } = &self.dispatcher;
-        match (timetable.next(), slots.next_deadline()) {
-            (Some(start), Some(deadline)) => Some(start.min(deadline)),
-            (start, deadline) => start.or(deadline),
-        }
+        let deadline = self.dispatcher.slots.next_deadline();
+        let start = self.dispatcher.next_start();
+        start.into_iter().chain(deadline).min()
     }
 
     /// Where and how to open slot `slot`.

@@ -12,8 +12,9 @@
 //! those that do. Destinations have their turns, whatever their checks.
 
 use core::net::IpAddr;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 
+use super::queue::{Links, Queue};
 use crate::limits::{PARKED_SHARE, PLACES_SHARE, PLACES_SHARE_SLOW};
 use crate::outcome::Outcome;
 use crate::sickness;
@@ -28,9 +29,14 @@ pub(super) struct Places {
     destinations: Vec<Destination>,
     free_destinations: Vec<u32>,
     by_destination: HashMap<(u32, IpAddr), u32>,
-    /// Tenants with a check that waits, in turn.
-    turns: VecDeque<u32>,
-    waiting: usize,
+    /// The tenants that have a waiting check, in round-robin order.
+    turns: Queue,
+    waiting_tenants: usize,
+    /// The number of waiting checks: quick ones, then slow ones.
+    waiting: [usize; 2],
+    tenant_links: Links,
+    destination_links: [Links; 2],
+    check_links: Links,
 }
 
 /// One tenant.
@@ -41,9 +47,8 @@ struct Party {
     /// Places that it holds, parked connections among them.
     held: u32,
     parked: u32,
-    listed: bool,
     /// Destinations that wait, in turn: those with quick checks, and with slow.
-    turns: [VecDeque<u32>; 2],
+    turns: [Queue; 2],
     /// Outcomes since the last look, and those that failed on our side.
     outcomes: u32,
     ours: u32,
@@ -56,7 +61,7 @@ struct Destination {
     addr: IpAddr,
     checks: u32,
     /// Checks that wait, quick ones and slow ones.
-    waiting: [VecDeque<u32>; 2],
+    waiting: [Queue; 2],
 }
 
 impl Places {
@@ -103,18 +108,13 @@ impl Places {
             return;
         }
         let (party, addr) = (gone.party, gone.addr);
-        gone.waiting = Default::default();
+        debug_assert!(gone.waiting.iter().all(|queue| queue.is_empty()));
         self.by_destination.remove(&(party, addr));
         self.free_destinations.push(destination);
         let owner = &mut self.tenants[party as usize];
         owner.destinations -= 1;
-        // Who stands in the line of turns still leaves when its turn comes.
-        for turns in &mut owner.turns {
-            turns.retain(|&one| one != destination);
-        }
         if owner.destinations == 0 {
             self.by_tenant.remove(&owner.tenant);
-            self.turns.retain(|&one| one != party);
             self.tenants[party as usize] = Party::new(Tenant::NOBODY);
             self.free_tenants.push(party);
         }
@@ -154,80 +154,76 @@ impl Places {
         party.turns[usize::from(slow)].is_empty() && party.may_take(slow, free)
     }
 
-    /// A check waits from now on.
+    /// Queues `check`, which must not be waiting, for a slot.
     pub(super) fn wait(&mut self, destination: u32, slow: bool, check: u32) {
         let class = usize::from(slow);
         let at = &mut self.destinations[destination as usize];
-        let first = at.waiting[class].is_empty();
-        at.waiting[class].push_back(check);
-        self.waiting += 1;
-        let index = at.party;
-        let party = &mut self.tenants[index as usize];
-        if first && !party.turns[class].contains(&destination) {
-            party.turns[class].push_back(destination);
+        let party = &mut self.tenants[at.party as usize];
+        if !party.is_waiting() {
+            self.tenant_links.push(&mut self.turns, at.party);
+            self.waiting_tenants += 1;
         }
-        if !core::mem::replace(&mut party.listed, true) {
-            self.turns.push_back(index);
+        if at.waiting[class].is_empty() {
+            self.destination_links[class].push(&mut party.turns[class], destination);
+        }
+        self.check_links.push(&mut at.waiting[class], check);
+        self.waiting[class] += 1;
+    }
+
+    /// Removes a waiting check. The arguments must be those of its [`wait`](Self::wait).
+    pub(super) fn forgo(&mut self, destination: u32, slow: bool, check: u32) {
+        let class = usize::from(slow);
+        let queue = &mut self.destinations[destination as usize].waiting[class];
+        self.check_links.remove(queue, check);
+        self.note_dequeued(destination, class);
+    }
+
+    /// Unlinks `destination` and its tenant if their last waiting check has just been removed.
+    fn note_dequeued(&mut self, destination: u32, class: usize) {
+        self.waiting[class] -= 1;
+        let at = &self.destinations[destination as usize];
+        let party = &mut self.tenants[at.party as usize];
+        if at.waiting[class].is_empty() {
+            self.destination_links[class].remove(&mut party.turns[class], destination);
+        }
+        if !party.is_waiting() {
+            self.tenant_links.remove(&mut self.turns, at.party);
+            self.waiting_tenants -= 1;
         }
     }
 
-    /// A check waits no more.
-    pub(super) fn forgo(&mut self, destination: u32, check: u32) {
-        for line in &mut self.destinations[destination as usize].waiting {
-            // Who waits for longest stands first, and gives up first.
-            if let Some(at) = line.iter().position(|&one| one == check) {
-                line.remove(at);
-                self.waiting -= 1;
-                return;
-            }
-        }
-    }
-
-    /// The next check that may have one of so many free places.
+    /// Removes and returns the next check that may take one of the `free` slots.
     pub(super) fn next(&mut self, free: u32) -> Option<u32> {
         if free == 0 {
             return None;
         }
-        for _ in 0..self.turns.len() {
-            let index = self.turns.pop_front()?;
-            let found = self.next_of(index, free);
-            let party = &mut self.tenants[index as usize];
-            party.listed = party.turns.iter().any(|turns| !turns.is_empty());
-            if party.listed {
-                self.turns.push_back(index);
-            }
-            if found.is_some() {
-                self.waiting -= 1;
-                return found;
-            }
-        }
-        None
+        (0..self.waiting_tenants).find_map(|_| {
+            let party = self.tenant_links.rotate(&mut self.turns)?;
+            self.next_of(party, free)
+        })
     }
 
-    fn next_of(&mut self, index: u32, free: u32) -> Option<u32> {
-        let party = &mut self.tenants[index as usize];
-        for slow in [false, true] {
-            if !party.may_take(slow, free) {
-                continue;
-            }
-            let class = usize::from(slow);
-            while let Some(destination) = party.turns[class].pop_front() {
-                let line = &mut self.destinations[destination as usize].waiting[class];
-                let check = line.pop_front();
-                if !line.is_empty() {
-                    party.turns[class].push_back(destination);
-                }
-                if check.is_some() {
-                    return check;
-                }
-            }
-        }
-        None
+    fn next_of(&mut self, party: u32, free: u32) -> Option<u32> {
+        let party = &mut self.tenants[party as usize];
+        let class = (0..2)
+            .find(|&class| !party.turns[class].is_empty() && party.may_take(class == 1, free))?;
+        let destination = self.destination_links[class].rotate(&mut party.turns[class])?;
+        let queue = &mut self.destinations[destination as usize].waiting[class];
+        let check = self.check_links.pop(queue)?;
+        self.note_dequeued(destination, class);
+        Some(check)
     }
 
-    /// How many wait.
+    /// Returns the number of waiting checks.
     pub(super) const fn waiting(&self) -> usize {
-        self.waiting
+        self.waiting[0] + self.waiting[1]
+    }
+
+    /// Returns `true` if the thread as a whole is short of slots: a quick check is waiting, and no
+    /// tenant is within its share. A shortage among slow checks or among some tenants must not
+    /// delay the others.
+    pub(super) fn is_exhausted(&self, free: u32) -> bool {
+        self.waiting[0] > 0 && (free == 0 || self.waiting_tenants == self.by_tenant.len())
     }
 
     /// A probe of that destination had this outcome.
@@ -275,11 +271,14 @@ impl Party {
             destinations: 0,
             held: 0,
             parked: 0,
-            listed: false,
             turns: Default::default(),
             outcomes: 0,
             ours: 0,
         }
+    }
+
+    const fn is_waiting(&self) -> bool {
+        !(self.turns[0].is_empty() && self.turns[1].is_empty())
     }
 
     const fn may_take(&self, slow: bool, free: u32) -> bool {
@@ -311,10 +310,19 @@ mod tests {
         IpAddr::from([192, 0, 2, n])
     }
 
+    /// The number of checks that [`queue_many`] queues.
+    const GROUP: u32 = 2 * SLOTS;
+
+    fn queue_many(places: &mut Places, destination: u32, slow: bool, group: u32) {
+        for check in group * GROUP..(group + 1) * GROUP {
+            places.wait(destination, slow, check);
+        }
+    }
+
     /// Gives out places until nobody may have one; gives how many of each.
     fn give_out(places: &mut Places, used: &mut u32, of: &[u32]) {
         while let Some(check) = places.next(SLOTS - *used) {
-            places.take(of[check as usize]);
+            places.take(of[(check / GROUP) as usize]);
             *used += 1;
         }
     }
@@ -326,22 +334,19 @@ mod tests {
             .map(|n| places.enroll(Tenant::of(&n.to_string()), addr(n)))
             .collect();
         let mut used = 0;
-        for _ in 0..2 * SLOTS {
-            places.wait(of[0], false, 0);
-        }
+        queue_many(&mut places, of[0], false, 0);
         give_out(&mut places, &mut used, &of);
         let alone = places.party(of[0]).held;
         assert_eq!(alone, SLOTS * PLACES_SHARE / (PLACES_SHARE + 1));
         // The other is as greedy, and has to wait for what ends.
-        for _ in 0..2 * SLOTS {
-            places.wait(of[1], false, 1);
-        }
+        queue_many(&mut places, of[1], false, 1);
         give_out(&mut places, &mut used, &of);
         while places.party(of[0]).held > places.party(of[1]).held {
             places.give(of[0]);
             used -= 1;
             give_out(&mut places, &mut used, &of);
         }
+        assert!(!places.is_exhausted(SLOTS - used));
         for _ in 0..10 {
             assert!(places.admits(of[2], false, SLOTS - used));
             places.take(of[2]);
@@ -354,15 +359,13 @@ mod tests {
         let mut places = Places::default();
         let of = [places.enroll(Tenant::of("a"), addr(1))];
         let mut used = 0;
-        for _ in 0..2 * SLOTS {
-            places.wait(of[0], true, 0);
-        }
+        queue_many(&mut places, of[0], true, 0);
         give_out(&mut places, &mut used, &of);
         let slow = used;
-        for _ in 0..SLOTS {
-            places.wait(of[0], false, 0);
-        }
-        give_out(&mut places, &mut used, &of);
+        assert!(!places.is_exhausted(SLOTS - used));
+        queue_many(&mut places, of[0], false, 1);
+        give_out(&mut places, &mut used, &[of[0]; 2]);
+        assert!(places.is_exhausted(SLOTS - used));
         assert!(used - slow >= SLOTS / 20, "{slow} and {used}");
     }
 
@@ -372,12 +375,10 @@ mod tests {
         let of: Vec<u32> = (0..2)
             .map(|n| places.enroll(Tenant::of("a"), addr(n)))
             .collect();
-        for _ in 0..100 {
-            places.wait(of[0], false, 0);
-        }
-        places.wait(of[1], false, 1);
+        queue_many(&mut places, of[0], false, 0);
+        places.wait(of[1], false, GROUP);
         let first: Vec<u32> = (0..2).filter_map(|_| places.next(SLOTS)).collect();
-        assert_eq!(first, [0, 1]);
+        assert_eq!(first, [0, GROUP]);
     }
 
     #[test]
@@ -385,7 +386,7 @@ mod tests {
         let mut places = Places::default();
         let here = places.enroll(Tenant::of("a"), addr(1));
         places.wait(here, true, 7);
-        places.forgo(here, 7);
+        places.forgo(here, true, 7);
         assert_eq!((places.waiting(), places.next(SLOTS)), (0, None));
         places.leave(here);
         assert!(places.by_tenant.is_empty() && places.by_destination.is_empty());

@@ -1,37 +1,65 @@
-//! When each check is probed next.
+//! Decides when each check is probed next, and stretches all intervals under overload.
+//!
+//! Due times are kept on the *schedule clock*. A check that is due joins the backlog, from which
+//! the dispatcher starts as many probes as the thread can handle. The schedule clock runs with the
+//! monotonic clock, but never gets more than [`BACKLOG_MAX`] ahead of the oldest entry of the
+//! backlog. Under overload it therefore runs exactly as fast as probes are started, which
+//! lengthens every interval by the same factor and needs no estimate of the capacity. When the
+//! load falls, it runs at full speed at once, and no probes are made up for.
+//!
+//! All methods take and return monotonic time. Only [`RunningCheck::due`] is schedule time.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::{First, Time};
 
-use super::boundary::Pacing;
+use super::boundary::{NONE, Pacing};
 use super::entry::{CheckFlags, RunningCheck};
 use crate::check::CheckSpec;
+use crate::limits::{BACKLOG_MAX, SLOT_WAIT_INTERVALS};
 use crate::schedule::Schedule;
 use crate::wheel::Wheel;
 
-/// The timers of all checks, or the round in which they have their turns.
+/// The timers of all checks, or the round in which they take turns.
 #[derive(Debug)]
 pub(super) struct Timetable {
     pacing: Pacing,
     schedule: Schedule,
-    /// Fires when a check is due, and when one that waits for a place gives up.
+    /// How far the schedule clock is behind the monotonic clock.
+    delay: Duration,
+    /// When `delay` last grew, in schedule time.
+    delayed_at: Option<Time>,
+    /// Fires when a check is due, in schedule time.
     timers: Wheel,
-    /// All checks in turn, where that is the pacing.
+    /// Checks whose timers have fired, oldest first. Each timer adds one entry, so the length is
+    /// bounded by the number of checks. A check that stops leaves its entry behind.
+    backlog: VecDeque<Fired>,
+    /// All checks in turn, with [`Pacing::Closed`].
     round: VecDeque<u32>,
     /// How often all checks are due in 1,000 seconds, at their base intervals.
     per_1000_s: u64,
-    /// What is in doubt is probed at its fast interval.
+    /// Whether a check whose verdict is in doubt is probed at its fast interval.
     hurry: bool,
 }
 
-/// What is to be done with a check whose time has come.
+/// An entry of the backlog.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fired {
+    pub(super) index: u32,
+    /// When the thread noticed that the check was due, in schedule time.
+    at: Time,
+}
+
+/// What to do with an entry of the backlog.
 pub(super) enum Due {
-    /// It is probed, and may wait for a place until then.
+    /// Start the probe. It may wait for a slot until this time.
     Until(Time),
-    /// We were so late that starting it now would only pile it onto what is due next. So
-    /// many due times went by without a probe.
+    /// Skip the probe, because the thread noticed it so late that it would run into the next one.
+    /// Contains the number of due times that passed without a probe.
     Missed(u64),
+    /// Ignore the entry, because its check has stopped.
+    Stale,
 }
 
 impl Timetable {
@@ -39,7 +67,10 @@ impl Timetable {
         Self {
             pacing,
             schedule,
+            delay: Duration::ZERO,
+            delayed_at: None,
             timers: Wheel::new(now),
+            backlog: VecDeque::new(),
             round: VecDeque::new(),
             per_1000_s: 0,
             hurry: true,
@@ -50,84 +81,135 @@ impl Timetable {
         self.hurry = hurry;
     }
 
-    /// Whether checks have due times; otherwise they have turns.
+    /// Returns `true` if checks have due times, and `false` if they take turns.
     pub(super) const fn is_scheduled(&self) -> bool {
         matches!(self.pacing, Pacing::Scheduled)
     }
 
-    /// A check is probed from now on.
+    /// Returns the total time that the schedule clock has lost.
+    pub(super) const fn delay(&self) -> Duration {
+        self.delay
+    }
+
+    /// Converts monotonic time to schedule time.
+    #[inline]
+    fn clock(&self, now: Time) -> Time {
+        now - self.delay
+    }
+
+    /// Returns the time since the check was due, on the schedule clock.
+    #[inline]
+    pub(super) fn lateness_us(&self, entry: &RunningCheck, now: Time) -> u64 {
+        self.clock(now).0.saturating_sub(entry.due.0)
+    }
+
+    /// Schedules the first probe of a check.
     pub(super) fn enter(&mut self, index: u32, entry: &mut RunningCheck, first: First, now: Time) {
         self.per_1000_s += per_1000_s(&entry.spec);
         self.schedule.gather(self.per_1000_s);
-        if self.is_scheduled() {
-            entry.due = (self.schedule).begin(entry.id, entry.spec.interval, first, now);
-            self.timers.arm(index, entry.due);
-        } else {
-            self.line_up(index, entry, now);
+        if !self.is_scheduled() {
+            return self.line_up(index, entry, now);
         }
+        let first = match first {
+            First::At(at) => First::At(self.clock(at)),
+            First::Phase { .. } | First::AfterPhase(_) => first,
+        };
+        entry
+            .flags
+            .assign(CheckFlags::ON_PHASE, first == First::PHASE);
+        entry.due = (self.schedule).begin(entry.id, entry.spec.interval, first, self.clock(now));
+        self.timers.arm(index, entry.due);
     }
 
-    /// A check is probed no more: others may be due at its times.
+    /// Removes a stopped check from the rate that determines the batching of starts.
     pub(super) fn leave(&mut self, spec: &CheckSpec) {
         self.per_1000_s -= per_1000_s(spec);
         self.schedule.gather(self.per_1000_s);
     }
 
-    /// Queues a check for its next turn, where all have theirs in a round.
+    /// Appends a check to the round.
     pub(super) fn line_up(&mut self, index: u32, entry: &mut RunningCheck, due: Time) {
         entry.due = due;
         entry.flags.set(CheckFlags::WAITING);
         self.round.push_back(index);
     }
 
-    /// Checks that stand in the round.
+    /// Returns the number of checks in the round.
     pub(super) fn in_line(&self) -> usize {
         self.round.len()
     }
 
-    /// The check whose turn is next.
+    /// Returns the first check of the round.
     pub(super) fn first_in_line(&self) -> Option<u32> {
         self.round.front().copied()
     }
 
-    /// It has its turn.
+    /// Removes the first check of the round.
     pub(super) fn take_first(&mut self) {
         self.round.pop_front();
     }
 
-    /// Calls `fire` with each check whose time has come.
-    pub(super) fn expire(&mut self, now: Time, fire: impl FnMut(u32)) {
-        self.timers.expire(now, fire);
+    /// Advances the schedule clock as far as the backlog allows, and appends the checks that are
+    /// due to the backlog.
+    pub(super) fn advance(&mut self, now: Time) {
+        if let Some(oldest) = self.backlog.front() {
+            let lost = self.clock(now).since(oldest.at + BACKLOG_MAX);
+            if !lost.is_zero() {
+                self.delay += lost;
+                self.delayed_at = Some(self.clock(now));
+                self.schedule.set_back(lost);
+            }
+        }
+        let at = self.clock(now);
+        let backlog = &mut self.backlog;
+        (self.timers).expire(at, |index| backlog.push_back(Fired { index, at }));
     }
 
-    /// When a check's time may come next.
-    pub(super) fn next(&self) -> Option<Time> {
-        self.timers.next()
+    /// Removes and returns the oldest entry of the backlog.
+    #[inline]
+    pub(super) fn pop_backlog(&mut self) -> Option<Fired> {
+        self.backlog.pop_front()
     }
 
-    /// A check's time comes then.
-    pub(super) fn arm(&mut self, index: u32, at: Time) {
-        self.timers.arm(index, at);
+    /// Returns when the timetable needs the next turn. `can_start` is `false` while the backlog is
+    /// waiting for free slots.
+    pub(super) fn next(&self, can_start: bool) -> Option<Time> {
+        let next = match self.backlog.front() {
+            None => self.timers.next()?,
+            Some(oldest) if can_start => oldest.at,
+            // Nothing can start, but the delay must stay up to date.
+            Some(oldest) => oldest.at + 2 * BACKLOG_MAX,
+        };
+        Some(next + self.delay)
     }
 
-    /// A check's time does not come.
+    /// Cancels the timer of a check.
     pub(super) fn disarm(&mut self, index: u32) {
         self.timers.disarm(index);
     }
 
-    /// A check's time has come; one that was missed has its next one.
+    /// Decides what to do with an entry of the backlog. Reschedules a missed check.
     #[inline]
-    pub(super) fn fall_due(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> Due {
+    pub(super) fn fall_due(&mut self, fired: Fired, entry: &mut RunningCheck, now: Time) -> Due {
+        // The index may belong to another check by now.
+        let not_due = CheckFlags::STOPPED | CheckFlags::ONCE | CheckFlags::WAITING;
+        if entry.flags.any(not_due) || entry.flight != NONE || self.timers.is_armed(fired.index) {
+            return Due::Stale;
+        }
         let (step, _) = entry.step(self.hurry);
-        if now.since(entry.due) > step / 2 {
-            // The one that fell due was not started either.
-            Due::Missed(self.set_next(index, entry, now) + 1)
+        let late = fired.at.since(entry.due);
+        if late > step / 2 {
+            // The probe that fell due is not started either.
+            Due::Missed(self.set_next(fired.index, entry, now) + 1)
+        } else if entry.unmeasured_in_a_row > 0 {
+            // Several misses in a row would cost the check its verdict.
+            Due::Until(now + step * SLOT_WAIT_INTERVALS)
         } else {
-            Due::Until(entry.due + step / 2)
+            Due::Until(now + (step / 2 - late))
         }
     }
 
-    /// Sets the time of a check's next probe. Gives how many due times went by without one.
+    /// Schedules the next probe of a check. Returns the number of due times that were skipped.
     #[inline]
     pub(super) fn reschedule(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         if entry.flags.any(CheckFlags::STOPPED | CheckFlags::ONCE) {
@@ -143,7 +225,20 @@ impl Timetable {
     #[inline]
     fn set_next(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         let (step, align) = entry.step(self.hurry);
-        let next = (self.schedule).next(entry.id, entry.due, step, align, now);
+        let now = self.clock(now);
+        let was_on_phase = align && entry.flags.has(CheckFlags::ON_PHASE);
+        let schedule = &self.schedule;
+        let next = match self.delayed_at.filter(|_| was_on_phase) {
+            None => schedule.next(entry.id, entry.due, step, align, now),
+            // Following phases that are still moving would gather the checks in clusters.
+            Some(at) if now.since(at) < step => {
+                schedule.next(entry.id, entry.due, step, false, now)
+            }
+            // A delay moves all checks off their phases together. If they all jumped back, the
+            // burst could overload the thread again.
+            Some(_) => schedule.next_slewed(entry.id, entry.due, step, now),
+        };
+        entry.flags.assign(CheckFlags::ON_PHASE, align);
         entry.due = next.due;
         self.timers.arm(index, next.due);
         next.skipped
@@ -161,11 +256,12 @@ impl Timetable {
         let part = entry.id.prefix().rotate_left(entry.unmeasured_in_a_row) % step_us;
         // Between half a step and one and a half from now: a step on average.
         entry.due = Time(entry.due.0.saturating_sub(step_us / 2).saturating_add(part));
+        entry.flags.clear(CheckFlags::ON_PHASE);
         self.timers.arm(index, entry.due);
     }
 }
 
-/// How often a check is due in 1,000 seconds.
+/// Returns how often a check is due in 1,000 seconds.
 fn per_1000_s(spec: &CheckSpec) -> u64 {
     let interval_us = u64::try_from(spec.interval.as_micros()).unwrap_or(u64::MAX);
     1_000_000_000 / interval_us.max(1)

@@ -1,6 +1,7 @@
 //! The engine in virtual time: schedule, health, truthfulness, reports, slots.
 
 mod long_timeouts;
+mod overload;
 mod properties;
 mod stalls;
 #[path = "../world/mod.rs"]
@@ -195,10 +196,10 @@ fn full_slots_make_checks_wait_in_order_and_none_starves() {
     world.run(SECOND * 20);
     assert!(world.peak <= 8);
     // A probe holds its slot for three delays: 8 slots carry 66 a second.
+    assert!(world.engine.schedule_delay() > SECOND * 5);
     let stats = world.engine.stats();
     assert!(stats.started >= 1_200, "{}", stats.started);
-    assert!(stats.unmeasured(Unmeasured::InFlightFull) > 0);
-    assert_eq!(stats.failed(), 0);
+    assert_eq!((stats.failed(), stats.not_measured()), (0, 0));
     let up = world.reports.iter().filter_map(|report| match report.kind {
         ReportKind::Measured {
             verdict: Verdict::Up,

@@ -234,6 +234,17 @@ impl World {
         }
     }
 
+    /// Lets time pass on a thread that needs `cost` of CPU time for each probe that it starts.
+    pub fn run_at_cost(&mut self, span: Duration, cost: Duration) {
+        let (until, mut busy) = (self.now + span, Duration::ZERO);
+        while self.now < until {
+            let before = self.starts.len();
+            self.turn(busy);
+            busy = cost * (self.starts.len() - before) as u32;
+            self.now += busy.max(Duration::from_micros(200));
+        }
+    }
+
     /// Lets time pass without looking, then looks.
     pub fn stall(&mut self, span: Duration) {
         self.now += span;

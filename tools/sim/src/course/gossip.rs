@@ -167,8 +167,10 @@ fn watch_prober(world: &mut World, host: usize) {
     };
     let late = probes.take_lateness();
     let healthy = probes.is_healthy(now) && !it.sick;
+    let delay = probes.engine.schedule_delay();
     let mut is_news = false;
     feed::with(world, host, |agent, now| {
+        agent.observe_probe_load(now, delay);
         is_news = agent.prober_healthy(now, healthy)
     });
     if is_news {

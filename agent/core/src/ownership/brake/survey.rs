@@ -105,9 +105,9 @@ impl ExpiredProbes {
     }
 
     /// Returns `true` if a check cannot have shown the same fault by `now`.
-    fn is_pending(self, seen: &Seen<'_>, now: Time) -> bool {
-        let meta = &seen.check.meta;
-        !self.lag(seen).is_zero() && now.since(self.since) < meta.interval + meta.timeout
+    fn is_pending(self, seen: &Seen<'_>, checks: &Checks, now: Time) -> bool {
+        let shows_within = checks.interval(seen.check) + seen.check.meta.timeout;
+        !self.lag(seen).is_zero() && now.since(self.since) < shows_within
     }
 }
 
@@ -172,7 +172,7 @@ impl<'a> Survey<'a> {
 
     /// What this node's own probes show. Since passes are not
     /// reported, what was probed is reckoned: a check is probed once in its
-    /// interval.
+    /// interval, which overload stretches.
     pub(super) fn own(&self, span: SurveyWindow) -> Families<FailureShare> {
         let held = matches!(span, SurveyWindow::Held(_));
         let failures = self.failures(span);
@@ -245,7 +245,7 @@ impl<'a> Survey<'a> {
         for seen in self.checks.own().filter_map(counts) {
             let network = networks.entry(seen.check.meta.network).or_default();
             let lag = expired.map_or(Duration::ZERO, |it| it.lag(&seen));
-            let part = part_of(window.saturating_sub(lag), seen.check.meta.interval);
+            let part = part_of(window.saturating_sub(lag), self.checks.interval(seen.check));
             network.checks += 1;
             network.probed += part;
             if matches!(span, SurveyWindow::Held(_)) {
@@ -274,9 +274,10 @@ impl<'a> Survey<'a> {
     /// By then references that died with the uplink are Down everywhere: two or
     /// three failures in a row, and a second opinion.
     pub(super) fn reference_wait(&self) -> Duration {
-        let metas = self.checks.references().map(|check| &check.meta);
-        let fails =
-            metas.map(|meta| 4 * timeout_period(meta.interval, meta.timeout) + meta.timeout);
+        let fails = self.checks.references().map(|check| {
+            let timeout = check.meta.timeout;
+            4 * timeout_period(self.checks.interval(check), timeout) + timeout
+        });
         fails.max().unwrap_or_default() + self.config.reference_spread
     }
 
@@ -334,7 +335,7 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     for Seen { check, path } in checks.own().filter_map(counts) {
         // By then a probe that nobody answers has failed.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
-        probed += part_of(ended, check.meta.interval);
+        probed += part_of(ended, checks.interval(check));
         let fails = path.failing && path.failed_at.is_some_and(|at| at >= since);
         failed += if fails { 1_000 } else { 0 };
     }
@@ -348,7 +349,7 @@ pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> 
     let mut all = [0_u64; 2];
     let mut dark: Families<Vec<u64>> = Families::default();
     for seen in checks.own().filter_map(counts) {
-        let is_pending = expired.is_some_and(|it| it.is_pending(&seen, now));
+        let is_pending = expired.is_some_and(|it| it.is_pending(&seen, checks, now));
         all[seen.family()] += u64::from(!is_pending);
         if seen.path.failing {
             dark[seen.family()].push(seen.check.meta.network);

@@ -1,0 +1,81 @@
+//! What ownership knows about an overload of the probe threads.
+
+use core::time::Duration;
+
+use watchfire_wire::Time;
+
+/// The factor by which the probe threads currently stretch all intervals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stretch {
+    thousandths: u32,
+}
+
+impl Stretch {
+    /// The probe threads are on schedule.
+    pub const NONE: Self = Self { thousandths: 1_000 };
+
+    /// Returns the stretch of a schedule that was delayed by `delay` during `period`. A schedule
+    /// that has stood still counts as stretched a thousandfold.
+    #[must_use]
+    pub fn from_delay(delay: Duration, period: Duration) -> Self {
+        let progress = period.saturating_sub(delay).max(period / 1_000);
+        let ratio = (period.as_micros() * 1_000).checked_div(progress.as_micros());
+        let thousandths = ratio.and_then(|ratio| u32::try_from(ratio).ok());
+        thousandths.map_or(Self::NONE, |thousandths| Self { thousandths })
+    }
+
+    /// Returns the factor, which is at least 1.
+    #[must_use]
+    pub fn ratio(self) -> f64 {
+        f64::from(self.thousandths) / 1_000.0
+    }
+
+    /// Returns the factor in percent, rounded to the nearest integer.
+    #[must_use]
+    pub const fn percent(self) -> u32 {
+        (self.thousandths + 5) / 10
+    }
+
+    /// Returns `interval` multiplied by the factor.
+    #[must_use]
+    pub fn apply(self, interval: Duration) -> Duration {
+        if self == Self::NONE {
+            return interval;
+        }
+        interval.saturating_mul(self.thousandths) / 1_000
+    }
+}
+
+impl Default for Stretch {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
+/// The load of the probe threads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ProbeLoad {
+    pub(super) stretch: Stretch,
+    /// When overload last delayed probes or their reports.
+    pub(super) delayed_at: Option<Time>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stretch_is_the_period_divided_by_the_progress() {
+        let ms = Duration::from_millis;
+        for (delay, period, expected) in [
+            (0, 2_000, 10),
+            (1_000, 2_000, 20),
+            (1_500, 2_000, 40),
+            (2_500, 2_000, 10_000),
+            (0, 0, 10),
+        ] {
+            let stretch = Stretch::from_delay(ms(delay), ms(period));
+            assert_eq!(stretch.apply(ms(10)), ms(expected), "{delay} of {period}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides which of the due checks start a probe in this turn.
+//!
+//! One turn starts a bounded batch. The other due checks stay in the timetable's backlog, where
+//! they hold no socket and their timeouts do not run. If they were queued in the kernel instead,
+//! their waiting time would count as latency, and a half-open probe would linger until the kernel
+//! completes the handshake, which makes each probe more expensive just when the thread is busy.
+
+use watchfire_wire::{Time, Unmeasured};
+
+use super::boundary::NONE;
+use super::dispatcher::Dispatcher;
+use super::entry::CheckFlags;
+use super::timetable::Due;
+use crate::limits::{STARTS_PER_TURN, TLS_START_WEIGHT};
+
+impl Dispatcher {
+    /// Starts the checks that have waited for a slot, and then a batch of the backlog.
+    pub(super) fn start_due(&mut self, now: Time) {
+        let mut fired = core::mem::take(&mut self.fired);
+        self.slot_waits.expire(now, |index| fired.push(index));
+        for index in fired.drain(..) {
+            self.give_up(index, now);
+        }
+        self.fired = fired;
+        while let Some(index) = self.slots.places.next(self.slots.left()) {
+            self.entries[index].flags.clear(CheckFlags::WAITING);
+            self.slot_waits.disarm(index);
+            self.launch(index, now);
+        }
+        self.timetable.advance(now);
+        self.start_backlog(now);
+        self.start_round(now);
+    }
+
+    /// Returns when [`start_due`](Self::start_due) has work next, unless a slot is freed earlier.
+    pub(super) fn next_start(&self) -> Option<Time> {
+        let due = self.timetable.next(!self.lacks_slots());
+        due.into_iter().chain(self.slot_waits.next()).min()
+    }
+
+    fn lacks_slots(&self) -> bool {
+        self.slots.places.is_exhausted(self.slots.left())
+    }
+
+    fn start_backlog(&mut self, now: Time) {
+        let mut started = 0;
+        while started < STARTS_PER_TURN
+            && !self.lacks_slots()
+            && let Some(fired) = self.timetable.pop_backlog()
+        {
+            let (index, entry) = (fired.index, &mut self.entries[fired.index]);
+            match self.timetable.fall_due(fired, entry, now) {
+                Due::Stale => {}
+                Due::Missed(skipped) => {
+                    self.stats.skipped += skipped;
+                    self.conclude_unstarted(index, Unmeasured::Late, now);
+                }
+                Due::Until(until) => {
+                    let (slow, left) = (entry.flags.has(CheckFlags::SLOW), self.slots.left());
+                    let is_parked = entry.parked != NONE;
+                    if is_parked || self.slots.places.admits(entry.destination, slow, left) {
+                        let shakes_hands = entry.spec.tls.is_some() && !is_parked;
+                        started += if shakes_hands { TLS_START_WEIGHT } else { 1 };
+                        self.launch(index, now);
+                    } else {
+                        self.wait(index, until);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Fills the free slots from the round. A check that rejoins it waits for the next turn.
+    fn start_round(&mut self, now: Time) {
+        for _ in 0..self.timetable.in_line() {
+            let Some(index) = self.timetable.first_in_line() else {
+                break;
+            };
+            let entry = &mut self.entries[index];
+            let stopped = entry.flags.has(CheckFlags::STOPPED);
+            if !stopped && entry.parked == NONE && self.slots.left() == 0 {
+                break;
+            }
+            self.timetable.take_first();
+            entry.flags.clear(CheckFlags::WAITING);
+            if stopped {
+                self.release_if_idle(index);
+            } else {
+                self.launch(index, now);
+            }
+        }
+    }
+
+    /// Queues a due check for a slot, up to the time `until`.
+    pub(super) fn wait(&mut self, index: u32, until: Time) {
+        let entry = &mut self.entries[index];
+        entry.flags.set(CheckFlags::WAITING);
+        let slow = entry.flags.has(CheckFlags::SLOW);
+        self.slots.places.wait(entry.destination, slow, index);
+        self.slot_waits.arm(index, until);
+    }
+
+    /// Reports the probe of a check that got no slot in time as not measured.
+    fn give_up(&mut self, index: u32, now: Time) {
+        let entry = &mut self.entries[index];
+        entry.flags.clear(CheckFlags::WAITING);
+        let slow = entry.flags.has(CheckFlags::SLOW);
+        self.slots.places.forgo(entry.destination, slow, index);
+        if !entry.flags.has(CheckFlags::ONCE) {
+            self.stats.skipped += self.timetable.reschedule(index, entry, now);
+            self.timetable.shift(index, entry);
+        }
+        self.conclude_unstarted(index, Unmeasured::InFlightFull, now);
+    }
+}
