@@ -11,7 +11,7 @@ use watchfire_probe_core::stream::tls::TlsContext;
 use crate::clock;
 use crate::error::StartError;
 use crate::options::Options;
-use crate::tls_session;
+use crate::{tls_session, tls_verify};
 
 /// Where distributions keep the certificates that they trust.
 const SYSTEM: [&str; 4] = [
@@ -64,7 +64,8 @@ impl Trust {
         let certificates: Arc<[_]> = roots(options)?.into();
         let context = TlsContext::new(Arc::clone(&certificates), clock::wall_us() / 1_000_000)
             .map_err(|error| StartError::Tls(error.to_string()))?
-            .resuming_by(tls_session::resume);
+            .resuming_by(tls_session::resume)
+            .verifying_by(tls_verify::install);
         Ok(Self {
             context: Arc::new(context),
             certificates,

@@ -213,10 +213,10 @@ pub(crate) const SLOT_WAIT_INTERVALS: u32 = 8;
 
 /// Maximum number of scheduled probes that a probe thread starts in one iteration of its loop. The
 /// other due probes wait for the next iteration, and their timeouts do not run yet.
-pub(crate) const STARTS_PER_TURN: u32 = 64;
+pub(crate) const STARTS_PER_TURN: u32 = 32;
 
 /// Number of starts that a probe with a TLS handshake counts as, towards [`STARTS_PER_TURN`].
-pub(crate) const TLS_START_WEIGHT: u32 = 8;
+pub(crate) const TLS_START_WEIGHT: u32 = 4;
 
 /// Maximum time by which a probe thread falls behind its schedule. At the limit, the thread
 /// stretches the intervals of all its checks by the same factor.
@@ -285,8 +285,15 @@ pub(crate) const TICK_US: u64 = 1_000;
 /// One destination can receive this many connection attempts at once.
 pub const GATHERED: u64 = 16;
 
+/// Average number of probes that a busy probe thread starts per wake-up, if they are due within
+/// [`BUSY_GRID_US`].
+pub(crate) const BUSY_GATHERED: u64 = 96;
+
+/// Maximum granularity to which a busy probe thread rounds start times, in microseconds.
+pub(crate) const BUSY_GRID_US: u64 = 5_000;
+
 /// Granularities to which probe start times may be rounded for batching, in microseconds. Start
-/// times are not rounded if more than [`GATHERED`] probes are due within the finest granularity.
+/// times are not rounded if even the finest granularity would give too large a batch.
 pub const GRIDS_US: [u64; 6] = [100_000, 50_000, 20_000, 10_000, 5_000, 2_000];
 
 const _: () = assert!(WHEEL_TICKS.is_power_of_two());

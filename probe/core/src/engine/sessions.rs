@@ -1,69 +1,64 @@
-//! TLS for the checks that want it: whom they trust, and how many of them keep a session for
-//! their next probe.
+//! The TLS state of one engine. Every check that resumes sessions stores its own last session.
 
 use std::sync::Arc;
 
 use watchfire_wire::{Time, Unmeasured};
 
 use super::entry::{CheckFlags, RunningCheck};
-use crate::limits::TLS_SESSIONS;
 use crate::outcome::Outcome;
-use crate::stream::tls::{Session, TlsContext, TlsMemory};
+use crate::stream::tls::{Session, TlsClient, TlsContext, TlsMemory};
 
 /// The TLS of one engine.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    context: Option<Arc<TlsContext>>,
-    /// Checks that keep a session.
-    kept: u32,
+    client: Option<TlsClient>,
 }
 
 impl Sessions {
-    pub(super) const fn new(context: Option<Arc<TlsContext>>) -> Self {
-        Self { context, kept: 0 }
+    pub(super) fn new(context: Option<Arc<TlsContext>>) -> Self {
+        Self {
+            client: context.map(TlsClient::new),
+        }
     }
 
-    /// A handshake begins on a connection of a check. Somebody may be curious of what is
-    /// shown in it.
+    /// Starts a handshake for `entry`. If `is_watched` is set, the session also records a chain
+    /// that fails verification.
     pub(super) fn begin(
         &mut self,
         entry: &mut RunningCheck,
         is_watched: bool,
         now: Time,
     ) -> Result<Box<Session>, Outcome> {
-        let (Some(context), Some(tls)) = (&self.context, &entry.spec.tls) else {
+        let (Some(client), Some(tls)) = (&mut self.client, &entry.spec.tls) else {
             return Err(Outcome::NotMeasured(Unmeasured::Unsupported));
         };
         let memory = entry.tls.get_or_insert_with(|| {
-            let once = entry.flags.has(CheckFlags::ONCE);
-            let remembers = !once && tls.resumes() && self.kept < TLS_SESSIONS;
-            self.kept += u32::from(remembers);
-            Box::new(TlsMemory::new(remembers))
+            let remembers = !entry.flags.has(CheckFlags::ONCE) && tls.resumes();
+            Box::new(TlsMemory::new(remembers, entry.id))
         });
         if is_watched {
             memory.be_curious();
         }
-        context.connect(tls, entry.spec.kind.alpn(), memory, now)
+        client.connect(tls, entry.spec.kind.alpn(), memory, now)
     }
 
-    /// Whether a check's connection may be kept: a kept one shows no certificate.
+    /// Returns whether the connection of `entry` may stay open. It must be closed when a full
+    /// handshake is due.
     #[inline]
     pub(super) fn may_keep(&self, entry: &RunningCheck, now: Time) -> bool {
-        match (&entry.tls, &self.context) {
-            (Some(memory), Some(context)) => !memory.wants_full(now, context.wall_s()),
+        match (&entry.tls, &self.client) {
+            (Some(memory), Some(client)) => !memory.wants_full(now, client.wall_s()),
             _ => true,
         }
     }
 
-    /// Forgets what a check keeps.
+    /// Discards the TLS state of `entry`.
     pub(super) fn forget(&mut self, entry: &mut RunningCheck) {
-        if entry.tls.take().is_some_and(|tls| tls.remembers()) {
-            self.kept -= 1;
-        }
+        entry.tls = None;
     }
 
-    /// Sessions that begin from now on trust by this context.
+    /// Uses `context` for all later handshakes, and discards the cached verifications.
     pub(super) fn trust(&mut self, context: Arc<TlsContext>) {
-        self.context = Some(context);
+        self.client = Some(TlsClient::new(context));
     }
 }

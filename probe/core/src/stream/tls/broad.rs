@@ -18,21 +18,25 @@ use openssl::x509::{X509, X509VerifyResult};
 use rustls::pki_types::CertificateDer;
 use watchfire_wire::{Reason, Unmeasured};
 
+use super::client::Profile;
 use super::fault;
 use super::handshake::{Fed, HandshakeStart};
-use super::judge::{bears, store_of};
-use super::options::{MinVersion, TlsOptions, offered};
+use super::options::{ClientIdentity, MinVersion, offered};
 use super::told::{Certificate, SessionInfo};
+use super::trust::{bears, store_of};
+use super::validity::not_after_s;
+use super::verify_hook::{CachedVerification, InstallVerifier};
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::Shelf;
 
-/// What all its sessions share; made when the first one is needed.
+/// The OpenSSL state that all probe threads share.
+#[derive(Debug, Default)]
 pub(super) struct OpensslContext {
-    roots: Arc<[CertificateDer<'static>]>,
-    strict: OnceLock<Option<SslContext>>,
+    /// The context of checks that do not verify certificates, created on first use.
     lax: OnceLock<Option<SslContext>>,
-    resume: Option<Resume>,
+    pub(super) resume: Option<Resume>,
+    pub(super) install_verifier: Option<InstallVerifier>,
 }
 
 /// Puts an earlier session on a new connection of the same context; whether it
@@ -62,13 +66,9 @@ impl KeptSession {
 /// Where the last session of one check lies.
 type Last = Shelf<Option<KeptSession>>;
 
-/// What a check keeps: what it asks for, read once, and its last session.
+/// The OpenSSL state of one check.
+#[derive(Debug)]
 pub(super) struct OpensslState {
-    /// Of a check that trusts others than the prober does.
-    context: Option<SslContext>,
-    /// Who it is: its certificate, and those above it.
-    chain: Vec<X509>,
-    key: Option<PKey<Private>>,
     /// Nothing for a check that resumes none.
     last: Option<Arc<Last>>,
     /// Where certificates are put that fail to be verified; nothing unless
@@ -76,84 +76,67 @@ pub(super) struct OpensslState {
     refused: Option<Arc<Shelf<Vec<Certificate>>>>,
 }
 
-impl fmt::Debug for OpensslState {
+/// A parsed client certificate chain and its private key.
+pub(super) struct Identity {
+    chain: Vec<X509>,
+    key: PKey<Private>,
+}
+
+impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Own").finish_non_exhaustive()
+        f.debug_struct("Identity").finish_non_exhaustive()
     }
 }
 
-impl OpensslState {
-    fn new(start: HandshakeStart<'_>) -> Result<Self, ErrorStack> {
-        let mut own = Self {
-            context: None,
-            chain: Vec::new(),
-            key: None,
-            last: start.remembers.then(Arc::<Last>::default),
-            refused: start.curious.then(Arc::default),
-        };
-        let Some(options) = &start.spec.options else {
-            return Ok(own);
-        };
-        if start.spec.verify && options.has_ca() {
-            own.context = Some(strict(&options.ca)?);
-        }
-        if let Some(client) = &options.client {
-            let chain = client.chain.iter().map(|der| X509::from_der(der));
-            own.chain = chain.collect::<Result<_, _>>()?;
-            own.key = Some(PKey::private_key_from_pem(client.key_pem())?);
-        }
-        Ok(own)
+impl Identity {
+    fn parse(client: &ClientIdentity) -> Result<Self, ErrorStack> {
+        let chain = client.chain.iter().map(|der| X509::from_der(der));
+        Ok(Self {
+            chain: chain.collect::<Result<_, _>>()?,
+            key: PKey::private_key_from_pem(client.key_pem())?,
+        })
     }
 }
 
 impl OpensslContext {
-    pub(super) const fn new(roots: Arc<[CertificateDer<'static>]>) -> Self {
-        Self {
-            roots,
-            strict: OnceLock::new(),
-            lax: OnceLock::new(),
-            resume: None,
-        }
-    }
-
-    pub(super) const fn resume_by(&mut self, resume: Resume) {
-        self.resume = Some(resume);
-    }
-
     pub(super) fn connect(
         &self,
+        profile: &Profile,
         start: HandshakeStart<'_>,
-        kept: &mut Option<OpensslState>,
+        state: &mut Option<OpensslState>,
     ) -> Result<OpensslConnection, Outcome> {
         let internal = Outcome::NotMeasured(Unmeasured::Internal);
-        let own = match &*kept {
-            Some(own) => own,
-            None => {
-                let own = OpensslState::new(start).map_err(|_| internal)?;
-                kept.insert(own)
+        let state = state.get_or_insert_with(|| OpensslState {
+            last: start.remembers.then(Arc::<Last>::default),
+            refused: start.curious.then(Arc::default),
+        });
+        let context = match &profile.trust {
+            Some(trust) => {
+                let create = || strict(trust.roots(), self.install_verifier).ok();
+                trust.openssl.get_or_init(create)
             }
+            None => self.lax.get_or_init(|| lax().ok()),
         };
-        let shared = match &own.context {
-            Some(_) => None,
-            None if start.spec.verify => self
-                .strict
-                .get_or_init(|| strict(&self.roots).ok())
-                .as_ref(),
-            None => self.lax.get_or_init(|| lax().ok()).as_ref(),
-        };
-        let context = own.context.as_ref().or(shared).ok_or(internal)?;
+        let mut ssl = Ssl::new(context.as_ref().ok_or(internal)?).map_err(|_| internal)?;
+        if let Some(trust) = &profile.trust {
+            let verification = CachedVerification {
+                chains: Arc::clone(&profile.chains),
+                trust: Arc::clone(trust),
+                now_s: start.wall_s,
+            };
+            verification.attach(&mut ssl);
+        }
+        let options = start.spec.options.as_deref();
+        if let Some(client) = options.and_then(|options| options.client.as_ref()) {
+            let identity = profile
+                .identity
+                .get_or_init(|| Identity::parse(client).ok());
+            present(&mut ssl, identity.as_ref().ok_or(internal)?).map_err(|_| internal)?;
+        }
         let resume = self.resume.filter(|_| start.resume);
         // Proxies offer nothing, and some servers refuse whom they have no protocol with.
-        let alpn = wire(&offered(start.spec.options.as_deref(), start.alpn, None));
-        begin(context, start, &alpn, own, resume).map_err(|_| internal)
-    }
-}
-
-impl fmt::Debug for OpensslContext {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Context")
-            .field("roots", &self.roots.len())
-            .finish_non_exhaustive()
+        let alpn = wire(&offered(options, start.alpn, None));
+        begin(ssl, start, &alpn, state, resume).map_err(|_| internal)
     }
 }
 
@@ -181,25 +164,27 @@ fn lax() -> Result<SslContext, ErrorStack> {
     builder().map(SslContextBuilder::build)
 }
 
-fn strict(roots: &[CertificateDer<'static>]) -> Result<SslContext, ErrorStack> {
+fn strict(
+    roots: &[CertificateDer<'static>],
+    install_verifier: Option<InstallVerifier>,
+) -> Result<SslContext, ErrorStack> {
     let mut builder = builder()?;
     builder.set_cert_store(store_of(roots)?.build());
     builder.set_verify(SslVerifyMode::PEER);
+    if let Some(install) = install_verifier {
+        install(&mut builder);
+    }
     Ok(builder.build())
 }
 
-/// What a check asks for beyond the usual.
-fn apply(ssl: &mut SslRef, options: &TlsOptions, own: &OpensslState) -> Result<(), ErrorStack> {
-    if options.min_version == MinVersion::Tls13 {
-        ssl.set_min_proto_version(Some(SslVersion::TLS1_3))?;
-    }
-    let mut chain = own.chain.iter();
-    if let (Some(first), Some(key)) = (chain.next(), &own.key) {
-        ssl.set_certificate(first)?;
-        for issuer in chain {
+/// Sets the client certificate of `ssl`.
+fn present(ssl: &mut SslRef, identity: &Identity) -> Result<(), ErrorStack> {
+    if let Some((leaf, issuers)) = identity.chain.split_first() {
+        ssl.set_certificate(leaf)?;
+        for issuer in issuers {
             ssl.add_chain_cert(issuer.clone())?;
         }
-        ssl.set_private_key(key)?;
+        ssl.set_private_key(&identity.key)?;
     }
     Ok(())
 }
@@ -216,14 +201,13 @@ fn wire(names: &[&str]) -> Vec<u8> {
 }
 
 fn begin(
-    context: &SslContext,
+    mut ssl: Ssl,
     start: HandshakeStart<'_>,
     alpn: &[u8],
     own: &OpensslState,
     resume: Option<Resume>,
 ) -> Result<OpensslConnection, ErrorStack> {
     let spec = start.spec;
-    let mut ssl = Ssl::new(context)?;
     if !alpn.is_empty() {
         ssl.set_alpn_protos(alpn)?;
     }
@@ -236,8 +220,8 @@ fn begin(
         let now = i64::try_from(start.wall_s).unwrap_or(i64::MAX);
         ssl.param_mut().set_time(now);
     }
-    if let Some(options) = &spec.options {
-        apply(&mut ssl, options, own)?;
+    if (spec.options.as_ref()).is_some_and(|options| options.min_version == MinVersion::Tls13) {
+        ssl.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     }
     if let (Some(refused), true) = (&own.refused, spec.verify) {
         let refused = Arc::clone(refused);
@@ -273,7 +257,7 @@ pub(super) struct OpensslConnection {
     tls: SslStream<Pipe>,
     /// What the certificate must be for, if it is verified.
     name: Option<String>,
-    /// It may be for any: rustls' side refuses another name, and this one has the last word.
+    /// Whether a certificate for another name is accepted.
     any_name: bool,
     shaken: bool,
     offered: bool,
@@ -332,9 +316,10 @@ impl OpensslConnection {
         }
     }
 
-    /// The origin's own certificate.
-    pub(super) fn certificate(&self) -> Option<X509> {
-        self.tls.ssl().peer_certificate()
+    /// Returns the expiry time of the origin's certificate.
+    pub(super) fn not_after_s(&self) -> Option<u64> {
+        let leaf = self.tls.ssl().peer_certificate()?;
+        not_after_s(&leaf)
     }
 
     pub(super) const fn handshaking(&self) -> bool {
@@ -353,7 +338,7 @@ impl OpensslConnection {
         let Some(name) = self.name.as_ref().filter(|_| looked_at) else {
             return true;
         };
-        let own = self.certificate();
+        let own = self.tls.ssl().peer_certificate();
         own.is_some_and(|own| bears(&own, name))
     }
 

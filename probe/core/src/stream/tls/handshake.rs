@@ -8,7 +8,7 @@ pub(super) struct HandshakeStart<'a> {
     pub(super) spec: &'a TlsSpec,
     /// The protocol of the check's kind: offered unless the check names others.
     pub(super) alpn: Option<&'a str>,
-    /// The check has a place for its last session.
+    /// Whether the check stores its session for resumption.
     pub(super) remembers: bool,
     /// It goes on with that, if there is one.
     pub(super) resume: bool,

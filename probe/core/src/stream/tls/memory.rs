@@ -1,23 +1,28 @@
-//! What a check keeps of TLS from one probe to the next: its configurations,
-//! made once, its last session, and what the last certificate said.
+//! The TLS state that a check keeps between probes: its last session, and the expiry time of the
+//! last certificate.
 //!
-//! A resumed session shows no certificate. So a session is resumed for so long
-//! only, never beyond the end of the certificate that it began with, and never
-//! after a probe that failed. A check that changed is another one, with another
-//! memory.
+//! A resumed session presents no certificate. A check therefore performs a full handshake
+//! periodically, when the certificate has expired, and after a failed probe.
 
-use watchfire_wire::Time;
+use core::time::Duration;
+use std::sync::Arc;
 
+use watchfire_wire::{CheckId, Time};
+
+use super::client::Profile;
 use super::handshake::Side;
 use super::{broad, modern};
-use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY};
+use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY, TLS_FULL_SPREAD};
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct TlsMemory {
-    pub(super) modern: Option<modern::RustlsState>,
+    pub(super) profile: Option<Arc<Profile>>,
+    pub(super) modern: Option<Arc<modern::SessionStore>>,
     pub(super) broad: Option<broad::OpensslState>,
-    /// It has one of the places for sessions.
+    /// The check's position in [`TLS_FULL_SPREAD`], as a fraction of 2^16.
+    jitter: u16,
+    /// Whether the check stores its session for resumption.
     remembers: bool,
     /// Somebody wants to look at what is shown.
     curious: bool,
@@ -32,9 +37,11 @@ pub(crate) struct TlsMemory {
 }
 
 impl TlsMemory {
-    /// An empty one, which keeps sessions only if it `remembers`.
-    pub(crate) const fn new(remembers: bool) -> Self {
+    /// Creates the state of the check `id`, which stores sessions only if `remembers` is set.
+    pub(crate) const fn new(remembers: bool, id: CheckId) -> Self {
         Self {
+            jitter: u16::from_le_bytes([id.0[14], id.0[15]]),
+            profile: None,
             modern: None,
             broad: None,
             remembers,
@@ -45,8 +52,8 @@ impl TlsMemory {
         }
     }
 
-    /// Whether it has one of the places for sessions.
-    pub(crate) const fn remembers(&self) -> bool {
+    /// Returns whether the check stores its session for resumption.
+    pub(super) const fn remembers(&self) -> bool {
         self.remembers
     }
 
@@ -71,8 +78,15 @@ impl TlsMemory {
 
     /// Whether the certificate has to be seen again by now.
     pub(crate) fn wants_full(&self, now: Time, wall_s: u64) -> bool {
-        self.full.is_none_or(|at| now.since(at) >= TLS_FULL_EVERY)
+        self.full
+            .is_none_or(|at| now.since(at) >= self.full_interval())
             || self.not_after_s.is_some_and(|end_s| end_s <= wall_s)
+    }
+
+    /// Returns the interval between full handshakes. It differs between checks, so that checks
+    /// that start together do not repeat their full handshakes together.
+    fn full_interval(&self) -> Duration {
+        TLS_FULL_EVERY - TLS_FULL_SPREAD * u32::from(self.jitter) / (1 << 16)
     }
 
     /// A certificate was shown that ends then. Whether that is news.
@@ -108,7 +122,7 @@ mod tests {
     #[test]
     fn a_certificate_is_looked_at_every_ten_minutes_at_its_end_and_after_a_fail() {
         let at = |s: u64| Time::from_millis(s * 1_000);
-        let mut memory = TlsMemory::new(true);
+        let mut memory = TlsMemory::new(true, CheckId([0; 16]));
         assert!(!memory.may_resume(at(1), 100), "nothing was shown yet");
         assert!(memory.shown(at(1), Some(2_000)));
         assert!(!memory.shown(at(1), Some(2_000)), "no news");
@@ -125,12 +139,27 @@ mod tests {
         memory.forget();
         assert!(!memory.may_resume(at(2), 101), "after a fail");
         assert_eq!(memory.not_after_s(), Some(2_000), "what was seen stays");
-        assert!(!TlsMemory::new(false).may_resume(at(2), 101));
+        assert!(!TlsMemory::new(false, CheckId([0; 16])).may_resume(at(2), 101));
+    }
+
+    #[test]
+    fn checks_that_start_together_spread_their_next_full_handshakes() {
+        let mut per_second = std::collections::BTreeMap::<u64, u32>::new();
+        for number in 0..30_000_u32 {
+            let mut memory = TlsMemory::new(true, CheckId::of_canonical(&number.to_le_bytes()));
+            memory.shown(Time::ZERO, None);
+            let is_due = |s: &u64| memory.wants_full(Time::from_millis(s * 1_000), 0);
+            assert!(!is_due(&450));
+            let due_s = (451..=600).find(is_due).expect("at most ten minutes");
+            *per_second.entry(due_s).or_default() += 1;
+        }
+        // An even spread is 200 per second.
+        assert!(per_second.values().all(|&count| count < 300));
     }
 
     #[test]
     fn the_broad_library_stays_for_its_time() {
-        let mut memory = TlsMemory::new(true);
+        let mut memory = TlsMemory::new(true, CheckId([0; 16]));
         assert_eq!(memory.side(Time::ZERO), Side::Modern);
         memory.broaden(Time::ZERO);
         assert_eq!(memory.side(Time::ZERO), Side::Broad);

@@ -17,38 +17,50 @@
 //! own affair and decides nothing here.
 
 mod broad;
+mod cache;
+mod client;
 mod fault;
+#[cfg(test)]
+mod fixtures;
 mod handshake;
-mod judge;
 mod memory;
 mod modern;
 mod opportunistic;
 mod options;
 mod spec;
+#[cfg(test)]
+mod tests;
 mod told;
+mod trust;
+mod validity;
+mod verify_hook;
 
 use core::fmt;
 use std::sync::Arc;
 
+use openssl::x509::X509;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use watchfire_wire::{Time, Unmeasured};
+use watchfire_wire::Unmeasured;
 
 pub use self::broad::{KeptSession, Resume};
-use self::handshake::HandshakeStart;
+pub(crate) use self::client::TlsClient;
 pub(crate) use self::handshake::{Fed, Side};
-use self::judge::WallClock;
 pub(crate) use self::memory::TlsMemory;
 pub(crate) use self::opportunistic::OpportunisticTls;
 pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions};
 pub use self::spec::TlsSpec;
-use self::told::seconds_of;
 pub use self::told::{Certificate, SessionInfo};
+use self::trust::{TrustStore, WallClock};
+pub use self::verify_hook::{InstallVerifier, verify_chain};
 use crate::outcome::Outcome;
 
 /// What all TLS checks of a prober share.
 #[derive(Debug)]
 pub struct TlsContext {
-    modern: modern::RustlsContext,
+    /// `None` if there is no usable root, in which case only checks with `ca_file` can verify.
+    roots: Option<Arc<TrustStore>>,
+    provider: Arc<CryptoProvider>,
     broad: broad::OpensslContext,
     clock: Arc<WallClock>,
 }
@@ -66,73 +78,33 @@ impl TlsContext {
     ///
     /// The cryptography cannot serve TLS 1.2 and 1.3.
     pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Result<Self, TlsError> {
-        let clock = Arc::new(WallClock::new(wall_s));
+        let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
         Ok(Self {
-            modern: modern::RustlsContext::new(&roots, &clock)
-                .map_err(|e| TlsError(e.to_string()))?,
-            broad: broad::OpensslContext::new(roots),
-            clock,
+            roots: is_usable.then(|| Arc::new(TrustStore::new(roots))),
+            provider: modern::provider().map_err(|error| TlsError(error.to_string()))?,
+            broad: broad::OpensslContext::default(),
+            clock: Arc::new(WallClock::new(wall_s)),
         })
     }
 
     /// The same, whose OpenSSL sessions are resumed by this.
     #[must_use]
     pub fn resuming_by(mut self, resume: Resume) -> Self {
-        self.broad.resume_by(resume);
+        self.broad.resume = Some(resume);
         self
     }
 
-    /// The wall clock as it was last told.
-    pub(crate) fn wall_s(&self) -> u64 {
-        self.clock.wall_s()
+    /// Enables the cache of verified chains for OpenSSL handshakes. rustls handshakes always use
+    /// the cache.
+    #[must_use]
+    pub fn verifying_by(mut self, install: InstallVerifier) -> Self {
+        self.broad.install_verifier = Some(install);
+        self
     }
 
     /// Tells the wall clock, whole seconds since 1970.
     pub fn set_wall_s(&self, wall_s: u64) {
         self.clock.set(wall_s);
-    }
-
-    /// A new session with an origin: its first flight is ready to be sent. It offers
-    /// the protocol `alpn` of its kind, unless the check names others.
-    ///
-    /// # Errors
-    ///
-    /// What the probe's outcome is if none can be had: always our own trouble.
-    pub(crate) fn connect(
-        &self,
-        spec: &TlsSpec,
-        alpn: Option<&str>,
-        memory: &mut TlsMemory,
-        now: Time,
-    ) -> Result<Box<Session>, Outcome> {
-        let wall_s = self.clock.wall_s();
-        let start = HandshakeStart {
-            spec,
-            alpn,
-            remembers: memory.remembers(),
-            resume: memory.may_resume(now, wall_s),
-            curious: memory.is_curious(),
-            wall_s,
-        };
-        let modern = match memory.side(now) {
-            Side::Modern => self.modern.connect(start, &mut memory.modern)?,
-            Side::Broad => None,
-        };
-        let library = match modern {
-            Some(connection) => Library::Modern(connection),
-            None => Library::Broad(self.broad.connect(start, &mut memory.broad)?),
-        };
-        let mut session = Box::new(Session {
-            offered: match &library {
-                Library::Modern(connection) => connection.offered(),
-                Library::Broad(connection) => connection.offered(),
-            },
-            library,
-            out: Vec::new(),
-            told_done: false,
-        });
-        session.shake(&[])?;
-        Ok(session)
     }
 }
 
@@ -158,6 +130,21 @@ enum Library {
 }
 
 impl Session {
+    /// Creates a session whose first flight is ready to be sent.
+    fn start(library: Library) -> Result<Box<Self>, Outcome> {
+        let mut session = Box::new(Self {
+            offered: match &library {
+                Library::Modern(connection) => connection.offered(),
+                Library::Broad(connection) => connection.offered(),
+            },
+            library,
+            out: Vec::new(),
+            told_done: false,
+        });
+        session.shake(&[])?;
+        Ok(session)
+    }
+
     /// What is to be sent now.
     pub(crate) fn outgoing(&self) -> &[u8] {
         &self.out
@@ -223,11 +210,10 @@ impl Session {
     /// When the origin's own certificate ends, seconds since 1970. Known when a
     /// full handshake is done.
     pub(crate) fn not_after_s(&self) -> Option<u64> {
-        let own = match &self.library {
-            Library::Modern(connection) => connection.certificate(),
-            Library::Broad(connection) => connection.certificate(),
-        };
-        own.as_deref().and_then(seconds_of)
+        match &self.library {
+            Library::Modern(connection) => connection.not_after_s(),
+            Library::Broad(connection) => connection.not_after_s(),
+        }
     }
 
     /// What is to be told of it to people.

@@ -3,168 +3,104 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use openssl::x509::X509;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
-    ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue,
+    ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls12Resumption,
+    Tls13ClientSessionValue,
 };
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, HandshakeKind,
-    NamedGroup, ProtocolVersion, SignatureScheme,
+    CertificateError, CipherSuite, ClientConfig, ClientConnection, DigitallySignedStruct,
+    HandshakeKind, NamedGroup, ProtocolVersion, SignatureScheme,
 };
 use watchfire_wire::{Reason, Unmeasured};
 
+use super::cache::{ChainCache, Inputs};
 use super::fault;
-use super::handshake::{Fed, HandshakeStart};
-use super::judge::{Judge, WallClock};
+use super::handshake::{Fed, HandshakeStart, Side};
 use super::options::{MinVersion, TlsOptions, USUAL_ALPN, offered};
 use super::told::{Certificate, SessionInfo};
+use super::trust::{TrustStore, WallClock};
+use super::validity::Validity;
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::Shelf;
 
-/// What all its sessions share.
-#[derive(Debug)]
-pub(super) struct RustlsContext {
-    /// Nothing if no trusted root was given: then nothing can be verified.
-    strict: Option<Shared>,
-    lax: Shared,
-    provider: Arc<CryptoProvider>,
-    clock: Arc<WallClock>,
+/// Returns the cryptography for all handshakes.
+///
+/// # Errors
+///
+/// Fails if it does not support TLS 1.2 and 1.3.
+pub(super) fn provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
+    let mut provider = rustls::crypto::ring::default_provider();
+    // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,
+    // instead of SHA-384. The sort is stable, and no suite is removed.
+    provider.cipher_suites.sort_by_key(|suite| {
+        let is_preferred = matches!(
+            suite.suite(),
+            CipherSuite::TLS13_AES_128_GCM_SHA256
+                | CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
+                | CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
+        );
+        (suite.tls13().is_none(), !is_preferred)
+    });
+    let provider = Arc::new(provider);
+    ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?;
+    Ok(provider)
 }
 
-/// One way to judge certificates, and the configuration of checks that ask for
-/// nothing else.
-#[derive(Debug)]
-struct Shared {
-    verifier: Arc<dyn ServerCertVerifier>,
-    config: Arc<ClientConfig>,
-}
-
-/// What a check keeps: its configuration, and where its sessions lie.
-#[derive(Debug)]
-pub(super) enum RustlsState {
-    /// It asks for what rustls does not know.
-    Beyond,
-    /// One that rustls can serve.
-    Usable {
-        config: Arc<ClientConfig>,
-        /// Nothing for a check that resumes none.
-        sessions: Option<Arc<SessionStore>>,
-    },
-}
-
-impl RustlsContext {
-    pub(super) fn new(
-        roots: &Arc<[CertificateDer<'static>]>,
-        clock: &Arc<WallClock>,
-    ) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let share = |verifier: Arc<dyn ServerCertVerifier>| -> Result<Shared, rustls::Error> {
-            let config = build(&provider, clock, Arc::clone(&verifier), None)?;
-            let config = Arc::new(config);
-            Ok(Shared { verifier, config })
-        };
-        let strict = verifier(&provider, roots).map(share).transpose()?;
-        let lax = share(Arc::new(Verifier {
-            provider: Arc::clone(&provider),
-            judge: None,
-        }))?;
-        Ok(Self {
-            strict,
-            lax,
-            provider,
-            clock: Arc::clone(clock),
+/// Starts a connection with the `shared` configuration and the check's own session `store`.
+pub(super) fn connect(
+    shared: &ClientConfig,
+    start: HandshakeStart<'_>,
+    store: &mut Option<Arc<SessionStore>>,
+) -> Result<RustlsConnection, Outcome> {
+    let store = store.get_or_insert_with(|| {
+        Arc::new(SessionStore {
+            last: Shelf::default(),
+            stores_sessions: start.remembers,
         })
+    });
+    if !start.resume {
+        store.clear();
     }
-
-    /// What a check is to keep.
-    fn make(&self, start: HandshakeStart<'_>) -> Result<RustlsState, Outcome> {
-        let HandshakeStart { spec, alpn, .. } = start;
-        let unsupported = Outcome::NotMeasured(Unmeasured::Unsupported);
-        let shared = match self.strict.as_ref() {
-            _ if !spec.verify => &self.lax,
-            Some(strict) => strict,
-            None if spec.has_own_ca() => &self.lax,
-            None => return Err(unsupported),
-        };
-        let sessions = start.remembers.then(Arc::<SessionStore>::default);
-        let config = match (&spec.options, &sessions) {
-            (None, None) if alpn.is_none() => Arc::clone(&shared.config),
-            (None, sessions) => {
-                let mut config = ClientConfig::clone(&shared.config);
-                config.alpn_protocols = wire(&offered(None, alpn, Some(USUAL_ALPN)));
-                if let Some(sessions) = sessions {
-                    config.resumption = Resumption::store(Arc::<SessionStore>::clone(sessions));
-                }
-                Arc::new(config)
-            }
-            (Some(options), sessions) => {
-                let verifier = if spec.verify && options.has_ca() {
-                    // Certificates that rustls cannot read are OpenSSL's to judge.
-                    verifier(&self.provider, &options.ca)
-                } else {
-                    Some(Arc::clone(&shared.verifier))
-                };
-                let build = |verifier| build(&self.provider, &self.clock, verifier, Some(options));
-                let Some(mut config) = verifier.and_then(|verifier| build(verifier).ok()) else {
-                    return Ok(RustlsState::Beyond);
-                };
-                config.alpn_protocols = wire(&offered(Some(options), alpn, Some(USUAL_ALPN)));
-                if let Some(sessions) = sessions {
-                    config.resumption = Resumption::store(Arc::<SessionStore>::clone(sessions));
-                }
-                Arc::new(config)
-            }
-        };
-        Ok(RustlsState::Usable { config, sessions })
+    // rustls finds sessions through the configuration. This shallow copy lives only as long as
+    // the connection.
+    let mut config = shared.clone();
+    config.resumption = Resumption::store(Arc::<SessionStore>::clone(store));
+    if !start.remembers {
+        config.resumption = config
+            .resumption
+            .tls12_resumption(Tls12Resumption::Disabled);
     }
-
-    /// A session, which goes on with the last one if it may; nothing if its
-    /// options are beyond rustls.
-    pub(super) fn connect(
-        &self,
-        start: HandshakeStart<'_>,
-        kept: &mut Option<RustlsState>,
-    ) -> Result<Option<RustlsConnection>, Outcome> {
-        let own = match &*kept {
-            Some(own) => own,
-            None => kept.insert(self.make(start)?),
-        };
-        let RustlsState::Usable { config, sessions } = own else {
-            return Ok(None);
-        };
-        let offered = match sessions {
-            Some(sessions) if start.resume => sessions.holds_one(),
-            Some(sessions) => {
-                sessions.clear();
-                false
-            }
-            None => false,
-        };
-        let name = ServerName::try_from(start.spec.server_name.clone())
-            .map_err(|_| Outcome::NotMeasured(Unmeasured::Unsupported))?;
-        ClientConnection::new(Arc::clone(config), name)
-            .map(|tls| {
-                Some(RustlsConnection {
-                    tls,
-                    offered,
-                    failed: None,
-                    has_spoken: false,
-                    is_asked_anew: false,
-                })
-            })
-            .map_err(|_| Outcome::NotMeasured(Unmeasured::Internal))
-    }
+    let protocols = offered(start.spec.options.as_deref(), start.alpn, Some(USUAL_ALPN));
+    let name = ServerName::try_from(start.spec.server_name.clone())
+        .map_err(|_| Outcome::NotMeasured(Unmeasured::Unsupported))?;
+    // rustls removes a TLS 1.3 ticket from the store when it creates the connection.
+    let offered = store.holds_one();
+    let tls = ClientConnection::new_with_alpn(Arc::new(config), name, wire(&protocols))
+        .map_err(|_| Outcome::NotMeasured(Unmeasured::Internal))?;
+    Ok(RustlsConnection {
+        tls,
+        offered,
+        failed: None,
+        has_spoken: false,
+        is_asked_anew: false,
+    })
 }
 
-/// The last session of one check: one of each version, and what the server
-/// liked to exchange keys by.
-#[derive(Debug, Default)]
-pub(super) struct SessionStore(Shelf<Last>);
+/// The last session of one check, and the key exchange group that its origin selected. Offering
+/// that group first avoids a `HelloRetryRequest`, even if the check does not resume sessions.
+#[derive(Debug)]
+pub(super) struct SessionStore {
+    last: Shelf<Last>,
+    stores_sessions: bool,
+}
 
 #[derive(Default)]
 struct Last {
@@ -175,63 +111,56 @@ struct Last {
 
 impl SessionStore {
     fn holds_one(&self) -> bool {
-        self.0
+        self.last
             .with(|last| last.tls12.is_some() || last.tls13.is_some())
     }
 
     fn clear(&self) {
-        self.0.with(|last| (last.tls12, last.tls13) = (None, None));
+        self.last
+            .with(|last| (last.tls12, last.tls13) = (None, None));
     }
 }
 
 // A check has one server name.
 impl ClientSessionStore for SessionStore {
     fn set_kx_hint(&self, _name: ServerName<'static>, group: NamedGroup) {
-        self.0.with(|last| last.group = Some(group));
+        self.last.with(|last| last.group = Some(group));
     }
 
     fn kx_hint(&self, _name: &ServerName<'_>) -> Option<NamedGroup> {
-        self.0.with(|last| last.group)
+        self.last.with(|last| last.group)
     }
 
     fn set_tls12_session(&self, _name: ServerName<'static>, value: Tls12ClientSessionValue) {
-        self.0.with(|last| last.tls12 = Some(Box::new(value)));
+        if self.stores_sessions {
+            self.last.with(|last| last.tls12 = Some(Box::new(value)));
+        }
     }
 
     fn tls12_session(&self, _name: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {
-        self.0.with(|last| last.tls12.as_deref().cloned())
+        self.last.with(|last| last.tls12.as_deref().cloned())
     }
 
     fn remove_tls12_session(&self, _name: &ServerName<'static>) {
-        self.0.with(|last| last.tls12 = None);
+        self.last.with(|last| last.tls12 = None);
     }
 
     fn insert_tls13_ticket(&self, _name: ServerName<'static>, value: Tls13ClientSessionValue) {
-        self.0.with(|last| last.tls13 = Some(Box::new(value)));
+        if self.stores_sessions {
+            self.last.with(|last| last.tls13 = Some(Box::new(value)));
+        }
     }
 
     fn take_tls13_ticket(&self, _name: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
-        self.0.with(|last| last.tls13.take()).map(|value| *value)
+        self.last.with(|last| last.tls13.take()).map(|value| *value)
     }
 }
 
-/// Nothing if no root can be trusted.
-fn verifier(
-    provider: &Arc<CryptoProvider>,
-    roots: &Arc<[CertificateDer<'static>]>,
-) -> Option<Arc<dyn ServerCertVerifier>> {
-    Judge::new(roots).map(|judge| {
-        Arc::new(Verifier {
-            provider: Arc::clone(provider),
-            judge: Some(judge),
-        }) as Arc<dyn ServerCertVerifier>
-    })
-}
-
-fn build(
+/// Builds the configuration that all checks with these `options` share.
+pub(super) fn configure(
     provider: &Arc<CryptoProvider>,
     clock: &Arc<WallClock>,
-    verifier: Arc<dyn ServerCertVerifier>,
+    verifier: Verifier,
     options: Option<&TlsOptions>,
 ) -> Result<ClientConfig, rustls::Error> {
     let time: Arc<dyn TimeProvider> = Arc::<WallClock>::clone(clock);
@@ -242,7 +171,7 @@ fn build(
     let builder = ClientConfig::builder_with_details(Arc::clone(provider), time)
         .with_protocol_versions(versions)?
         .dangerous()
-        .with_custom_certificate_verifier(verifier);
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match options.and_then(|options| options.client.as_ref()) {
         Some(client) => {
             let key = client.rustls_key().ok_or(rustls::Error::General(
@@ -252,7 +181,6 @@ fn build(
         }
         None => builder.with_no_client_auth(),
     };
-    config.alpn_protocols = wire(&offered(options, None, Some(USUAL_ALPN)));
     config.resumption = Resumption::disabled();
     Ok(config)
 }
@@ -310,9 +238,10 @@ impl RustlsConnection {
         }
     }
 
-    /// The origin's own certificate.
-    pub(super) fn certificate(&self) -> Option<X509> {
-        X509::from_der(self.tls.peer_certificates()?.first()?).ok()
+    /// Returns the expiry time of the origin's certificate.
+    pub(super) fn not_after_s(&self) -> Option<u64> {
+        let leaf = self.tls.peer_certificates()?.first()?;
+        Some(Validity::of_der(leaf)?.not_after_s)
     }
 
     pub(super) fn handshaking(&self) -> bool {
@@ -392,12 +321,14 @@ impl RustlsConnection {
     }
 }
 
-/// Takes a certificate if the origin holds its key, and if the judge accepts it, where
-/// there is one.
+/// Verifies the handshake signature, and the chain if `trust` is set.
 #[derive(Debug)]
-struct Verifier {
-    provider: Arc<CryptoProvider>,
-    judge: Option<Judge>,
+pub(super) struct Verifier {
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub(super) trust: Option<Arc<TrustStore>>,
+    pub(super) chains: Arc<ChainCache>,
+    /// Whether a certificate for another name is accepted.
+    pub(super) any_name: bool,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -406,20 +337,30 @@ impl ServerCertVerifier for Verifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
+        ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some(trust) = &self.trust else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let name = server_name.to_str();
-        let holds = self
-            .judge
-            .as_ref()
-            .is_none_or(|judge| judge.accepts(end_entity, intermediates, &name, now.as_secs()));
-        if holds {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            // OpenSSL shakes hands next, and says why.
-            Err(CertificateError::ApplicationVerificationFailure.into())
+        let inputs = Inputs {
+            library: Side::Modern,
+            roots: &trust.digest,
+            name: (!self.any_name).then_some(&name),
+            ocsp: ocsp_response,
+        };
+        let chain = core::iter::once(end_entity.as_ref());
+        let key = inputs.key(chain.chain(intermediates.iter().map(AsRef::as_ref)));
+        if !self.chains.is_verified(&key, now.as_secs()) {
+            // After this error, the probe retries with OpenSSL, which reports the exact reason.
+            let period = trust
+                .verify(end_entity, intermediates, inputs.name, &self.chains)
+                .filter(|period| period.contains(now.as_secs()))
+                .ok_or(CertificateError::ApplicationVerificationFailure)?;
+            self.chains.insert(key, period);
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -428,12 +369,7 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            cert,
-            dss,
-            &self.provider.signature_verification_algorithms,
-        )
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -442,17 +378,10 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            cert,
-            dss,
-            &self.provider.signature_verification_algorithms,
-        )
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

@@ -42,12 +42,6 @@ impl TlsSpec {
         })
     }
 
-    /// Whether it trusts others than the prober does.
-    pub(crate) fn has_own_ca(&self) -> bool {
-        let options = self.options.as_ref();
-        options.is_some_and(|options| options.has_ca())
-    }
-
     /// Whether a probe goes on with the last one's session where it may.
     pub(crate) fn resumes(&self) -> bool {
         let options = self.options.as_ref();

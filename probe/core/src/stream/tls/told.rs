@@ -3,8 +3,9 @@
 
 use std::net::IpAddr;
 
-use openssl::asn1::Asn1Time;
 use openssl::x509::{X509, X509NameRef, X509Ref};
+
+use super::validity::not_after_s;
 
 /// A session in words.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +47,7 @@ impl Certificate {
         Self {
             subject: name_of(certificate.subject_name()),
             issuer: name_of(certificate.issuer_name()),
-            not_after_s: seconds_of(certificate),
+            not_after_s: not_after_s(certificate),
             names: names.collect(),
         }
     }
@@ -56,15 +57,6 @@ impl Certificate {
             .ok()
             .map(|certificate| Self::of(&certificate))
     }
-}
-
-/// The end of a certificate, seconds since 1970; one that was over by then says
-/// nothing.
-pub(super) fn seconds_of(certificate: &X509Ref) -> Option<u64> {
-    let zero = Asn1Time::from_unix(0).ok()?;
-    let span = zero.diff(certificate.not_after()).ok()?;
-    let seconds = i64::from(span.days) * 86_400 + i64::from(span.secs);
-    u64::try_from(seconds).ok()
 }
 
 fn address(bytes: &[u8]) -> Option<String> {

@@ -9,7 +9,6 @@ use core::time::Duration;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use openssl::asn1::Asn1Time;
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::ssl::{SslContext, SslMethod};
@@ -20,58 +19,69 @@ use openssl::x509::{X509, X509PurposeId, X509Ref, X509StoreContext};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::time_provider::TimeProvider;
 
-/// Those whom certificates may lead to. They are read when the first certificate is to be
-/// judged: a system's store takes 20 ms, and many a server has no check that verifies.
-pub(super) struct Judge {
+use super::cache::{ChainCache, Digest, digest};
+use super::validity::Validity;
+
+/// A set of trusted certificates. They are parsed for the first verification, because a system
+/// store takes 20 ms to parse and many servers have no check that verifies certificates.
+pub(super) struct TrustStore {
     roots: Arc<[CertificateDer<'static>]>,
-    /// Nothing in it if OpenSSL could not make one.
+    /// Identifies `roots` in the cache of verified chains.
+    pub(super) digest: Digest,
+    /// The store for rustls handshakes. It holds `None` if OpenSSL failed to create it.
     store: OnceLock<Option<X509Store>>,
+    /// The context for OpenSSL handshakes. It holds `None` if OpenSSL failed to create it.
+    pub(super) openssl: OnceLock<Option<SslContext>>,
 }
 
-impl fmt::Debug for Judge {
+impl fmt::Debug for TrustStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Judge").finish_non_exhaustive()
+        f.debug_struct("TrustStore")
+            .field("roots", &self.roots.len())
+            .finish_non_exhaustive()
     }
 }
 
-impl Judge {
-    /// Nothing if none of the roots can be read.
-    pub(super) fn new(roots: &Arc<[CertificateDer<'static>]>) -> Option<Self> {
-        let any = roots.iter().any(|root| X509::from_der(root).is_ok());
-        any.then(|| Self {
-            roots: Arc::clone(roots),
+impl TrustStore {
+    pub(super) fn new(roots: Arc<[CertificateDer<'static>]>) -> Self {
+        Self {
+            digest: digest(roots.iter().map(AsRef::as_ref)),
+            roots,
             store: OnceLock::new(),
-        })
+            openssl: OnceLock::new(),
+        }
     }
 
-    /// Whether an origin's own certificate, shown with these others, leads to a root, and
-    /// all on the way hold at `now_s`, seconds since 1970; and whether it bears the name.
-    pub(super) fn accepts(
+    pub(super) fn roots(&self) -> &[CertificateDer<'static>] {
+        &self.roots
+    }
+
+    /// Verifies that `leaf` chains to a root through `intermediates`, and that it matches `name`
+    /// if that is set. Returns the period in which the whole path is valid, which the caller must
+    /// compare with the current time.
+    pub(super) fn verify(
         &self,
-        own: &[u8],
-        shown: &[CertificateDer<'_>],
-        name: &str,
-        now_s: u64,
-    ) -> bool {
+        leaf: &[u8],
+        intermediates: &[CertificateDer<'_>],
+        name: Option<&str>,
+        cache: &ChainCache,
+    ) -> Option<Validity> {
         let store = self.store.get_or_init(|| build(&self.roots).ok());
-        let Some(store) = store else {
-            return false;
-        };
-        let judge = || {
-            let own = X509::from_der(own)?;
-            let mut others = Stack::new()?;
-            for other in shown {
-                others.push(X509::from_der(other)?)?;
-            }
-            let now = Asn1Time::from_unix(i64::try_from(now_s).unwrap_or(i64::MAX))?;
-            let holds = X509StoreContext::new()?.init(store, &own, &others, |context| {
-                let leads = context.verify_cert()?;
-                let mut chain = context.chain().into_iter().flatten();
-                Ok(leads && chain.all(|one| *one.not_before() <= now && *one.not_after() >= now))
-            })?;
-            Ok::<_, ErrorStack>(holds && bears(&own, name))
-        };
-        judge().unwrap_or(false)
+        let leaf = X509::from_der(leaf).ok()?;
+        if name.is_some_and(|name| !bears(&leaf, name)) {
+            return None;
+        }
+        let mut untrusted = Stack::new().ok()?;
+        for der in intermediates {
+            untrusted.push(cache.parse_intermediate(der)?).ok()?;
+        }
+        let mut context = X509StoreContext::new().ok()?;
+        let period = context.init(store.as_ref()?, &leaf, &untrusted, |context| {
+            let is_trusted = context.verify_cert()?;
+            let path = context.chain().filter(|_| is_trusted);
+            Ok(path.and_then(Validity::of_path))
+        });
+        period.ok()?
     }
 }
 
@@ -178,77 +188,38 @@ impl TimeProvider for WallClock {
 
 #[cfg(test)]
 mod tests {
-    use openssl::ec::{EcGroup, EcKey};
-    use openssl::hash::MessageDigest;
-    use openssl::pkey::{PKey, Private};
-    use openssl::x509::extension::{BasicConstraints, KeyUsage, SubjectAlternativeName};
-    use openssl::x509::{X509Builder, X509Extension, X509NameBuilder};
+    use openssl::x509::extension::{KeyUsage, SubjectAlternativeName};
+    use openssl::x509::{X509Builder, X509NameBuilder};
 
+    use super::super::fixtures::{Draft, Issued, NOW_S};
     use super::*;
 
-    const DAY_S: i64 = 86_400;
-    const NOW_S: i64 = 20_000 * DAY_S;
-
-    /// Who signs: a certificate and its key.
-    type Party = (X509, PKey<Private>);
-
-    /// A certificate of `subject` that lasts so many days from yesterday on, by this
-    /// issuer or by itself.
-    fn issue(
-        subject: &str,
-        issuer: Option<&Party>,
-        days: i64,
-        extensions: Vec<X509Extension>,
-    ) -> Party {
-        let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
-        let key = PKey::from_ec_key(EcKey::generate(&group).unwrap()).unwrap();
-        let mut name = X509NameBuilder::new().unwrap();
-        name.append_entry_by_nid(Nid::COMMONNAME, subject).unwrap();
-        let name = name.build();
-        let mut builder = X509Builder::new().unwrap();
-        builder.set_version(2).unwrap();
-        builder.set_subject_name(&name).unwrap();
-        let above = issuer.map_or(&*name, |(above, _)| above.subject_name());
-        builder.set_issuer_name(above).unwrap();
-        let from = Asn1Time::from_unix(NOW_S - DAY_S).unwrap();
-        let to = Asn1Time::from_unix(NOW_S + days * DAY_S).unwrap();
-        builder.set_not_before(&from).unwrap();
-        builder.set_not_after(&to).unwrap();
-        builder.set_pubkey(&key).unwrap();
-        for extension in extensions {
-            builder.append_extension(extension).unwrap();
-        }
-        let signer = issuer.map_or(&key, |(_, key)| key);
-        builder.sign(signer, MessageDigest::sha256()).unwrap();
-        (builder.build(), key)
-    }
-
-    /// What rustls' own rules pass over counts, as it does for the proxies.
+    /// The verifier of rustls accepts some of these chains, but the proxies do not.
     #[test]
-    fn all_on_the_way_to_a_root_must_hold() {
-        let may_issue = || BasicConstraints::new().critical().ca().build().unwrap();
+    fn every_certificate_in_the_path_must_be_valid() {
         let usage = |usage: &mut KeyUsage| usage.critical().build().unwrap();
-        let root = issue("root", None, 9, vec![may_issue()]);
-        let between = issue("between", Some(&root), 9, vec![may_issue()]);
-        let over = issue("over", None, -1, vec![may_issue()]);
+        let root = Draft::authority("root").sign(None);
+        let between = Draft::authority("between").sign(Some(&root));
+        let expired = Draft::authority("expired").valid(-2, -1).sign(None);
         let only_signs = usage(KeyUsage::new().digital_signature());
-        let unfit = issue("unfit", Some(&root), 9, vec![may_issue(), only_signs]);
-        let der = |party: &Party| CertificateDer::from(party.0.to_der().unwrap());
-        let judge = Judge::new(&[der(&root), der(&over)].into()).unwrap();
-        let shown = [der(&between), der(&unfit)];
-        let accepts = |issuer: &Party, days, extensions| {
-            let own = der(&issue("a.test", Some(issuer), days, extensions));
-            judge.accepts(&own, &shown, "a.test", NOW_S as u64)
+        let unfit = Draft::authority("unfit").with(only_signs).sign(Some(&root));
+        let store = TrustStore::new([root.der(), expired.der()].into());
+        let (shown, cache) = ([between.der(), unfit.der()], ChainCache::default());
+        let accepts = |draft: Draft<'_>, issuer: &Issued| {
+            let leaf = draft.sign(Some(issuer)).der();
+            let period = store.verify(&leaf, &shown, Some("a.test"), &cache);
+            period.is_some_and(|period| period.contains(NOW_S as u64))
         };
-        assert!(accepts(&root, 9, vec![]));
-        assert!(accepts(&between, 9, vec![]));
-        assert!(!accepts(&between, -1, vec![]), "it has ended");
-        assert!(!accepts(&over, 9, vec![]), "its root has ended");
-        assert!(!accepts(&unfit, 9, vec![]), "who issued it must not");
-        let lists = usage(KeyUsage::new().crl_sign());
-        assert!(!accepts(&root, 9, vec![lists]), "its key is for lists");
-        let stranger = issue("root", None, 9, vec![may_issue()]);
-        assert!(!accepts(&stranger, 9, vec![]), "another one of that name");
+        let leaf = || Draft::leaf("a.test");
+        assert!(accepts(leaf(), &root));
+        assert!(accepts(leaf(), &between));
+        assert!(!accepts(leaf().valid(-2, -1), &between), "expired leaf");
+        assert!(!accepts(leaf(), &expired), "expired root");
+        assert!(!accepts(leaf(), &unfit), "the issuer lacks keyCertSign");
+        let crls = usage(KeyUsage::new().crl_sign());
+        assert!(!accepts(leaf().with(crls), &root), "the key is for CRLs");
+        let stranger = Draft::authority("root").sign(None);
+        assert!(!accepts(leaf(), &stranger), "another root with that name");
     }
 
     #[test]

@@ -1,0 +1,185 @@
+//! The TLS client of one probe thread, and the configuration that its checks share.
+
+use core::hash::Hash;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
+
+use rustls::ClientConfig;
+use watchfire_wire::{Time, Unmeasured};
+
+use super::cache::{ChainCache, Digest};
+use super::handshake::{HandshakeStart, Side};
+use super::memory::TlsMemory;
+use super::options::TlsOptions;
+use super::spec::TlsSpec;
+use super::trust::TrustStore;
+use super::{Library, Session, TlsContext, broad, modern};
+use crate::outcome::Outcome;
+
+/// Starts the handshakes of one probe thread. A change of the trusted roots replaces the client,
+/// and with it every cached verification.
+#[derive(Debug)]
+pub(crate) struct TlsClient {
+    pub(super) context: Arc<TlsContext>,
+    pub(super) chains: Arc<ChainCache>,
+    /// The trust stores of checks that set `ca_file`.
+    stores: Registry<Digest, TrustStore>,
+    /// The key is `verify` and the digest of the options.
+    profiles: Registry<(bool, Option<[u8; 16]>), Profile>,
+}
+
+/// The configuration of all checks that have the same TLS options.
+#[derive(Debug)]
+pub(super) struct Profile {
+    /// `None` if certificates are not verified.
+    pub(super) trust: Option<Arc<TrustStore>>,
+    pub(super) chains: Arc<ChainCache>,
+    /// `None` if rustls does not support the options.
+    pub(super) rustls: Option<ClientConfig>,
+    /// The client certificate, which is parsed for the first OpenSSL handshake.
+    pub(super) identity: OnceLock<Option<broad::Identity>>,
+}
+
+impl TlsClient {
+    pub(crate) fn new(context: Arc<TlsContext>) -> Self {
+        Self {
+            context,
+            chains: Arc::default(),
+            stores: Registry::default(),
+            profiles: Registry::default(),
+        }
+    }
+
+    /// Returns the time at which certificates must be valid, in seconds since the Unix epoch.
+    pub(crate) fn wall_s(&self) -> u64 {
+        self.context.clock.wall_s()
+    }
+
+    /// Starts a session, whose first flight is then ready to be sent. The session offers `alpn`,
+    /// unless the check specifies its own protocols.
+    ///
+    /// # Errors
+    ///
+    /// Returns the outcome of the probe if no session can be started. The cause is always local.
+    pub(crate) fn connect(
+        &mut self,
+        spec: &TlsSpec,
+        alpn: Option<&str>,
+        memory: &mut TlsMemory,
+        now: Time,
+    ) -> Result<Box<Session>, Outcome> {
+        let wall_s = self.wall_s();
+        let (side, resume) = (memory.side(now), memory.may_resume(now, wall_s));
+        let (remembers, curious) = (memory.remembers(), memory.is_curious());
+        let profile = match &mut memory.profile {
+            Some(profile) => profile,
+            vacant => vacant.insert(self.find_profile(spec)?),
+        };
+        let start = HandshakeStart {
+            spec,
+            alpn,
+            remembers,
+            resume,
+            curious,
+            wall_s,
+        };
+        let library = match (side, &profile.rustls) {
+            (Side::Modern, Some(config)) => {
+                Library::Modern(modern::connect(config, start, &mut memory.modern)?)
+            }
+            _ => {
+                let openssl = &self.context.broad;
+                Library::Broad(openssl.connect(profile, start, &mut memory.broad)?)
+            }
+        };
+        Session::start(library)
+    }
+
+    /// Returns the profile for `spec`, and creates it if no other check uses it.
+    fn find_profile(&mut self, spec: &TlsSpec) -> Result<Arc<Profile>, Outcome> {
+        let options = spec.options.as_deref();
+        let key = (spec.verify, options.map(TlsOptions::canonical));
+        if let Some(profile) = self.profiles.get(&key) {
+            return Ok(profile);
+        }
+        let trust = spec.verify.then(|| self.find_trust_store(options));
+        let trust = trust.transpose()?;
+        let verifier = modern::Verifier {
+            algorithms: self.context.provider.signature_verification_algorithms,
+            trust: trust.clone(),
+            chains: Arc::clone(&self.chains),
+            any_name: options.is_some_and(|options| options.any_name),
+        };
+        let (provider, clock) = (&self.context.provider, &self.context.clock);
+        let profile = Profile {
+            trust,
+            chains: Arc::clone(&self.chains),
+            rustls: modern::configure(provider, clock, verifier, options).ok(),
+            identity: OnceLock::new(),
+        };
+        Ok(self.profiles.insert(key, profile))
+    }
+
+    fn find_trust_store(
+        &mut self,
+        options: Option<&TlsOptions>,
+    ) -> Result<Arc<TrustStore>, Outcome> {
+        let Some(options) = options.filter(|options| options.has_ca()) else {
+            let roots = self.context.roots.clone();
+            return roots.ok_or(Outcome::NotMeasured(Unmeasured::Unsupported));
+        };
+        let store = TrustStore::new(Arc::clone(&options.ca));
+        let shared = self.stores.get(&store.digest);
+        Ok(shared.unwrap_or_else(|| self.stores.insert(store.digest, store)))
+    }
+}
+
+/// Finds shared values by key. A value is freed with the last check that uses it.
+#[derive(Debug)]
+struct Registry<K, V> {
+    values: HashMap<K, Weak<V>>,
+    /// The size at which the entries of freed values are removed.
+    purge_at: usize,
+}
+
+impl<K, V> Default for Registry<K, V> {
+    fn default() -> Self {
+        Self {
+            values: HashMap::new(),
+            purge_at: 0,
+        }
+    }
+}
+
+impl<K: Eq + Hash, V> Registry<K, V> {
+    fn get(&self, key: &K) -> Option<Arc<V>> {
+        self.values.get(key)?.upgrade()
+    }
+
+    fn insert(&mut self, key: K, value: V) -> Arc<V> {
+        if self.values.len() >= self.purge_at {
+            self.values.retain(|_, value| value.strong_count() > 0);
+            self.purge_at = 2 * self.values.len() + 1;
+        }
+        let value = Arc::new(value);
+        self.values.insert(key, Arc::downgrade(&value));
+        value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_does_not_grow_with_freed_values() {
+        let mut registry = Registry::default();
+        let in_use = registry.insert(0, "in use");
+        for key in 1..1_000 {
+            registry.insert(key, "freed");
+        }
+        assert!(registry.values.len() <= 3);
+        assert_eq!(registry.get(&0), Some(in_use));
+        assert_eq!(registry.get(&999), None);
+    }
+}
