@@ -3,6 +3,7 @@
 
 mod agent;
 mod core_micro;
+mod memory;
 mod probe;
 mod progress;
 mod table;
@@ -12,9 +13,10 @@ use std::error::Error;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: watchfire-benches <agent|probe|tls|table|core> [options]
+usage: watchfire-benches <agent|memory|probe|tls|table|core> [options]
 
   agent  Measure the throughput and cost of `watchfire run`, beside HAProxy
+  memory Measure the memory per origin in a POP, before and after reloads
   probe  Compare the probe engine with a minimal io_uring loop and with HAProxy
   tls    Measure full TLS handshakes and session resumption in `watchfire run`
   table  Compare table lookups with hash maps and with nginx's shared dictionary
@@ -32,6 +34,7 @@ fn main() -> ExitCode {
         // How `probe` starts its helpers in processes of their own.
         "probe-farm" => probe::farm::serve(args),
         "probe-once" => probe::instructions::once(args),
+        "memory" => memory::run(args),
         "table" => table::run(args),
         "tls" => tls::run(args),
         "core" => {
