@@ -71,11 +71,11 @@ pub enum UringError {
     Forbidden(#[source] io::Error),
     /// There is no such system call.
     #[error(
-        "the kernel does not support io_uring, or the container's seccomp profile blocks it (ENOSYS); allow io_uring in the profile, or use Linux 6.7 or newer"
+        "the kernel does not support io_uring, or the container's seccomp profile blocks it (ENOSYS); allow io_uring in the profile, or use Linux 6.1 or newer"
     )]
     Missing,
     /// It lacks something that the driver needs.
-    #[error("this kernel's io_uring lacks {0}; use Linux 6.7 or newer")]
+    #[error("this kernel's io_uring lacks {0}; use Linux 6.1 or newer")]
     TooOld(&'static str),
     /// No memory may be locked or had.
     #[error(

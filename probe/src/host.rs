@@ -40,3 +40,15 @@ pub(crate) fn local_ports() -> (u16, u16) {
     });
     ports.unwrap_or(KERNEL_DEFAULT)
 }
+
+/// Returns the port ranges that the kernel never selects as local ports.
+pub(crate) fn reserved_ports() -> Vec<(u16, u16)> {
+    // If `/proc/sys` is unreadable, `local_ports` has logged it.
+    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports");
+    let parse = |range: &str| {
+        let (low, high) = range.split_once('-').unwrap_or((range, range));
+        Some((low.parse().ok()?, high.parse().ok()?))
+    };
+    let text = text.unwrap_or_default();
+    text.trim().split(',').filter_map(parse).collect()
+}

@@ -48,8 +48,12 @@ pub const FILES_BESIDE: u64 = 600;
 pub(crate) const FILES_PARTS: u64 = 4;
 
 /// Maximum number of disconnected sockets that one probe thread keeps for reuse. Each uses about 4
-/// KB of kernel memory and no file descriptor. Further sockets are closed after their probe.
-pub(crate) const SOCKETS_KEPT: usize = 1_024;
+/// KB of kernel memory. Further sockets are closed after their probe.
+pub(crate) const SOCKETS_KEPT: usize = 4_096;
+
+/// Maximum number of local ports that one probe tries if the agent selects ports instead of the
+/// kernel. If all are in use, the probe is reported as not measured.
+pub(crate) const PORT_ATTEMPTS: usize = 64;
 
 /// Number of per-destination rate limiters above which the limiters that no check uses are removed.
 pub(crate) const PACES_BEFORE_SWEEP: usize = 4_096;
@@ -78,3 +82,8 @@ pub(crate) const CONNTRACK_PRESSURE_PERCENT: u64 = 95;
 
 /// Minimum interval between log messages about a full conntrack table.
 pub(crate) const CONNTRACK_LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// Size at which the allocator returns a freed block to the operating system at once, in bytes. The
+/// same limit applies to the free memory at the end of each thread's heap.
+#[cfg(target_env = "gnu")]
+pub(crate) const HEAP_RETAINED_BYTES: i32 = 256 << 10;

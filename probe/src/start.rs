@@ -15,9 +15,10 @@ use watchfire_probe_core::limits::GRIDS_US;
 
 use crate::clock;
 use crate::driver::epoll::EpollDriver;
+use crate::driver::features::{Fallback, Feature, Features};
 use crate::driver::socket::SocketPlans;
 use crate::driver::uring::UringDriver;
-use crate::driver::uring_setup;
+use crate::driver::{trials, uring_setup};
 use crate::error::{StartError, UringError};
 use crate::limits::{FILES_BESIDE, FILES_PARTS};
 use crate::mailbox::Mailbox;
@@ -50,21 +51,28 @@ pub(crate) fn start(
     waker: &Waker,
     pacing: Pacing,
 ) -> Result<Started, StartError> {
-    let (backend, fallback) = choose(options)?;
+    let Choice {
+        backend,
+        fallback,
+        features,
+    } = choose(options)?;
+    for fallback in features.fallbacks() {
+        tracing::info!("{fallback}");
+    }
     let now = clock::now();
     let wall_us = clock::wall_us();
     let tls = Trust::read(options)?.context;
     // No two servers, and no two threads, start what they gathered at one time.
     let own_shift_us = RandomState::new().hash_one(wall_us) % GRIDS_US[0];
     let config = EngineConfig {
-        slots: slots(options, backend),
+        slots: slots(options, uses_direct_descriptors(options, &features)),
         pacing,
         user_agent: options.user_agent.clone(),
         schedule: Schedule::new(now, wall_us),
         tls: Some(tls),
         seed: [0; 32],
     };
-    let plans = Arc::new(SocketPlans::new(options));
+    let plans = Arc::new(SocketPlans::new(options, features));
     let mut threads: Vec<(Arc<Mailbox>, JoinHandle<()>)> = Vec::new();
     for index in 0..options.threads {
         let core = options
@@ -105,44 +113,96 @@ pub(crate) fn start(
     })
 }
 
-/// The driver to run on, and why not the better one.
-pub(crate) fn choose(options: &Options) -> Result<(Backend, Option<String>), StartError> {
+/// The driver to run on, and the kernel features that it can use.
+pub(crate) struct Choice {
+    backend: Backend,
+    /// Why the driver is not io_uring, if the options allow io_uring.
+    fallback: Option<String>,
+    features: Features,
+}
+
+/// Returns the kernel features that a prober with `options` cannot use on this host.
+///
+/// # Errors
+///
+/// Fails if the backend that `options` requires is unavailable.
+pub fn fallbacks(options: &Options) -> Result<Vec<Fallback>, StartError> {
+    Ok(choose(options)?.features.fallbacks().to_vec())
+}
+
+/// Checks that probes can use the local ports in `options.port_range`.
+///
+/// # Errors
+///
+/// Fails if the kernel cannot enforce the range and this process may not bind its ports.
+pub fn try_port_range(options: &Options) -> io::Result<()> {
+    if options.port_range.is_none() {
+        return Ok(());
+    }
+    // `choose` reports an invalid environment.
+    let mut features = Features::from_env().unwrap_or_default();
+    trials::test_sockets(&mut features, options.port_range);
+    SocketPlans::new(options, features).try_port_range()
+}
+
+/// Selects the driver and detects its features.
+pub(crate) fn choose(options: &Options) -> Result<Choice, StartError> {
+    let mut features = Features::from_env().unwrap_or_else(|error| {
+        tracing::warn!("{error}; no feature is disabled");
+        Features::default()
+    });
+    trials::test_sockets(&mut features, options.port_range);
+    let mut choice = Choice {
+        backend: Backend::Epoll,
+        fallback: None,
+        features,
+    };
     if options.backend == Backend::Epoll {
-        return Ok((Backend::Epoll, None));
+        return Ok(choice);
     }
     // Tried on a thread of its own, as a ring belongs to the thread that made
     // it; the same size as the real ones, so that what fails, fails here.
-    let slots = slots(options, Backend::IoUring);
+    let slots = slots(options, true);
+    let mut features = choice.features.clone();
     let tried = std::thread::Builder::new()
         .name("probe-try".to_owned())
         .spawn(move || {
-            let mut ring = uring_setup::ring(slots)?;
-            uring_setup::try_socket_option(&mut ring)
+            trials::test_ring(&mut features, uring_setup::ring(slots)?);
+            Ok(features)
         })
         .map_err(StartError::Thread)?
-        .join();
-    let cause = match tried {
-        Ok(Ok(())) => return Ok((Backend::IoUring, None)),
-        Ok(Err(cause)) => cause,
-        Err(_) => UringError::Setup {
-            step: "testing io_uring support",
-            cause: io::Error::other("the test thread panicked"),
-        },
-    };
-    if options.backend == Backend::IoUring {
-        return Err(cause.into());
+        .join()
+        .unwrap_or_else(|_| {
+            Err(UringError::Setup {
+                step: "testing io_uring support",
+                cause: io::Error::other("the test thread panicked"),
+            })
+        });
+    match tried {
+        Ok(features) => (choice.backend, choice.features) = (Backend::IoUring, features),
+        Err(cause) if options.backend == Backend::IoUring => return Err(cause.into()),
+        Err(cause) => {
+            choice.fallback = Some(format!(
+                "probing with epoll because io_uring is unavailable: {cause}"
+            ));
+        }
     }
-    Ok((
-        Backend::Epoll,
-        Some(format!(
-            "probing with epoll because io_uring is unavailable: {cause}"
-        )),
-    ))
+    Ok(choice)
+}
+
+/// Returns whether the sockets of probes normally need no file descriptors of the process.
+fn uses_direct_descriptors(options: &Options, features: &Features) -> bool {
+    let needed = [
+        Feature::DirectDescriptors,
+        Feature::RingSocketOptions,
+        Feature::RingBind,
+    ];
+    options.port_range.is_none() && needed.into_iter().all(|feature| features.has(feature))
 }
 
 /// Connections at once per thread: what is wanted, or what the limit on open
 /// files allows. The soft limit is raised as far as the hard one lets it.
-fn slots(options: &Options, backend: Backend) -> u32 {
+fn slots(options: &Options, is_direct: bool) -> u32 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return options.in_flight_max;
     };
@@ -151,13 +211,12 @@ fn slots(options: &Options, backend: Backend) -> u32 {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(soft, |(soft, _)| soft);
-    let per_thread = match backend {
+    let per_thread = if is_direct {
         // Each ring has a table of its own, as large as the limit allows.
-        Backend::IoUring | Backend::Auto => limit,
-        Backend::Epoll => {
-            let for_probes = limit.saturating_sub(FILES_BESIDE).max(limit / FILES_PARTS);
-            for_probes / options.threads as u64
-        }
+        limit
+    } else {
+        let for_probes = limit.saturating_sub(FILES_BESIDE).max(limit / FILES_PARTS);
+        for_probes / options.threads as u64
     };
     options
         .in_flight_max

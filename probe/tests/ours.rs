@@ -19,8 +19,8 @@ use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_probe::{
     Backend, CheckDraft, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
 };
-use watchfire_probe_core::HealthRule;
-use watchfire_wire::{Unmeasured, Verdict};
+use watchfire_probe_core::{Egress, HealthRule};
+use watchfire_wire::{CheckId, Unmeasured, Verdict};
 
 /// Names the scene that a child process plays.
 const SCENE: &str = "WATCHFIRE_TEST_SCENE";
@@ -96,7 +96,8 @@ fn farm(count: u32) -> Farm {
 }
 
 /// Checks that a single fail would turn Down.
-fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) {
+fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) -> Vec<CheckId> {
+    let mut ids = Vec::new();
     for spec in specs {
         let spec = CheckDraft {
             interval: Duration::from_millis(500),
@@ -104,6 +105,7 @@ fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) {
             rule: HealthRule::RiseFall { rise: 1, fall: 1 },
             ..spec
         };
+        ids.push(spec.id());
         let up = Inherited {
             verdict: Verdict::Up,
             contrary: 0,
@@ -117,6 +119,7 @@ fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) {
             },
         );
     }
+    ids
 }
 
 fn none_is_down(reports: &[Report], stats: &Stats) {
@@ -164,7 +167,7 @@ fn files_run_out(backend: Backend) {
     // need none there.
     let farm = farm(50);
     let mut bench = Bench::new(options(backend));
-    watch(
+    let ids = watch(
         &mut bench,
         (0..50).map(|origin| CheckDraft::tcp(farm.address(origin))),
     );
@@ -172,6 +175,19 @@ fn files_run_out(backend: Backend) {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     // What is open stays open; not one descriptor more can be had.
     setrlimit(Resource::RLIMIT_NOFILE, 3, hard).expect("a lower limit");
+    // The first checks would continue on reused sockets. Checks with another DSCP need new ones.
+    for id in ids {
+        bench.prober.stop_check(id);
+    }
+    let egress = Egress {
+        dscp: Some(8),
+        ..Egress::default()
+    };
+    let unserved = (0..50).map(|origin| CheckDraft {
+        egress: Some(Box::new(egress.clone())),
+        ..CheckDraft::tcp(farm.address(origin))
+    });
+    watch(&mut bench, unserved);
     reports.extend(bench.reports(Duration::from_secs(2)));
     let stats = bench.prober.statistics().sum();
     none_is_down(&reports, &stats);

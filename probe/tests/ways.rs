@@ -5,11 +5,13 @@
 
 mod common;
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, TcpListener};
 use std::process::{Command, ExitCode};
 
+use common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1};
 use common::{Bench, backends, options};
-use watchfire_probe::{Backend, CheckDraft, Outcome};
+use watchfire_probe::{Backend, CheckDraft, Options, Outcome, try_port_range};
 use watchfire_probe_core::{Egress, Kind, TcpSpec};
 use watchfire_wire::{Reason, Unmeasured};
 
@@ -22,13 +24,17 @@ fn main() -> ExitCode {
     }
     match std::env::var(SCENE).as_deref() {
         Ok("ways") => ways(),
-        Ok("powerless") => backends().into_iter().for_each(without_the_right),
+        Ok("powerless") => {
+            backends().into_iter().for_each(without_the_right);
+            only_a_range_of_privileged_ports_is_rejected();
+        }
         _ => {
             again("ways", "unshare --net --map-root-user");
             again(
                 "powerless",
-                "unshare --net --map-root-user setpriv --bounding-set=-net_admin,-net_raw \
-                 --inh-caps=-net_admin,-net_raw",
+                "unshare --net --map-root-user setpriv \
+                 --bounding-set=-net_admin,-net_raw,-net_bind_service \
+                 --inh-caps=-net_admin,-net_raw,-net_bind_service",
             );
         }
     }
@@ -38,7 +44,10 @@ fn main() -> ExitCode {
 /// Runs this test again, behind `how`.
 fn again(scene: &str, how: &str) {
     let this = std::env::current_exe().expect("this test has a path");
-    run(&format!("{SCENE}={scene} {how} {}", this.display()));
+    for features in ["", MISSING_IN_6_1] {
+        let env = format!("{SCENE}={scene} {DISABLE_FEATURES}={features}");
+        run(&format!("{env} {how} {}", this.display()));
+    }
 }
 
 fn ways() {
@@ -240,6 +249,21 @@ fn without_the_right(backend: Backend) {
     );
     assert!(reached, "{backend}: {outcome:?}");
     bench.settle();
+}
+
+fn only_a_range_of_privileged_ports_is_rejected() {
+    let error_of = |range| {
+        let options = Options {
+            port_range: Some(range),
+            ..Options::default()
+        };
+        try_port_range(&options).err().map(|error| error.kind())
+    };
+    assert_eq!(error_of((100, 900)), Some(ErrorKind::PermissionDenied));
+    assert_eq!(
+        (error_of((100, 2_000)), error_of((1, 65_535))),
+        (None, None)
+    );
 }
 
 fn run_quietly(line: &str) {

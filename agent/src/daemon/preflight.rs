@@ -45,6 +45,7 @@ pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
     complain(agent.probe.mark.and_then(no_mark));
     complain(agent.probe.pin_cores.as_deref().and_then(no_core));
     complain(no_backend(agent));
+    complain(check_port_range(agent));
     complain(no_tmpfs(&agent.table.path));
     complain(no_room(&agent.table.path, agent.table.capacity));
     complain(no_group("table.group", agent.table.group.as_deref()));
@@ -118,6 +119,15 @@ fn no_backend(agent: &AgentConfig) -> Option<(String, String)> {
     Some((
         format!("probe.backend: {error}"),
         "set probe.backend = \"auto\" to fall back to epoll when io_uring is unavailable".into(),
+    ))
+}
+
+fn check_port_range(agent: &AgentConfig) -> Option<(String, String)> {
+    let (low, high) = agent.probe.port_range?;
+    let error = watchfire_probe::try_port_range(&agent.probe).err()?;
+    Some((
+        format!("probe.port_range = [{low}, {high}]: failed to bind a port of the range: {error}"),
+        "use ports from 1024 upward, or remove probe.port_range".into(),
     ))
 }
 

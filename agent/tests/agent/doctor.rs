@@ -4,9 +4,10 @@ mod conntrack;
 mod unit;
 
 use std::net::UdpSocket;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, WATCHFIRE};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -46,6 +47,23 @@ fn wait_for(agent: &Agent, what: &str, part: &str) {
         assert!(Instant::now() < deadline, "{wrong:?}\n{}", agent.log());
         std::thread::sleep(Duration::from_millis(200));
     }
+}
+
+#[test]
+fn a_kernel_fallback_is_listed_with_its_cause() {
+    let output = Command::new(WATCHFIRE)
+        .args(["doctor", "--json"])
+        .env("WATCHFIRE_DISABLE_FEATURES", "socket-reuse")
+        .output()
+        .unwrap();
+    let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let mut findings = answer["findings"].as_array().unwrap().iter();
+    let finding = findings.find(|it| it["what"] == "kernel feature").unwrap();
+    assert_eq!(
+        finding["found"],
+        "socket-reuse is unavailable (WATCHFIRE_DISABLE_FEATURES disables it); each connection \
+         uses a new socket"
+    );
 }
 
 #[test]

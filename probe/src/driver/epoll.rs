@@ -1,8 +1,9 @@
 //! The epoll driver, on mio: for hosts where io_uring does not work.
 //!
-//! The same engine, the same actions, one system call each. Readiness is edge
-//! triggered and remembered per slot, so that nothing is tried that cannot
-//! succeed.
+//! Sockets are reused through the [pool](super::pool) and stay registered with epoll, so a
+//! half-open probe takes two system calls (connect and disconnect) and an HTTP probe takes four.
+//! Readiness is edge-triggered and remembered per slot, so no call is made that cannot succeed or
+//! that only confirms an event.
 
 use core::mem::MaybeUninit;
 use core::net::SocketAddr;
@@ -12,26 +13,35 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
+use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
 use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_wire::Time;
 
+use super::batching::Batching;
+use super::pool::SocketPool;
+use super::ports::PortLease;
 use super::socket::{
-    Sockaddr, SocketOption, SocketPlan, SocketPlans, is_icmp_advice, is_v6, kind_of, local_addr,
+    self, Sockaddr, SocketOption, SocketPlan, SocketPlans, can_be_used_again, is_icmp_advice,
+    is_v6, local_addr,
 };
 use super::ways::Ways;
-use super::{Driver, RECEIVE_BYTES, awaited, route};
+use super::{Driver, RECEIVE_BYTES, errno, route};
+use crate::clock;
 use crate::limits::GATHER_FOR;
 use crate::wake::Wake;
 
 /// Readiness taken from the kernel at once. More is taken until none is left.
 const EVENTS: usize = 1_024;
 
-/// The doorbell's token; slots are their own.
+/// The token of the wake-up eventfd.
 const WAKE: Token = Token(usize::MAX);
+
+/// Low bits of a socket's token, which hold its descriptor. The high bits hold a serial number.
+const FD_BITS: u32 = 24;
 
 /// The driver.
 pub(crate) struct EpollDriver<'a> {
@@ -48,23 +58,64 @@ pub(crate) struct EpollDriver<'a> {
     ready: Vec<Slot>,
     /// Turns through the source addresses.
     turn: usize,
-    /// Operations handed over in this turn that wait for a word of an origin.
-    awaited: usize,
+    batching: Batching,
+    pool: SocketPool<Registered>,
+    /// The slot that last used each descriptor, indexed by the low bits of the token.
+    slot_of_fd: Vec<Slot>,
+    /// The serial number of the next socket.
+    serial: usize,
+    /// Another thread has asked for attention.
+    woken: bool,
+    /// The last poll filled `events`, so the kernel may have more.
+    is_truncated: bool,
+}
+
+/// A socket that is registered with epoll.
+struct Registered {
+    socket: Socket,
+    /// The token is unique because a closed socket can still deliver events while another process
+    /// holds a copy of its descriptor, as a child does between `fork` and `exec`.
+    token: Token,
 }
 
 /// A slot's socket and what is being done with it.
 #[derive(Default)]
 struct SlotState {
-    socket: Option<Socket>,
+    registered: Option<Registered>,
+    /// The local port, if the driver selected it.
+    lease: Option<PortLease>,
     doing: Doing,
     socket_mode: SocketMode,
     /// There may be something to read.
     readable: bool,
+    /// The socket has been writable, which ends a connect.
+    writable: bool,
+    /// An event has reported an error or a hang-up.
+    is_broken: bool,
+    /// A short read does not imply that the next read would block, because an error, the end of the
+    /// stream or urgent data has arrived.
+    reads_until_blocked: bool,
+    /// The socket may return to the pool.
+    can_be_kept: bool,
     addr: Option<SocketAddr>,
     /// Which of the plan's sources it was bound to; none if past their end.
     source: usize,
     /// The plan of its check's own way, if that has one.
     way: Option<Arc<SocketPlan>>,
+}
+
+impl SlotState {
+    fn record(&mut self, event: &Event) {
+        let is_exceptional = event.is_error() || event.is_read_closed() || event.is_priority();
+        self.readable |= event.is_readable() || is_exceptional;
+        self.writable |= event.is_writable();
+        self.is_broken |= event.is_error() || event.is_write_closed();
+        self.reads_until_blocked |= is_exceptional;
+    }
+
+    fn plan<'a>(&'a self, plans: &'a SocketPlans, v6: bool) -> &'a SocketPlan {
+        (self.way.as_deref()).unwrap_or(plans.of(self.socket_mode, v6))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,67 +153,91 @@ impl<'a> EpollDriver<'a> {
             pending: Vec::new(),
             ready: Vec::new(),
             turn: 0,
-            awaited: 0,
+            batching: Batching::new(slots),
+            pool: SocketPool::new(slots),
+            slot_of_fd: Vec::new(),
+            serial: 0,
+            woken: false,
+            is_truncated: false,
         })
     }
 
     fn open(&mut self, engine: &Engine, slot: Slot) {
+        if let Err((during, error)) = self.try_open(engine, slot) {
+            self.fail_later(slot, during, errno(&error));
+        }
+    }
+
+    fn try_open(&mut self, engine: &Engine, slot: Slot) -> Result<(), (During, io::Error)> {
         let target = engine.target(slot);
         let v6 = is_v6(&target.addr);
         let socket_mode = target.socket_mode;
-        let way = engine.egress(slot).map(|egress| {
-            self.ways
-                .plan(self.plans, Some(egress), (socket_mode, v6, None))
-        });
-        let plan = match &way {
-            Some(way) => way,
-            None => self.plans.of(socket_mode, v6),
+        let plans = self.plans;
+        let way = (engine.egress(slot))
+            .map(|egress| self.ways.plan(plans, Some(egress), (socket_mode, v6, None)));
+        let plan = way.as_deref().unwrap_or(plans.of(socket_mode, v6));
+        let source = plan.next_source(&mut self.turn);
+        let can_be_kept = plan.is_reusable && can_be_used_again(&target.addr);
+        self.slots[slot as usize] = SlotState {
+            socket_mode,
+            can_be_kept,
+            addr: Some(target.addr),
+            source,
+            way: way.clone(),
+            ..SlotState::default()
         };
-        self.turn = self.turn.wrapping_add(1);
-        let source_at = match plan.sources.len() {
-            0 => usize::MAX,
-            sources => self.turn % sources,
+        let reused = can_be_kept.then(|| self.pool.take((plan.id, source)));
+        let (registered, lease) = if let Some(registered) = reused.flatten() {
+            (registered, None)
+        } else {
+            drop(self.pool.evict(engine.slots_in_use() as usize));
+            (plans.open(plan, &target, source, true))
+                .and_then(|(socket, lease)| Ok((self.register(socket)?, lease)))
+                .map_err(|error| (During::Open, error))?
         };
-        let source = plan.sources.get(source_at);
+        self.slot_of_fd[fd_of(registered.token)] = slot;
+        // epoll evaluates readiness when it delivers an event, so the hang-up of the unconnected
+        // socket is not reported after this call.
+        let connected = socket::connect(&registered.socket, &Sockaddr::new(target.addr), v6);
         let state = &mut self.slots[slot as usize];
-        state.way.clone_from(&way);
-        state.socket_mode = socket_mode;
-        state.readable = false;
-        state.addr = Some(target.addr);
-        state.source = source_at;
-        let opened = socket(socket_mode, plan, source, v6).and_then(|socket| {
-            let fd = socket.as_raw_fd();
-            let both = Interest::READABLE | Interest::WRITABLE;
-            self.poll
-                .registry()
-                .register(&mut SourceFd(&fd), Token(slot as usize), both)?;
-            Ok(socket)
-        });
-        let failed = match opened {
-            Err(error) => Some((During::Open, error)),
-            Ok(socket) => {
-                let connected = socket.connect(&target.addr.into());
-                state.socket = Some(socket);
-                match connected {
-                    Ok(()) => {
-                        state.doing = Doing::Connecting;
-                        self.ready.push(slot);
-                        None
-                    }
-                    Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {
-                        state.doing = Doing::Connecting;
-                        None
-                    }
-                    Err(error) => Some((During::Connect, error)),
-                }
+        state.registered = Some(registered);
+        state.lease = lease;
+        match connected {
+            Ok(()) => {
+                state.writable = true;
+                self.ready.push(slot);
             }
-        };
-        if let Some((during, error)) = failed {
-            let (during, errno) = self.blame(slot, during, errno(&error));
-            self.pending.push((slot, Known::Failed(during, errno)));
-            if target.socket_mode.is_half_open() {
-                self.pending.push((slot, Known::Closed));
-            }
+            Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
+            Err(error) => return Err((During::Connect, error)),
+        }
+        state.doing = Doing::Connecting;
+        Ok(())
+    }
+
+    fn register(&mut self, socket: Socket) -> io::Result<Registered> {
+        let fd = socket.as_raw_fd();
+        if fd >> FD_BITS != 0 {
+            return Err(io::Error::from_raw_os_error(libc::EMFILE));
+        }
+        self.serial = self.serial.wrapping_add(1);
+        let token = Token(self.serial << FD_BITS | fd as usize);
+        let interest = Interest::READABLE | Interest::WRITABLE | Interest::PRIORITY;
+        (self.poll.registry()).register(&mut SourceFd(&fd), token, interest)?;
+        if self.slot_of_fd.len() <= fd as usize {
+            self.slot_of_fd.resize(fd as usize + 1, 0);
+        }
+        Ok(Registered { socket, token })
+    }
+
+    /// Ends the operation on `slot`, and reports the failure with the next reaping.
+    fn fail_later(&mut self, slot: Slot, during: During, errno: i32) {
+        let (during, errno) = self.blame(slot, during, errno);
+        let state = &mut self.slots[slot as usize];
+        state.doing = Doing::Nothing;
+        state.can_be_kept = false;
+        self.pending.push((slot, Known::Failed(during, errno)));
+        if state.socket_mode.is_half_open() {
+            self.pending.push((slot, Known::Closed));
         }
     }
 
@@ -173,10 +248,7 @@ impl<'a> EpollDriver<'a> {
             return (during, errno);
         };
         let v6 = is_v6(&addr);
-        let plan = match &state.way {
-            Some(way) => way,
-            None => self.plans.of(state.socket_mode, v6),
-        };
+        let plan = state.plan(self.plans, v6);
         let source = plan.sources.get(state.source);
         route::judge(during, errno, &Sockaddr::new(addr), v6, plan, source)
     }
@@ -186,7 +258,11 @@ impl<'a> EpollDriver<'a> {
             SocketAction::Open(slot) => self.open(engine, slot),
             SocketAction::Exchange(slot) => {
                 self.slots[slot as usize].doing = Doing::Sending(0);
-                self.ready.push(slot);
+                match self.send(engine, slot, 0) {
+                    Err(errno) => self.fail_later(slot, During::Send, errno),
+                    Ok(()) if self.slots[slot as usize].readable => self.ready.push(slot),
+                    Ok(()) => {}
+                }
             }
             SocketAction::Receive(slot) | SocketAction::Watch(slot) => {
                 let state = &mut self.slots[slot as usize];
@@ -196,112 +272,152 @@ impl<'a> EpollDriver<'a> {
                 }
             }
             SocketAction::Cancel(slot) => {
-                let state = &mut self.slots[slot as usize];
-                let during = match core::mem::take(&mut state.doing) {
+                let during = match self.slots[slot as usize].doing {
                     Doing::Nothing => return,
                     Doing::Connecting => During::Connect,
                     Doing::Sending(_) => During::Send,
                     Doing::Receiving => During::Receive,
                 };
-                let half_open = state.socket_mode.is_half_open();
-                self.pending
-                    .push((slot, Known::Failed(during, libc::ECANCELED)));
-                if half_open {
-                    self.pending.push((slot, Known::Closed));
-                }
+                self.fail_later(slot, during, libc::ECANCELED);
             }
             SocketAction::Close { slot, reset } => {
-                if let Some(socket) = &self.slots[slot as usize].socket
-                    && reset
+                if reset
+                    && !self.recycle(slot)
+                    && let Some(registered) = &self.slots[slot as usize].registered
                 {
                     // A socket that takes no option is closed all the same.
-                    let _ = set(socket, &SocketOption::reset_on_close());
+                    let _ = SocketOption::reset_on_close().set(&registered.socket);
                 }
+                self.slots[slot as usize] = SlotState::default();
                 self.pending.push((slot, Known::Closed));
             }
         }
     }
 
+    /// Resets the connection of `slot` and moves its socket to the pool. Returns `false` if the
+    /// socket must be closed instead.
+    fn recycle(&mut self, slot: Slot) -> bool {
+        let state = &mut self.slots[slot as usize];
+        if !state.can_be_kept || !self.pool.has_room() {
+            return false;
+        }
+        let disconnects = |it: &mut Registered| socket::disconnect(&it.socket).is_ok();
+        let Some(registered) = state.registered.take_if(disconnects) else {
+            return false;
+        };
+        let v6 = state.addr.as_ref().is_some_and(is_v6);
+        let class = (state.plan(self.plans, v6).id, state.source);
+        self.pool.put(class, registered);
+        true
+    }
+
+    /// Sends as much of the request as fits, from offset `sent`.
+    fn send(&mut self, engine: &Engine, slot: Slot, sent: usize) -> Result<(), i32> {
+        let state = &mut self.slots[slot as usize];
+        let socket = &state.registered.as_ref().ok_or(libc::EBADF)?.socket;
+        let bytes = engine.outgoing(slot);
+        let sent = sent + send(socket, &bytes[sent.min(bytes.len())..])?;
+        state.doing = if sent >= bytes.len() {
+            Doing::Receiving
+        } else {
+            Doing::Sending(sent)
+        };
+        Ok(())
+    }
+
     /// Goes on with a slot as far as it goes without waiting.
     fn go_on(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
+        match self.slots[slot as usize].doing {
+            Doing::Nothing => return,
+            Doing::Connecting => return self.finish_connect(engine, slot, now),
+            Doing::Sending(sent) => {
+                if let Err(errno) = self.send(engine, slot, sent) {
+                    return self.tell_failed(engine, now, slot, (During::Send, errno));
+                }
+            }
+            Doing::Receiving => {}
+        }
         let state = &mut self.slots[slot as usize];
-        let Some(socket) = &state.socket else { return };
-        if state.doing == Doing::Connecting {
-            let failed = match (socket.take_error(), socket.peer_addr()) {
-                (Ok(None), Err(_)) if !state.socket_mode.is_datagram() => return,
-                // Nobody listens, and the kernel gave the socket that very port: it has
-                // met itself. Of datagrams nobody says so before one was sent.
-                (Ok(None), Ok(peer)) if socket.local_addr().is_ok_and(|own| own == peer) => {
-                    let during = match state.socket_mode.is_datagram() {
-                        true => During::Receive,
-                        false => During::Connect,
-                    };
-                    Some((during, libc::ECONNREFUSED))
-                }
-                (Ok(None), _) => None,
-                (Ok(Some(error)) | Err(error), _) => Some((During::Connect, errno(&error))),
-            };
-            state.doing = Doing::Nothing;
-            let half_open = state.socket_mode.is_half_open();
-            match failed {
-                None => {
-                    if engine.needs_addresses(slot)
-                        && let (Some(local), Some(peer)) = (local_addr(socket), state.addr)
-                    {
-                        engine.set_addresses(slot, local, peer);
-                    }
-                    engine.on_event(now, slot, Completion::Connected);
-                }
-                Some(failed) => self.tell_failed(engine, now, slot, failed),
+        let (Doing::Receiving, true, Some(registered)) =
+            (state.doing, state.readable, &state.registered)
+        else {
+            return;
+        };
+        let is_stream = !state.socket_mode.is_datagram();
+        let event = match receive(&registered.socket, state, &mut self.buffer) {
+            Ok(0) if is_stream => Completion::Eof,
+            Ok(count) => {
+                let is_drained = is_stream && count < self.buffer.len();
+                state.readable = !is_drained || state.reads_until_blocked;
+                Completion::Received(&self.buffer[..count])
             }
-            if half_open {
-                self.tell_closed(engine, slot, now);
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                state.readable = false;
+                return;
             }
+            Err(error) => {
+                return self.tell_failed(engine, now, slot, (During::Receive, errno(&error)));
+            }
+        };
+        state.doing = Doing::Nothing;
+        engine.on_event(now, slot, event);
+    }
+
+    /// Reports the result of the connect on `slot`, if it has one.
+    fn finish_connect(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
+        let state = &mut self.slots[slot as usize];
+        let (Some(Registered { socket, .. }), Some(peer)) = (&state.registered, state.addr) else {
+            return;
+        };
+        let mut failure = None;
+        if state.is_broken {
+            match socket.take_error() {
+                Ok(None) if socket.peer_addr().is_err() => return,
+                Ok(None) => {}
+                Ok(Some(error)) | Err(error) => failure = Some((During::Connect, errno(&error))),
+            }
+        } else if !state.writable {
             return;
         }
-        if let Doing::Sending(sent) = state.doing {
-            let bytes = engine.outgoing(slot);
-            match send(socket, &bytes[sent.min(bytes.len())..]) {
-                Ok(more) if sent + more >= bytes.len() => state.doing = Doing::Receiving,
-                Ok(more) => {
-                    state.doing = Doing::Sending(sent + more);
-                    return;
-                }
-                Err(errno) => {
-                    state.doing = Doing::Nothing;
-                    self.tell_failed(engine, now, slot, (During::Send, errno));
-                    return;
-                }
+        let needs_addresses = engine.needs_addresses(slot);
+        if failure.is_none()
+            && (needs_addresses || self.plans.is_local_port(peer.port()))
+            && let Some(local) = local_addr(socket)
+        {
+            if (local.ip(), local.port()) == (peer.ip(), peer.port()) {
+                // Nothing listens, and the kernel gave the socket the port of its destination, so
+                // it has connected to itself. A datagram is refused only after it was sent.
+                failure = Some(match state.socket_mode.is_datagram() {
+                    true => (During::Receive, libc::ECONNREFUSED),
+                    false => (During::Connect, libc::ECONNREFUSED),
+                });
+            } else if needs_addresses {
+                engine.set_addresses(slot, local, peer);
             }
         }
-        if state.doing == Doing::Receiving && state.readable {
-            let event = match receive(socket, state, &mut self.buffer) {
-                Ok(0) if !state.socket_mode.is_datagram() => Completion::Eof,
-                Ok(count) => Completion::Received(&self.buffer[..count]),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    state.readable = false;
-                    return;
-                }
-                Err(error) => {
-                    state.doing = Doing::Nothing;
-                    let failed = (During::Receive, errno(&error));
-                    self.tell_failed(engine, now, slot, failed);
-                    return;
-                }
-            };
-            state.doing = Doing::Nothing;
-            engine.on_event(now, slot, event);
+        state.doing = Doing::Nothing;
+        let is_half_open = state.socket_mode.is_half_open();
+        match failure {
+            None => engine.on_event(now, slot, Completion::Connected),
+            Some(failure) => self.tell_failed(engine, now, slot, failure),
+        }
+        if is_half_open {
+            self.recycle(slot);
+            self.tell_closed(engine, slot, now);
         }
     }
 
     fn tell_failed(
-        &self,
+        &mut self,
         engine: &mut Engine,
         now: Time,
         slot: Slot,
         (during, errno): (During, i32),
     ) {
         let (during, errno) = self.blame(slot, during, errno);
+        let state = &mut self.slots[slot as usize];
+        state.doing = Doing::Nothing;
+        state.can_be_kept = false;
         engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
@@ -310,6 +426,36 @@ impl<'a> EpollDriver<'a> {
         self.slots[slot as usize] = SlotState::default();
         engine.on_event(now, slot, Completion::Closed);
     }
+
+    /// Waits up to `timeout` for events, and records them in their slots.
+    fn poll(&mut self, timeout: Duration) -> io::Result<()> {
+        match self.poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+            _ => {}
+        }
+        let mut count = 0;
+        for event in &self.events {
+            count += 1;
+            let token = event.token();
+            if token == WAKE {
+                self.woken = true;
+                continue;
+            }
+            let slot = self.slot_of_fd[fd_of(token)];
+            let state = &mut self.slots[slot as usize];
+            // A socket in the pool reports its own disconnect.
+            if (state.registered.as_ref()).is_some_and(|it| it.token == token) {
+                state.record(event);
+                self.ready.push(slot);
+            }
+        }
+        self.is_truncated = count == EVENTS;
+        Ok(())
+    }
+
+    fn has_work(&self) -> bool {
+        self.woken || !self.pending.is_empty() || !self.ready.is_empty()
+    }
 }
 
 impl Driver for EpollDriver<'_> {
@@ -317,29 +463,39 @@ impl Driver for EpollDriver<'_> {
         for &action in actions {
             self.act(engine, action);
         }
-        self.awaited = awaited(actions);
+        (self.batching).on_actions(actions, engine.slots_in_use() as usize);
     }
 
     fn wait(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut timeout = if self.pending.is_empty() && self.ready.is_empty() {
-            timeout
-        } else {
-            Duration::ZERO
-        };
-        if self.awaited > 1 && timeout > GATHER_FOR {
-            // The kernel knows no least wait here: one sleep in place of many.
+        let deadline = clock::now() + timeout;
+        if let Some(pause) = self.batching.pause(clock::now, timeout) {
+            std::thread::sleep(pause);
+        } else if let Some(want) = self.batching.batch_size(timeout)
+            && !self.has_work()
+        {
+            self.poll(Duration::ZERO)?;
+            if self.ready.len() >= want {
+                return Ok(());
+            }
+            // epoll has no minimum wait time, so one sleep replaces many wake-ups.
             std::thread::sleep(GATHER_FOR);
-            timeout -= GATHER_FOR;
         }
-        match self.poll.poll(&mut self.events, Some(timeout)) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
-            _ => Ok(()),
+        // Events of pooled sockets end a poll without producing work.
+        loop {
+            let left = match self.has_work() {
+                true => Duration::ZERO,
+                false => deadline.since(clock::now()),
+            };
+            self.poll(left)?;
+            if self.has_work() || self.events.is_empty() || left.is_zero() {
+                return Ok(());
+            }
         }
     }
 
     fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
-        let mut woken = false;
-        for (slot, known) in core::mem::take(&mut self.pending) {
+        let mut pending = core::mem::take(&mut self.pending);
+        for (slot, known) in pending.drain(..) {
             match known {
                 Known::Failed(during, errno) => {
                     engine.on_event(now, slot, Completion::Failed { during, errno });
@@ -347,73 +503,25 @@ impl Driver for EpollDriver<'_> {
                 Known::Closed => self.tell_closed(engine, slot, now),
             }
         }
-        loop {
-            let mut ready = core::mem::take(&mut self.ready);
-            let mut count = 0;
-            for event in &self.events {
-                count += 1;
-                if event.token() == WAKE {
-                    woken = true;
-                    continue;
-                }
-                let slot = event.token().0 as Slot;
-                let Some(state) = self.slots.get_mut(slot as usize) else {
-                    continue;
-                };
-                state.readable |= event.is_readable() || event.is_read_closed() || event.is_error();
-                ready.push(slot);
-            }
-            for &slot in &ready {
-                self.go_on(engine, slot, now);
-            }
-            ready.clear();
-            self.ready = ready;
-            if count < EVENTS {
-                break;
-            }
-            self.wait(Duration::ZERO)?;
+        self.pending = pending;
+        while self.is_truncated && self.ready.len() < EVENTS + 2 * self.slots.len() {
+            self.poll(Duration::ZERO)?;
         }
-        self.events.clear();
-        if woken {
+        let mut ready = core::mem::take(&mut self.ready);
+        self.batching.on_reaped(ready.len(), now);
+        for slot in ready.drain(..) {
+            self.go_on(engine, slot, now);
+        }
+        self.ready = ready;
+        if self.woken {
             self.wake.hear();
         }
-        Ok(woken)
+        Ok(core::mem::take(&mut self.woken))
     }
 }
 
-/// A socket that is ready to connect.
-fn socket(
-    socket_mode: SocketMode,
-    plan: &SocketPlan,
-    source: Option<&Sockaddr>,
-    v6: bool,
-) -> io::Result<Socket> {
-    let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-    let (kind, protocol) = kind_of(socket_mode, v6);
-    let kind = Type::from(kind).nonblocking().cloexec();
-    let socket = Socket::new(family, kind, Some(Protocol::from(protocol)))?;
-    for option in &plan.options {
-        set(&socket, option)?;
-    }
-    if let Some(source) = source {
-        let (addr, length) = source.raw(v6);
-        // SAFETY: the address is whole and lives through the call.
-        if unsafe { libc::bind(socket.as_raw_fd(), addr, length) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
-    Ok(socket)
-}
-
-fn set(socket: &Socket, option: &SocketOption) -> io::Result<()> {
-    let (value, length) = option.value();
-    // SAFETY: the value holds `length` bytes and lives through the call.
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), option.level, option.name, value, length) };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+const fn fd_of(token: Token) -> usize {
+    token.0 & ((1 << FD_BITS) - 1)
 }
 
 /// Reads what came. A ping socket hears replies from everywhere: of those that are not the
@@ -450,9 +558,4 @@ fn retry_after_advice<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<
         }
     }
     call()
-}
-
-/// The error's number; one that has none is our own.
-fn errno(error: &io::Error) -> i32 {
-    error.raw_os_error().unwrap_or(libc::EINVAL)
 }

@@ -1,12 +1,17 @@
 //! What carries out the engine's actions: io_uring or epoll.
 
+mod batching;
 mod envelope;
 pub(crate) mod epoll;
+pub(crate) mod features;
+mod pool;
+mod ports;
 mod route;
 pub(crate) mod socket;
+pub(crate) mod trials;
 pub(crate) mod uring;
-mod uring_addressed;
 mod uring_entries;
+mod uring_open;
 mod uring_queue;
 pub(crate) mod uring_setup;
 mod uring_slots;
@@ -40,12 +45,9 @@ pub(crate) trait Driver {
     fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool>;
 }
 
-/// How many of these actions wait for a word of an origin.
-fn awaited(actions: &[SocketAction]) -> usize {
-    let waits = |action: &&SocketAction| {
-        matches!(action, SocketAction::Open(_) | SocketAction::Exchange(_))
-    };
-    actions.iter().filter(waits).count()
+/// Returns the number of `error`, or `EINVAL` if it has none.
+fn errno(error: &io::Error) -> i32 {
+    error.raw_os_error().unwrap_or(libc::EINVAL)
 }
 
 /// Bytes received at once.

@@ -12,11 +12,10 @@
 //! connection that stands.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use watchfire_probe_core::engine::During;
+use watchfire_probe_core::engine::{During, SocketMode};
 
-use super::socket::{Sockaddr, SocketOption, SocketPlan};
+use super::socket::{self, Sockaddr, SocketPlan};
 
 /// Who a failure speaks of: `during` and `errno` as they are to be told.
 pub(crate) fn judge(
@@ -65,19 +64,14 @@ const fn is_ambiguous(errno: i32) -> bool {
 /// it would.
 fn refusal(addr: &Sockaddr, v6: bool, plan: &SocketPlan, source: Option<&Sockaddr>) -> Option<i32> {
     let asked = || -> io::Result<()> {
-        let socket = socket(v6)?;
-        let fd = socket.as_raw_fd();
+        let udp = socket::create(SocketMode::Udp, v6, false)?;
         for option in plan.options.iter().filter(|option| option.steers_route()) {
-            set(fd, option)?;
+            option.set(&udp)?;
         }
         if let Some(source) = source {
-            let (addr, length) = source.raw(v6);
-            // SAFETY: the address is whole and lives through the call.
-            check(unsafe { libc::bind(fd, addr, length) })?;
+            socket::bind(&udp, source, v6)?;
         }
-        let (addr, length) = addr.raw(v6);
-        // SAFETY: as above.
-        check(unsafe { libc::connect(fd, addr, length) })
+        socket::connect(&udp, addr, v6)
     };
     match asked().err()?.raw_os_error() {
         // A route that is a black hole; no address to come from, as where IPv6 is
@@ -85,29 +79,6 @@ fn refusal(addr: &Sockaddr, v6: bool, plan: &SocketPlan, source: Option<&Sockadd
         Some(libc::EINVAL | libc::EADDRNOTAVAIL) | None => Some(libc::ENETUNREACH),
         errno => errno,
     }
-}
-
-fn socket(v6: bool) -> io::Result<OwnedFd> {
-    let family = if v6 { libc::AF_INET6 } else { libc::AF_INET };
-    let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC;
-    // SAFETY: `socket` takes no pointer; its result is checked before use.
-    let fd = unsafe { libc::socket(family, kind, 0) };
-    check(fd)?;
-    // SAFETY: the descriptor was just made and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
-fn set(fd: RawFd, option: &SocketOption) -> io::Result<()> {
-    let (value, length) = option.value();
-    // SAFETY: the value holds `length` bytes and lives through the call.
-    check(unsafe { libc::setsockopt(fd, option.level, option.name, value, length) })
-}
-
-fn check(result: i32) -> io::Result<()> {
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The io_uring driver: one ring per thread, direct descriptors, short links.
+//! The io_uring driver: one ring per thread, and short links.
 //!
 //! A connection is opened by one link (socket, options, connect; half-open
 //! also the disconnect), used by another (send, receive), and closed by a
@@ -10,11 +10,8 @@
 //! A connect's success is not believed before a look at the socket confirms
 //! it (`push_look`).
 //!
-//! A connection that went well is reset by a connect to nowhere (`AF_UNSPEC`).
-//! The kernel sends the same reset as for a close with linger 0, and leaves a
-//! socket as good as new, which the slot's next probe of the same manner
-//! connects again: making and destroying sockets and their files is a third of
-//! what a half-open probe costs.
+//! A connection that went well is disconnected instead of closed, and its socket returns to the
+//! [pool](super::pool).
 
 use core::time::Duration;
 use std::io;
@@ -25,52 +22,49 @@ use io_uring::{CompletionQueue, IoUring};
 use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
 use watchfire_wire::Time;
 
+use super::batching::Batching;
 use super::envelope::Envelope;
-use super::socket::{SocketPlans, can_be_used_again, is_icmp_advice, is_v6};
-use super::uring_addressed::AddressedSocket;
+use super::features::Feature;
+use super::pool::SocketPool;
+use super::socket::{SocketPlans, is_icmp_advice, local_addr};
 use super::uring_entries::{self, SlotGeneration};
 use super::uring_queue::Submissions;
-use super::uring_slots::{GENERATION_MASK, Immediate, KeptSocket, RingOp, SlotMemory, untag};
+use super::uring_slots::{Descriptor, GENERATION_MASK, Immediate, RingOp, SlotMemory, untag};
 use super::ways::Ways;
-use super::{Driver, RECEIVE_BYTES, awaited, route};
+use super::{Driver, RECEIVE_BYTES, route};
 use crate::clock;
-use crate::limits::{GATHER_FOR, GATHERED_MAX, SOCKETS_KEPT};
+use crate::limits::GATHER_FOR;
 use crate::wake::Wake;
 
 /// Submission entries that only cancels and closes may take: what is open can
 /// always be ended.
-const ROOM_TO_END: usize = 64;
+pub(super) const ROOM_TO_END: usize = 64;
 
 /// Entries of the longest way to end a slot: a cancel, an option and a close.
 const END_ENTRIES: usize = 3;
-
-/// Entries of the longest way to open one, beside its options: a close, a
-/// socket, a bind, a connect, a look at it and a disconnect or close.
-const OPEN_ENTRIES: usize = 6;
 
 /// Events told to the engine with one reading of the clock.
 const EVENTS_PER_CLOCK: usize = watchfire_probe_core::limits::EVENTS_PER_CLOCK;
 
 /// The driver, on a ring that its thread made.
 pub(crate) struct UringDriver<'a> {
-    queue: Submissions<'a>,
+    pub(super) queue: Submissions<'a>,
     completions: CompletionQueue<'a>,
-    memory: SlotMemory,
-    plans: &'a SocketPlans,
-    ways: Ways,
+    pub(super) memory: SlotMemory,
+    pub(super) plans: &'a SocketPlans,
+    pub(super) ways: Ways,
     wake: &'a Wake,
-    can_bind: bool,
-    /// Operations handed over in this turn that wait for a word of an origin.
-    awaited: usize,
+    batching: Batching,
+    pub(super) pool: SocketPool<Descriptor>,
+    /// The unused entries of the ring's file table.
+    pub(super) free_indices: Vec<u32>,
     /// What is known without asking the kernel: told with the next reaping.
     pending: Vec<(Slot, Immediate)>,
     /// Ends that found no room in the queue.
     backlog: Vec<SocketAction>,
     /// Turns through the source addresses.
-    turn: usize,
-    in_flight: u32,
-    /// Free slots that keep a socket.
-    kept: usize,
+    pub(super) turn: usize,
+    pub(super) in_flight: u32,
     /// There was no room to listen for the wake-up; the next reaping tries.
     unheard: bool,
 }
@@ -83,23 +77,21 @@ impl<'a> UringDriver<'a> {
         plans: &'a SocketPlans,
         wake: &'a Wake,
     ) -> Self {
-        let can_bind = super::uring_setup::can_bind(ring);
-        let can_gather = ring.params().is_feature_min_timeout();
         let (submitter, queue, completions) = ring.split();
         let mut driver = Self {
-            queue: Submissions::new(submitter, queue, can_gather),
+            queue: Submissions::new(submitter, queue),
             completions,
             memory: SlotMemory::new(slots, RECEIVE_BYTES),
             plans,
             ways: Ways::default(),
             wake,
-            can_bind,
-            awaited: 0,
+            batching: Batching::new(slots),
+            pool: SocketPool::new(slots),
+            free_indices: (0..slots).rev().collect(),
             pending: Vec::new(),
             backlog: Vec::new(),
             turn: 0,
             in_flight: 0,
-            kept: 0,
             unheard: false,
         };
         driver.listen_for_wake();
@@ -116,7 +108,7 @@ impl<'a> UringDriver<'a> {
         }
     }
 
-    fn push(&mut self, entry: Entry) {
+    pub(super) fn push(&mut self, entry: Entry) {
         // Every pointer in an entry leads into `self.memory`, into the plans, or to
         // a request that the engine keeps until the exchange's event, also where this
         // thread panics (see `drop`, and for the engine `Worker`, which frees it only
@@ -126,99 +118,9 @@ impl<'a> UringDriver<'a> {
     }
 
     /// A slot as it lives now.
-    fn tag(&self, slot: Slot) -> SlotGeneration {
-        let generation = self.memory.slots[slot as usize].generation;
-        SlotGeneration { slot, generation }
-    }
-
-    fn open(&mut self, engine: &Engine, slot: Slot) {
-        let target = engine.target(slot);
-        let v6 = is_v6(&target.addr);
-        let socket_mode = target.socket_mode;
-        let egress = engine.egress(slot);
-        let ports = self.plans.ports_to(&target.addr, egress);
-        let way = (egress.is_some() || ports.is_some())
-            .then(|| self.ways.plan(self.plans, egress, (socket_mode, v6, ports)));
-        let plan = match &way {
-            Some(way) => way,
-            None => self.plans.of(socket_mode, v6),
-        };
-        let refuse = |driver: &mut Self, errno| {
-            driver.refuse(slot, During::Open, errno, socket_mode.is_half_open());
-        };
-        let entries = plan.options.len() + OPEN_ENTRIES;
-        if !self.queue.reserve(entries, ROOM_TO_END) {
-            return refuse(self, libc::EBUSY);
-        }
-        let source_at = if plan.sources.is_empty() {
-            usize::MAX
-        } else if self.can_bind {
-            self.turn = self.turn.wrapping_add(1);
-            self.turn % plan.sources.len()
-        } else {
-            return refuse(self, libc::EOPNOTSUPP);
-        };
-        // A bound socket is not bound anew, be it by us or by where it was connected
-        // to. A datagram that comes late would be the next probe's.
-        let can_be_kept = way.is_none()
-            && plan.sources.is_empty()
-            && can_be_used_again(&target.addr)
-            && !socket_mode.is_datagram();
-        let addressed = match AddressedSocket::if_needed(engine, slot) {
-            Ok(addressed) => addressed,
-            Err(errno) => return refuse(self, errno),
-        };
-        let state = &mut self.memory.slots[slot as usize];
-        state.addressed = addressed;
-        let kept = state.begin(&target, &way, source_at, can_be_kept);
-        self.kept -= usize::from(kept != KeptSocket::Nothing);
-        let again = kept == KeptSocket::Same;
-        let tag = self.tag(slot);
-        let quiet_link = Flags::IO_LINK | Flags::SKIP_SUCCESS;
-        if kept == KeptSocket::Other {
-            self.push(tag.close_kept());
-        }
-        if let Some(addressed) = &self.memory.slots[slot as usize].addressed {
-            self.push(tag.register(&addressed.fd, quiet_link));
-        } else if !again {
-            self.push(tag.socket(socket_mode, v6, quiet_link));
-        }
-        for option in &plan.options {
-            if !(again && option.survives_disconnect()) {
-                self.push(tag.option(option, RingOp::Option, quiet_link));
-            }
-        }
-        if let Some(source) = plan.sources.get(source_at) {
-            self.push(tag.bind(source, v6, quiet_link));
-        }
-        self.push_connect(slot, socket_mode, v6, can_be_kept);
-        self.in_flight += 1;
-    }
-
-    fn push_connect(&mut self, slot: Slot, socket_mode: SocketMode, v6: bool, can_be_kept: bool) {
-        let tag = self.tag(slot);
-        let addr = &self.memory.slots[slot as usize].addr;
-        if socket_mode.is_half_open() {
-            // The end comes whether the connect succeeds or not, and its
-            // completion alone tells of success.
-            let quiet_hardlink = Flags::IO_HARDLINK | Flags::SKIP_SUCCESS;
-            let connect = tag.connect(addr, v6, quiet_hardlink);
-            self.push(connect);
-            self.push(tag.look(quiet_hardlink));
-            self.push(if can_be_kept {
-                tag.disconnect(&self.memory.nowhere)
-            } else {
-                tag.close()
-            });
-        } else if socket_mode.is_datagram() {
-            // Nobody was asked, and a look would be an empty datagram.
-            let connect = tag.connect(addr, v6, Flags::empty());
-            self.push(connect);
-        } else {
-            let connect = tag.connect(addr, v6, Flags::IO_LINK | Flags::SKIP_SUCCESS);
-            self.push(connect);
-            self.push(tag.look(Flags::empty()));
-        }
+    pub(super) fn tag(&self, slot: Slot) -> SlotGeneration {
+        let state = &self.memory.slots[slot as usize];
+        SlotGeneration::new(slot, state.generation, state.descriptor.as_ref())
     }
 
     /// Tells of a failure, once it is known whether the network or this host's
@@ -309,7 +211,7 @@ impl<'a> UringDriver<'a> {
         }
         let sends_apart = state.sends_apart;
         let well = !state.failed && !sends_apart;
-        let keep = reset && well && state.can_be_kept && self.kept < SOCKETS_KEPT;
+        let keep = reset && well && state.can_be_kept && self.pool.has_room();
         if !self.queue.reserve(END_ENTRIES, 0) {
             self.backlog.push(SocketAction::Close { slot, reset });
             return;
@@ -325,16 +227,21 @@ impl<'a> UringDriver<'a> {
         }
         if reset {
             // A socket that takes no option is closed all the same.
-            self.push(tag.option(&self.memory.reset, RingOp::Reset, quiet_hardlink));
+            match &self.memory.slots[slot as usize].descriptor {
+                Some(Descriptor::Regular(socket)) => drop(self.memory.reset.set(socket)),
+                _ => self.push(tag.option(&self.memory.reset, RingOp::Reset, quiet_hardlink)),
+            }
         }
         self.push(tag.close());
     }
 
     /// An operation found no room, or cannot be done at all.
-    fn refuse(&mut self, slot: Slot, during: During, errno: i32, half_open: bool) {
+    pub(super) fn refuse(&mut self, slot: Slot, during: During, errno: i32, half_open: bool) {
         self.pending.push((slot, Immediate::Failed(during, errno)));
         if during == During::Open {
-            self.memory.slots[slot as usize].open = false;
+            let state = &mut self.memory.slots[slot as usize];
+            state.open = false;
+            state.busy = false;
             self.in_flight += 1;
             if half_open {
                 self.pending.push((slot, Immediate::Closed));
@@ -357,7 +264,11 @@ impl<'a> UringDriver<'a> {
     fn tell_closed(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
         let state = &mut self.memory.slots[slot as usize];
         state.open = false;
-        state.addressed = None;
+        // Dropping a regular descriptor closes it.
+        if let Some(Descriptor::Direct(index)) = state.descriptor.take() {
+            self.free_indices.push(index);
+        }
+        state.lease = None;
         state.generation = state.generation.wrapping_add(1) & GENERATION_MASK;
         self.in_flight -= 1;
         engine.on_event(now, slot, Completion::Closed);
@@ -426,8 +337,11 @@ impl<'a> UringDriver<'a> {
                 self.tell_failed(engine, now, slot, (During::Connect, libc::EHOSTUNREACH));
             }
             RingOp::Look => {
-                if let Some(addressed) = state.addressed.take() {
-                    addressed.report(engine, slot);
+                if let (Some(peer), Some(Descriptor::Regular(socket))) =
+                    (state.peer, &state.descriptor)
+                    && let Some(local) = local_addr(socket)
+                {
+                    engine.set_addresses(slot, local, peer);
                 }
                 engine.on_event(now, slot, Completion::Connected);
             }
@@ -492,9 +406,11 @@ impl<'a> UringDriver<'a> {
         let state = &mut self.memory.slots[slot as usize];
         let failed = core::mem::replace(&mut state.failed, true);
         // A socket that saw trouble is not trusted with another probe.
-        let keep = result >= 0 && !failed && self.kept < SOCKETS_KEPT;
-        state.kept = keep;
-        self.kept += usize::from(keep);
+        let keep = result >= 0 && !failed && self.pool.has_room();
+        if keep && let Some(descriptor) = state.descriptor.take() {
+            let class = (state.plan(self.plans).id, state.source);
+            self.pool.put(class, descriptor);
+        }
         if state.socket_mode.is_half_open() && !failed {
             // Told now and not when it is closed: its deadline may pass
             // before that.
@@ -516,29 +432,39 @@ impl Driver for UringDriver<'_> {
         for &action in actions {
             self.act(engine, action);
         }
-        self.awaited = awaited(actions);
+        (self.batching).on_actions(actions, engine.slots_in_use() as usize);
     }
 
-    fn wait(&mut self, timeout: Duration) -> io::Result<()> {
-        let timeout = if self.pending.is_empty() && self.backlog.is_empty() {
-            timeout
-        } else {
-            Duration::ZERO
-        };
+    fn wait(&mut self, mut timeout: Duration) -> io::Result<()> {
+        let pause = self.batching.pause(clock::now, timeout);
+        if let Some(pause) = pause {
+            // A wait in the ring would not do: the kernel wakes the thread for every linked entry.
+            self.queue.enter(0, Duration::ZERO, None)?;
+            std::thread::sleep(pause);
+            timeout -= pause;
+        }
         self.completions.sync();
-        if !self.completions.is_empty() || timeout.is_zero() {
-            return self.queue.enter(0, timeout, None);
+        let is_idle = self.pending.is_empty() && self.backlog.is_empty();
+        if !is_idle || !self.completions.is_empty() || timeout.is_zero() {
+            return self.queue.enter(0, Duration::ZERO, None);
         }
-        // One word is waited for as long as it takes; of several those that are soon.
-        if self.awaited > 1 && timeout > GATHER_FOR {
-            let want = self.awaited.min(GATHERED_MAX);
-            self.queue.enter(want, timeout, Some(GATHER_FOR))
-        } else {
-            self.queue.enter(1, timeout, None)
+        let batch_size = self.batching.batch_size(timeout);
+        let Some(want) = batch_size.filter(|_| pause.is_none()) else {
+            return self.queue.enter(1, timeout, None);
+        };
+        if self.plans.features().has(Feature::BatchWait) {
+            return self.queue.enter(want, timeout, Some(GATHER_FOR));
         }
+        self.queue.enter(want, GATHER_FOR, None)?;
+        self.completions.sync();
+        if self.completions.is_empty() {
+            self.queue.enter(1, timeout - GATHER_FOR, None)?;
+        }
+        Ok(())
     }
 
     fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
+        let began = now;
         let mut now = now;
         let mut woken = false;
         let mut told = 0;
@@ -569,6 +495,7 @@ impl Driver for UringDriver<'_> {
             // few steps, which may all have been silent.
             self.queue.enter(1, Duration::ZERO, None)?;
         }
+        self.batching.on_reaped(told, began);
         if woken || self.unheard {
             self.listen_for_wake();
         }

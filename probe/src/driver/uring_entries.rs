@@ -2,13 +2,14 @@
 //! and what each of its completions is called.
 
 use core::ffi::c_void;
+use std::os::fd::AsRawFd;
 
 use io_uring::squeue::{Entry, Flags};
 use io_uring::{opcode, types};
 use watchfire_probe_core::engine::{Slot, SocketMode};
 
 use super::socket::{Sockaddr, SocketOption, kind_of};
-use super::uring_slots::{RingOp, tag};
+use super::uring_slots::{Descriptor, RingOp, tag};
 
 /// `IORING_RECVSEND_POLL_FIRST`: nothing can have come before it was asked
 /// for, so do not look before it has.
@@ -17,13 +18,39 @@ const POLL_FIRST: u16 = 1;
 /// A slot in one of its lives.
 #[derive(Clone, Copy)]
 pub(super) struct SlotGeneration {
-    pub(super) slot: Slot,
-    pub(super) generation: u32,
+    slot: Slot,
+    generation: u32,
+    /// The number of the slot's descriptor, or -1 if it has none.
+    number: i32,
+    is_direct: bool,
 }
 
 impl SlotGeneration {
-    const fn fd(self) -> types::Fixed {
-        types::Fixed(self.slot)
+    pub(super) fn new(slot: Slot, generation: u32, descriptor: Option<&Descriptor>) -> Self {
+        let (number, is_direct) = match descriptor {
+            Some(Descriptor::Direct(index)) => (*index as i32, true),
+            Some(Descriptor::Regular(socket)) => (socket.as_raw_fd(), false),
+            None => (-1, false),
+        };
+        Self {
+            slot,
+            generation,
+            number,
+            is_direct,
+        }
+    }
+
+    /// Returns the descriptor for an entry that also carries [`fd_flags`](Self::fd_flags).
+    const fn fd(self) -> types::Fd {
+        types::Fd(self.number)
+    }
+
+    const fn fd_flags(self) -> Flags {
+        if self.is_direct {
+            Flags::FIXED_FILE
+        } else {
+            Flags::empty()
+        }
     }
 
     const fn tag(self, op: RingOp) -> u64 {
@@ -33,18 +60,9 @@ impl SlotGeneration {
     pub(super) fn socket(self, socket_mode: SocketMode, v6: bool, flags: Flags) -> Entry {
         let (kind, protocol) = kind_of(socket_mode, v6);
         let family = if v6 { libc::AF_INET6 } else { libc::AF_INET };
-        let place = types::DestinationSlot::try_from_slot_target(self.slot).ok();
+        let place = types::DestinationSlot::try_from_slot_target(self.number as u32).ok();
         opcode::Socket::new(family, kind, protocol)
             .file_index(place)
-            .build()
-            .flags(flags)
-            .user_data(self.tag(RingOp::Socket))
-    }
-
-    /// Registers the regular descriptor `fd` as the slot's direct descriptor.
-    pub(super) fn register(self, fd: &std::os::fd::RawFd, flags: Flags) -> Entry {
-        opcode::FilesUpdate::new(fd, 1)
-            .offset(self.slot as i32)
             .build()
             .flags(flags)
             .user_data(self.tag(RingOp::Socket))
@@ -56,6 +74,7 @@ impl SlotGeneration {
         let (value, length) = option.value();
         opcode::SetSockOpt::new(self.fd(), level, name, value, length)
             .build()
+            .flags(self.fd_flags())
             .flags(flags)
             .user_data(self.tag(op))
     }
@@ -64,6 +83,7 @@ impl SlotGeneration {
         let (addr, length) = source.raw(v6);
         opcode::Bind::new(self.fd(), addr, length)
             .build()
+            .flags(self.fd_flags())
             .flags(flags)
             .user_data(self.tag(RingOp::Option))
     }
@@ -72,6 +92,7 @@ impl SlotGeneration {
         let (addr, length) = addr.raw(v6);
         opcode::Connect::new(self.fd(), addr, length)
             .build()
+            .flags(self.fd_flags())
             .flags(flags)
             .user_data(self.tag(RingOp::Connect))
     }
@@ -84,6 +105,7 @@ impl SlotGeneration {
         opcode::Send::new(self.fd(), core::ptr::null(), 0)
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
+            .flags(self.fd_flags())
             .flags(flags)
             .user_data(self.tag(RingOp::Look))
     }
@@ -92,6 +114,7 @@ impl SlotGeneration {
         opcode::Send::new(self.fd(), bytes.as_ptr(), bytes.len() as u32)
             .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL)
             .build()
+            .flags(self.fd_flags())
             .flags(flags)
             .user_data(self.tag(RingOp::Send))
     }
@@ -100,6 +123,7 @@ impl SlotGeneration {
         opcode::Recv::new(self.fd(), buffer.as_mut_ptr(), buffer.len() as u32)
             .ioprio(POLL_FIRST)
             .build()
+            .flags(self.fd_flags())
             .user_data(self.tag(RingOp::Receive))
     }
 
@@ -108,6 +132,7 @@ impl SlotGeneration {
         opcode::RecvMsg::new(self.fd(), envelope)
             .ioprio(POLL_FIRST)
             .build()
+            .flags(self.fd_flags())
             .user_data(self.tag(RingOp::Receive))
     }
 
@@ -117,6 +142,7 @@ impl SlotGeneration {
         opcode::Recv::new(self.fd(), core::ptr::null_mut(), 0)
             .flags(libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT)
             .build()
+            .flags(self.fd_flags())
             .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
             .user_data(self.tag(RingOp::Reset))
     }
@@ -124,7 +150,12 @@ impl SlotGeneration {
     /// Cancels what is in progress on the descriptor. Not all of its operations, which
     /// are one at a time anyway: that would call it a success to find none.
     pub(super) fn cancel(self) -> Entry {
-        opcode::AsyncCancel2::new(types::CancelBuilder::fd(self.fd()))
+        let target = if self.is_direct {
+            types::CancelBuilder::fd(types::Fixed(self.number as u32))
+        } else {
+            types::CancelBuilder::fd(types::Fd(self.number))
+        };
+        opcode::AsyncCancel2::new(target)
             .build()
             .flags(Flags::SKIP_SUCCESS)
             .user_data(self.tag(RingOp::Cancel))
@@ -138,18 +169,21 @@ impl SlotGeneration {
             .user_data(self.tag(RingOp::Reset))
     }
 
+    /// Closes a direct descriptor. The driver closes a regular descriptor when this completes.
     pub(super) fn close(self) -> Entry {
-        opcode::Close::new(self.fd())
-            .build()
-            .user_data(self.tag(RingOp::Close))
+        let entry = if self.is_direct {
+            opcode::Close::new(types::Fixed(self.number as u32)).build()
+        } else {
+            opcode::Nop::new().build()
+        };
+        entry.user_data(self.tag(RingOp::Close))
     }
 
-    /// Closes what the slot kept. Whatever comes of it, the next socket takes the
-    /// place.
-    pub(super) fn close_kept(self) -> Entry {
-        opcode::Close::new(self.fd())
+    /// Closes the idle socket at `index`. The kernel does so before it reads the next entry.
+    pub(super) fn close_evicted(self, index: u32) -> Entry {
+        opcode::Close::new(types::Fixed(index))
             .build()
-            .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
+            .flags(Flags::SKIP_SUCCESS)
             .user_data(self.tag(RingOp::Reset))
     }
 
@@ -158,6 +192,7 @@ impl SlotGeneration {
         let (nowhere, length) = nowhere.raw(false);
         opcode::Connect::new(self.fd(), nowhere, length)
             .build()
+            .flags(self.fd_flags())
             .user_data(self.tag(RingOp::Disconnect))
     }
 }

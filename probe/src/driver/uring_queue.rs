@@ -9,23 +9,13 @@ use io_uring::{SubmissionQueue, Submitter, squeue, types};
 pub(super) struct Submissions<'a> {
     submitter: Submitter<'a>,
     queue: SubmissionQueue<'a>,
-    /// The kernel can let completions gather.
-    can_gather: bool,
 }
 
 impl<'a> Submissions<'a> {
-    pub(super) fn new(
-        mut submitter: Submitter<'a>,
-        queue: SubmissionQueue<'a>,
-        can_gather: bool,
-    ) -> Self {
+    pub(super) fn new(mut submitter: Submitter<'a>, queue: SubmissionQueue<'a>) -> Self {
         // Only a saving: without it each entry looks the ring up.
         let _ = submitter.register_ring_fd();
-        Self {
-            submitter,
-            queue,
-            can_gather,
-        }
+        Self { submitter, queue }
     }
 
     /// Whether the queue has, or can be made to have, room for `entries` more
@@ -54,7 +44,7 @@ impl<'a> Submissions<'a> {
     }
 
     /// Submits what is queued, and waits for so many completions; after `gather` one
-    /// is enough. Where the kernel knows no such wait one is enough at any time.
+    /// is enough. `gather` needs `IORING_FEAT_MIN_TIMEOUT`.
     pub(super) fn enter(
         &mut self,
         want: usize,
@@ -62,14 +52,16 @@ impl<'a> Submissions<'a> {
         gather: Option<Duration>,
     ) -> io::Result<()> {
         self.queue.sync();
+        if want == 0 && self.queue.is_empty() && !self.queue.cq_overflow() {
+            return Ok(());
+        }
         let spec = types::Timespec::from(timeout);
         let args = types::SubmitArgs::new().timespec(&spec);
         let entered = match gather {
-            Some(gather) if self.can_gather => {
+            Some(gather) => {
                 let args = args.min_wait_usec(gather.subsec_micros());
                 self.submitter.submit_with_args(want, &args)
             }
-            Some(_) => self.submitter.submit_with_args(want.min(1), &args),
             None => self.submitter.submit_with_args(want, &args),
         };
         self.queue.sync();

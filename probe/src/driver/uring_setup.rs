@@ -2,11 +2,10 @@
 //! host has none.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-use io_uring::{IoUring, Probe, opcode, squeue, types};
+use io_uring::{IoUring, Probe, opcode};
 
-use super::socket::SocketOption;
+use super::trials::TRIAL_DESCRIPTORS;
 use crate::error::UringError;
 
 /// Entries of the submission queue. A batch that is larger is submitted in
@@ -76,7 +75,6 @@ pub(crate) fn ring(slots: u32) -> Result<IoUring, UringError> {
         .register_probe(&mut probe)
         .map_err(|_| UringError::TooOld("opcode probing (IORING_REGISTER_PROBE)"))?;
     for (code, name) in [
-        (opcode::Socket::CODE, "IORING_OP_SOCKET"),
         (opcode::Connect::CODE, "IORING_OP_CONNECT"),
         (opcode::Send::CODE, "IORING_OP_SEND"),
         (opcode::Recv::CODE, "IORING_OP_RECV"),
@@ -84,14 +82,13 @@ pub(crate) fn ring(slots: u32) -> Result<IoUring, UringError> {
         (opcode::Close::CODE, "IORING_OP_CLOSE"),
         (opcode::Read::CODE, "IORING_OP_READ"),
         (opcode::AsyncCancel::CODE, "IORING_OP_ASYNC_CANCEL"),
-        (opcode::SetSockOpt::CODE, "IORING_OP_URING_CMD"),
     ] {
         if !probe.is_supported(code) {
             return Err(UringError::TooOld(name));
         }
     }
     ring.submitter()
-        .register_files_sparse(slots)
+        .register_files_sparse(slots.max(TRIAL_DESCRIPTORS))
         .map_err(|cause| match cause.raw_os_error() {
             Some(libc::EMFILE) => UringError::Files { slots, cause },
             Some(libc::ENOMEM) => UringError::Memory {
@@ -127,52 +124,12 @@ fn with_less<T>(
     }
 }
 
-/// Whether sources can be bound through the ring.
-pub(crate) fn can_bind(ring: &IoUring) -> bool {
-    let mut probe = Probe::new();
-    ring.submitter().register_probe(&mut probe).is_ok() && probe.is_supported(opcode::Bind::CODE)
-}
-
-/// Sets an option on a socket through the ring: a command that the list of
-/// operations does not tell apart.
-pub(crate) fn try_socket_option(ring: &mut IoUring) -> Result<(), UringError> {
-    let setup = |step, cause| UringError::Setup { step, cause };
-    // SAFETY: `socket` takes no pointer; its result is checked before use.
-    let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
-    if fd < 0 {
-        return Err(setup("creating a socket", io::Error::last_os_error()));
-    }
-    // SAFETY: the descriptor was just made and nothing else owns it.
-    let socket = unsafe { OwnedFd::from_raw_fd(fd) };
-    let option = SocketOption::reset_on_close();
-    let (value, length) = option.value();
-    let (level, name) = (option.level as u32, option.name as u32);
-    let entry: squeue::Entry =
-        opcode::SetSockOpt::new(types::Fd(socket.as_raw_fd()), level, name, value, length).build();
-    // SAFETY: `option` and `socket` outlive the operation, whose end is waited
-    // for below; a failed wait leaves nothing queued, as the ring is dropped.
-    unsafe { ring.submission().push(&entry) }.map_err(|_| {
-        setup(
-            "queueing an operation",
-            io::Error::from_raw_os_error(libc::EBUSY),
-        )
-    })?;
-    ring.submit_and_wait(1)
-        .map_err(|cause| setup("io_uring_enter", cause))?;
-    match ring.completion().next().map(|entry| entry.result()) {
-        Some(result) if result >= 0 => Ok(()),
-        _ => Err(UringError::TooOld(
-            "socket options (SOCKET_URING_OP_SETSOCKOPT)",
-        )),
-    }
-}
-
 /// Why `io_uring_setup` was refused, in words, where the sysctl
 /// `kernel.io_uring_disabled` reads so.
 fn refused(cause: io::Error, entries: u32, sysctl: &str) -> UringError {
     match cause.raw_os_error() {
         Some(libc::ENOSYS) => UringError::Missing,
-        Some(libc::EINVAL) => UringError::TooOld("DEFER_TASKRUN (Linux 6.1)"),
+        Some(libc::EINVAL) => UringError::TooOld("DEFER_TASKRUN"),
         Some(libc::ENOMEM) => UringError::Memory { entries, cause },
         Some(libc::EPERM | libc::EACCES) => match sysctl {
             "2" => UringError::Disabled,
@@ -225,13 +182,13 @@ mod tests {
                 libc::ENOSYS,
                 "",
                 "does not support io_uring",
-                "Linux 6.7 or newer",
+                "Linux 6.1 or newer",
             ),
             (
                 libc::EINVAL,
                 "0",
                 "lacks DEFER_TASKRUN",
-                "Linux 6.7 or newer",
+                "Linux 6.1 or newer",
             ),
             (libc::ENOMEM, "0", "failed to allocate", "ulimit -l"),
             (

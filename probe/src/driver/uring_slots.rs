@@ -1,12 +1,14 @@
 //! What the io_uring driver knows of its slots, and how it names completions.
 
+use core::net::SocketAddr;
 use std::sync::Arc;
 
+use socket2::Socket;
 use watchfire_probe_core::engine::{During, Endpoint, Slot, SocketMode};
 
 use super::envelope::Envelope;
+use super::ports::PortLease;
 use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6};
-use super::uring_addressed::AddressedSocket;
 
 /// What the kernel reads and writes while operations are in progress. It
 /// outlives them: see the driver's `drop`.
@@ -31,14 +33,13 @@ impl SlotMemory {
     }
 }
 
-/// What a slot that is opened anew has kept.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeptSocket {
-    Nothing,
-    /// A socket that is of no use for this.
-    Other,
-    /// A socket that only wants to be connected.
-    Same,
+/// How the ring refers to a socket.
+pub(super) enum Descriptor {
+    /// An index into the ring's file table.
+    Direct(u32),
+    /// A file descriptor of the process. The ring never closes it, so its number cannot be reused
+    /// while an operation refers to it.
+    Regular(Socket),
 }
 
 /// What the driver knows of a slot.
@@ -54,9 +55,9 @@ pub(super) struct SlotState {
     pub(super) can_be_kept: bool,
     /// An operation is in progress.
     pub(super) busy: bool,
-    /// The slot is free, and its descriptor is a disconnected socket of the
-    /// family that `v6` tells, with the options of one of its manner.
-    pub(super) kept: bool,
+    pub(super) descriptor: Option<Descriptor>,
+    /// The local port, if the driver selected it.
+    pub(super) lease: Option<PortLease>,
     pub(super) v6: bool,
     /// The plan of its check's own way, if that has one. It stays until the
     /// slot is opened anew: the kernel reads options out of it.
@@ -73,8 +74,8 @@ pub(super) struct SlotState {
     /// A request was sent beside such a receive: it may be on its way still
     /// when the connection goes.
     pub(super) sends_apart: bool,
-    /// A second descriptor of its socket, held while it connects if the probe needs its address.
-    pub(super) addressed: Option<Box<AddressedSocket>>,
+    /// The destination, if the probe needs the addresses of its connection for a PROXY v1 line.
+    pub(super) peer: Option<SocketAddr>,
 }
 
 impl SlotState {
@@ -88,7 +89,8 @@ impl SlotState {
             failed: false,
             can_be_kept: false,
             busy: false,
-            kept: false,
+            descriptor: None,
+            lease: None,
             v6: false,
             way: None,
             source: usize::MAX,
@@ -96,7 +98,7 @@ impl SlotState {
             send_errno: 0,
             envelope: None,
             sends_apart: false,
-            addressed: None,
+            peer: None,
         }
     }
 
@@ -107,33 +109,19 @@ impl SlotState {
         way: &Option<Arc<SocketPlan>>,
         source: usize,
         can_be_kept: bool,
-    ) -> KeptSocket {
-        let v6 = is_v6(&target.addr);
-        let kept = match core::mem::take(&mut self.kept) {
-            false => KeptSocket::Nothing,
-            // Kept sockets are those of no way of their own, and have no regular descriptor.
-            true if self.socket_mode == target.socket_mode
-                && self.v6 == v6
-                && way.is_none()
-                && self.addressed.is_none() =>
-            {
-                KeptSocket::Same
-            }
-            true => KeptSocket::Other,
-        };
+    ) {
         self.way.clone_from(way);
         self.addr = Sockaddr::new(target.addr);
         self.socket_mode = target.socket_mode;
         self.open = true;
         self.failed = false;
         self.busy = true;
-        self.v6 = v6;
+        self.v6 = is_v6(&target.addr);
         self.source = source;
         self.can_be_kept = can_be_kept;
         self.watching = false;
         self.send_errno = 0;
         self.sends_apart = false;
-        kept
     }
 
     /// How its socket was made.

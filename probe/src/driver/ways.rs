@@ -8,7 +8,8 @@ use std::sync::Arc;
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::engine::SocketMode;
 
-use super::socket::{Ports, SocketPlan, SocketPlans};
+use super::ports::Ports;
+use super::socket::{SocketPlan, SocketPlans};
 use crate::limits::{PLANS_PER_WAY, WAYS_KEPT};
 
 /// One thread's plans by way.
@@ -59,16 +60,18 @@ mod tests {
     use core::net::{IpAddr, SocketAddr};
 
     use super::*;
+    use crate::driver::features::Features;
     use crate::options::Options;
 
     #[test]
     fn whatever_ports_checks_go_to_the_plans_are_few_and_lack_them() {
         let own: [IpAddr; 2] = ["192.0.2.1", "2001:db8::1"].map(|own| own.parse().unwrap());
-        let plans = SocketPlans::new(&Options {
+        let options = Options {
             port_range: Some((20_000, 20_100)),
             source_addrs: own.to_vec(),
             ..Options::default()
-        });
+        };
+        let plans = SocketPlans::new(&options, Features::default());
         let mut ways = Ways::default();
         for port in 19_999..=20_101 {
             for ip in own {

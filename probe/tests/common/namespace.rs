@@ -6,8 +6,20 @@ use std::time::Duration;
 /// Says that this process has a namespace of its own already.
 const INSIDE: &str = "WATCHFIRE_TEST_NAMESPACE";
 
-/// Plays scenes in a network namespace of their own.
+/// The environment variable that makes the drivers use their fallbacks.
+pub(crate) const DISABLE_FEATURES: &str = "WATCHFIRE_DISABLE_FEATURES";
+
+/// The features that Linux 6.1 lacks.
+pub(crate) const MISSING_IN_6_1: &str =
+    "direct-descriptors,ring-socket-options,ring-bind,ring-ping-options,batch-wait,port-range";
+
+/// Runs `play` in a new network namespace, once as this kernel is and once as on Linux 6.1.
 pub(crate) fn in_namespace(play: fn()) -> ExitCode {
+    in_namespaces(&["", MISSING_IN_6_1], play)
+}
+
+/// Runs `play` in a new network namespace for each list of features in `disabled`.
+pub(crate) fn in_namespaces(disabled: &[&str], play: fn()) -> ExitCode {
     if super::listing::list_if_requested() {
         return ExitCode::SUCCESS;
     }
@@ -16,22 +28,20 @@ pub(crate) fn in_namespace(play: fn()) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let this = std::env::current_exe().expect("this test has a path");
-    let status = Command::new("unshare")
-        .args(["--net", "--map-root-user"])
-        .arg(this)
-        .env(INSIDE, "1")
-        .status();
-    match status {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(status) => {
-            eprintln!("the scenes failed: {status}");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("unshare, which these scenes need: {error}");
-            ExitCode::FAILURE
+    for features in disabled {
+        let status = Command::new("unshare")
+            .args(["--net", "--map-root-user"])
+            .arg(&this)
+            .env(INSIDE, "1")
+            .env(DISABLE_FEATURES, features)
+            .status()
+            .expect("these tests need unshare");
+        if !status.success() {
+            eprintln!("the scenes failed with {DISABLE_FEATURES}={features}: {status}");
+            return ExitCode::FAILURE;
         }
     }
+    ExitCode::SUCCESS
 }
 
 /// A host at the other end of a cable.

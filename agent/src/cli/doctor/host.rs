@@ -15,7 +15,7 @@ use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, counted};
 use crate::daemon::check_config;
 
-/// The oldest recommended kernel. The io_uring backend needs Linux 6.7, and [`uring`] tests it.
+/// The oldest recommended kernel, which is also the oldest that the io_uring backend runs on.
 const RECOMMENDED_KERNEL: (u32, u32) = (6, 1);
 
 /// Kernels before this count a ring's memory against the limit of locked memory.
@@ -42,7 +42,9 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
     let mut findings = vec![kernel(&release, version)];
     let Some(file) = config else {
         let probe = ProbeOptions::default();
-        findings.extend([uring(&probe), files(&probe), memlock(version), clock()]);
+        findings.push(uring(&probe));
+        findings.extend(kernel_features(&probe));
+        findings.extend([files(&probe), memlock(version), clock()]);
         findings.extend([conntrack(), interfaces()]);
         findings.push(Finding::advice(
             "configuration",
@@ -75,7 +77,9 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
     let agent = AgentConfig::load(file);
     let default = ProbeOptions::default();
     let probe = agent.as_ref().map_or(&default, |agent| &agent.probe);
-    findings.extend([uring(probe), files(probe), memlock(version), clock()]);
+    findings.push(uring(probe));
+    findings.extend(kernel_features(probe));
+    findings.extend([files(probe), memlock(version), clock()]);
     findings.extend([conntrack(), interfaces()]);
     if let Ok(agent) = &agent {
         findings.push(table(&agent.table.path));
@@ -103,7 +107,7 @@ fn kernel(release: &str, version: (u32, u32)) -> Finding {
             "kernel",
             format!("Linux {release} is older than the recommended minimum, Linux 6.1"),
             "upgrade the kernel; the io_uring backend, which uses less CPU time than epoll, needs \
-             Linux 6.7 or later",
+             Linux 6.1 or later",
         )
     }
 }
@@ -122,10 +126,10 @@ fn uring(probe: &ProbeOptions) -> Finding {
     let next = match read("/proc/sys/kernel/io_uring_disabled").as_str() {
         "1" | "2" => {
             "to use less CPU time than with epoll, enable io_uring with `sysctl \
-             kernel.io_uring_disabled=0` (Linux 6.7 or later is required)"
+             kernel.io_uring_disabled=0` (Linux 6.1 or later is required)"
         }
         _ => {
-            "to use less CPU time than with epoll, run Linux 6.7 or later and make sure that no \
+            "to use less CPU time than with epoll, run Linux 6.1 or later and make sure that no \
              seccomp profile blocks io_uring"
         }
     };
@@ -139,11 +143,18 @@ fn uring(probe: &ProbeOptions) -> Finding {
         Finding::wrong(
             "io_uring",
             found,
-            "set probe.backend = \"auto\", or run Linux 6.7 or later with io_uring enabled",
+            "set probe.backend = \"auto\", or run Linux 6.1 or later with io_uring enabled",
         )
     } else {
         Finding::advice("io_uring", found, next)
     }
+}
+
+/// Returns a finding for each kernel feature that the probe threads replace with a fallback.
+fn kernel_features(probe: &ProbeOptions) -> impl Iterator<Item = Finding> {
+    // `uring` reports a backend that is unavailable.
+    let fallbacks = watchfire_probe::fallbacks(probe).unwrap_or_default();
+    (fallbacks.into_iter()).map(|fallback| Finding::ok("kernel feature", fallback.to_string()))
 }
 
 fn files(probe: &ProbeOptions) -> Finding {

@@ -1,0 +1,113 @@
+//! Decides how long a driver lets I/O events accumulate. Waking the thread costs about as much as
+//! a probe, so the drivers handle several events per wake-up.
+
+use core::time::Duration;
+
+use watchfire_probe_core::engine::{Slot, SocketAction};
+use watchfire_wire::Time;
+
+use crate::limits::{GATHER_FOR, GATHERED_MAX};
+
+/// Minimum number of events per [`GATHER_FOR`] at which a pause saves more wake-ups than it adds.
+const DENSE_EVENTS: u32 = 2;
+
+/// The recent activity of one driver.
+pub(super) struct Batching {
+    /// Operations that were started in this iteration and wait for an origin.
+    started: usize,
+    /// Operations from earlier iterations that still wait for an origin.
+    earlier: usize,
+    /// Whether each slot holds an idle keep-alive connection.
+    is_idle: Vec<bool>,
+    idle: usize,
+    reaped_at: Time,
+    /// The last batch was small, although events arrive at a high rate.
+    is_dense: bool,
+}
+
+impl Batching {
+    pub(super) fn new(slots: u32) -> Self {
+        Self {
+            started: 0,
+            earlier: 0,
+            is_idle: vec![false; slots as usize],
+            idle: 0,
+            reaped_at: Time(0),
+            is_dense: false,
+        }
+    }
+
+    /// Records the actions of this iteration.
+    pub(super) fn on_actions(&mut self, actions: &[SocketAction], slots_in_use: usize) {
+        self.started = 0;
+        let mut closing = 0;
+        for &action in actions {
+            match action {
+                SocketAction::Open(slot) | SocketAction::Exchange(slot) => {
+                    self.started += 1;
+                    self.set_idle(slot, false);
+                }
+                SocketAction::Close { slot, .. } => {
+                    closing += 1;
+                    self.set_idle(slot, false);
+                }
+                SocketAction::Watch(slot) => self.set_idle(slot, true),
+                SocketAction::Receive(_) | SocketAction::Cancel(_) => {}
+            }
+        }
+        self.earlier = slots_in_use.saturating_sub(self.started + closing + self.idle);
+    }
+
+    fn set_idle(&mut self, slot: Slot, is_idle: bool) {
+        let was_idle = core::mem::replace(&mut self.is_idle[slot as usize], is_idle);
+        self.idle = self.idle + usize::from(is_idle) - usize::from(was_idle);
+    }
+
+    /// Records that the driver handled `events` events at `now`.
+    pub(super) fn on_reaped(&mut self, events: usize, now: Time) {
+        let gap = now.since(self.reaped_at);
+        self.reaped_at = now;
+        self.is_dense =
+            (1..GATHERED_MAX).contains(&events) && gap * DENSE_EVENTS <= GATHER_FOR * events as u32;
+    }
+
+    /// Returns how long to sleep before looking for events, at most `timeout`.
+    ///
+    /// The responses of distant origins arrive one at a time. If many are outstanding, the thread
+    /// collects them once per [`GATHER_FOR`].
+    pub(super) fn pause(&self, now: impl FnOnce() -> Time, timeout: Duration) -> Option<Duration> {
+        if !self.is_dense || self.earlier < GATHERED_MAX {
+            return None;
+        }
+        let pause = GATHER_FOR.saturating_sub(now().since(self.reaped_at));
+        Some(pause.min(timeout)).filter(|pause| !pause.is_zero())
+    }
+
+    /// Returns how many events are worth a wait of [`GATHER_FOR`], if more than one.
+    pub(super) fn batch_size(&self, timeout: Duration) -> Option<usize> {
+        (self.started > 1 && timeout > GATHER_FOR).then(|| self.started.min(GATHERED_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the pause 100 µs after a batch of `events` that took `gap_us` to arrive.
+    fn pause(events: usize, gap_us: u64, in_use: usize, idle: u32) -> Option<Duration> {
+        let mut batching = Batching::new(1_000);
+        let watches: Vec<_> = (0..idle).map(SocketAction::Watch).collect();
+        batching.on_reaped(events, Time(gap_us));
+        batching.on_actions(&watches, in_use);
+        batching.pause(|| Time(gap_us + 100), Duration::from_secs(1))
+    }
+
+    #[test]
+    fn only_frequent_responses_of_many_probes_are_delayed() {
+        assert_eq!(pause(1, 60, 500, 0), Some(Duration::from_micros(400)));
+        assert_eq!(pause(1, 5_000, 500, 0), None, "rare events");
+        assert_eq!(pause(200, 600, 500, 0), None, "the batch is large already");
+        assert_eq!(pause(1, 60, 3, 0), None, "few probes");
+        assert_eq!(pause(1, 60, 500, 497), None, "idle keep-alive connections");
+    }
+}
