@@ -246,9 +246,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             return;
         }
         if let Some(mut trace) = self.mailbox.try_trace() {
-            for probed in self.probed.drain(..) {
-                trace.record(probed);
-            }
+            trace.record_all(&mut self.probed);
         } else if self.probed.len() > TRACE_WAITING {
             let over = (self.probed.len() - TRACE_WAITING) as u64;
             self.mailbox.untraced.fetch_add(over, Ordering::Relaxed);

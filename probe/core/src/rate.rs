@@ -239,6 +239,13 @@ impl Caps {
         Duration::from_micros(gap_us.max().unwrap_or(0))
     }
 
+    /// Loads the shared state of the caps into the CPU cache.
+    pub(crate) fn prefetch(&self) {
+        for cap in self.address.iter().chain(&self.prefix) {
+            core::hint::black_box(cap.share.pace.cost_us);
+        }
+    }
+
     /// Takes one probe's allowance from each cap, or from none.
     #[must_use]
     pub fn take(&mut self, now: Time) -> bool {

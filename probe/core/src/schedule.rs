@@ -15,7 +15,7 @@ use watchfire_wire::{CheckId, First, Time};
 
 use crate::check::CheckSpec;
 use crate::health::Health;
-use crate::limits::{GATHERED, GRIDS_US, SLEW_PARTS};
+use crate::limits::{BUSY_GATHERED, BUSY_GRID_US, GATHERED, GRIDS_US, SLEW_PARTS};
 
 /// Maps monotonic time to the wall clock as it was sampled at the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,9 @@ impl Schedule {
     /// together: about [`GATHERED`] of them at a time, unless that takes a coarser
     /// grid than there is. Phases may change by it, from one due time to the next.
     pub fn gather(&mut self, per_1000_s: u64) {
-        let together_us = GATHERED * 1_000_000_000 / per_1000_s.max(1);
+        let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
+        // Even at thousands of probes per second, wake-ups are a large part of the cost.
+        let together_us = time_of_us(GATHERED).max(time_of_us(BUSY_GATHERED).min(BUSY_GRID_US));
         let grid_us = (GRIDS_US.into_iter()).find(|&grid_us| grid_us <= together_us);
         self.grid_us = grid_us.unwrap_or(1);
     }

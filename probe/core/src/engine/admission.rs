@@ -5,6 +5,8 @@
 //! their waiting time would count as latency, and a half-open probe would linger until the kernel
 //! completes the handshake, which makes each probe more expensive just when the thread is busy.
 
+use core::hint::black_box;
+
 use watchfire_wire::{Time, Unmeasured};
 
 use super::boundary::NONE;
@@ -42,7 +44,33 @@ impl Dispatcher {
         self.slots.places.is_exhausted(self.slots.left())
     }
 
+    /// Loads what the next batch needs into the CPU cache. With many checks, each start would
+    /// otherwise wait for a chain of cache misses; here the misses of all starts overlap.
+    fn prefetch_batch(&self) {
+        let batch = self.timetable.backlog().take(STARTS_PER_TURN as usize);
+        let entries = batch.map(|index| &self.entries[index]);
+        for entry in entries.clone() {
+            black_box((
+                entry.due,
+                entry.flags,
+                entry.id,
+                entry.caps.tenant,
+                entry.kind,
+            ));
+        }
+        for entry in entries.clone() {
+            let spec = &entry.spec;
+            black_box((spec.interval, spec.timeout, spec.target, spec.socket_mode()));
+            black_box((entry.caps.gap(), entry.prepared.first().copied()));
+            black_box(self.slots.places.tenant_of(entry.destination));
+        }
+        for entry in entries {
+            entry.caps.prefetch();
+        }
+    }
+
     fn start_backlog(&mut self, now: Time) {
+        self.prefetch_batch();
         let mut started = 0;
         while started < STARTS_PER_TURN
             && !self.lacks_slots()

@@ -214,6 +214,11 @@ impl Places {
         Some(check)
     }
 
+    /// Returns the index of the tenant that `destination` belongs to.
+    pub(super) fn tenant_of(&self, destination: u32) -> Option<u32> {
+        (self.destinations.get(destination as usize)).map(|destination| destination.party)
+    }
+
     /// Returns the number of waiting checks.
     pub(super) const fn waiting(&self) -> usize {
         self.waiting[0] + self.waiting[1]

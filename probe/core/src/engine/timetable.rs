@@ -165,6 +165,11 @@ impl Timetable {
         (self.timers).expire(at, |index| backlog.push_back(Fired { index, at }));
     }
 
+    /// Returns the checks in the backlog, oldest first.
+    pub(super) fn backlog(&self) -> impl Iterator<Item = u32> + Clone {
+        self.backlog.iter().map(|fired| fired.index)
+    }
+
     /// Removes and returns the oldest entry of the backlog.
     #[inline]
     pub(super) fn pop_backlog(&mut self) -> Option<Fired> {

@@ -124,6 +124,21 @@ impl Trace {
         }
     }
 
+    /// Records and removes all of `probes`. It first loads their entries into the CPU cache, so
+    /// that the cache misses overlap.
+    pub fn record_all(&mut self, probes: &mut Vec<EndedProbe>) {
+        for probe in probes.iter() {
+            let place = probe.place as usize;
+            if let Some(ring) = self.rings.get(place) {
+                let cell = place % RINGS * TRACED_PROBES + usize::from(ring.next);
+                core::hint::black_box(self.pages[place / RINGS][cell]);
+            }
+        }
+        for probe in probes.drain(..) {
+            self.record(probe);
+        }
+    }
+
     /// Remembers a probe.
     pub fn record(&mut self, probed: EndedProbe) {
         let EndedProbe {

@@ -57,8 +57,8 @@ fn twice_the_capacity_doubles_every_interval_and_loses_no_probe() {
     assert!(lost.abs_diff(6 * SECOND) < SECOND / 10, "{lost:?}");
     let stats = world.engine.stats();
     assert_eq!((stats.failed(), stats.not_measured()), (0, 0));
-    // The time in the backlog is not latency: a probe spans one turn of 64 starts.
-    assert!(stats.kinds[0].total_us.max() <= 6_500);
+    // The time in the backlog is not latency: a probe spans one turn of 32 starts.
+    assert!(stats.kinds[0].total_us.max() <= 3_300);
 }
 
 #[test]

@@ -226,7 +226,8 @@ impl World {
                 .due
                 .first_key_value()
                 .map_or(Time::NEVER, |(key, _)| key.0);
-            self.now = tick.min(event).max(self.now).min(until);
+            let wanted = self.engine.next_timeout().unwrap_or(Time::NEVER);
+            self.now = tick.min(event).min(wanted).max(self.now).min(until);
             self.turn(Duration::ZERO);
             if self.due.is_empty() && self.engine.next_timeout().is_none() {
                 self.now = until;
