@@ -69,6 +69,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The agent at {{ $labels.instance }} is running behind schedule and discards more than 1% of its probe results."
+      - alert: WatchfireIntervalsStretched
+        expr: watchfire_probe_interval_stretch_ratio >= 1.1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The agent at {{ $labels.instance }} is over capacity and probes less often than configured."
       - alert: WatchfireBraked
         expr: max by (pop) (watchfire_braked) == 1
         for: 30s

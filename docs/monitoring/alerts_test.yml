@@ -51,6 +51,7 @@ tests:
       - { eval_time: 15m, alertname: WatchfireTableStale, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProberUnhealthy, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProbesLate, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireIntervalsStretched, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireBraked, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireConfigRefused, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireConfigBehind, exp_alerts: [] }
@@ -163,6 +164,17 @@ tests:
         exp_alerts:
           - exp_labels: {"pop": "ams", "instance": "a:9946", "cause": "stuck", "severity": "ticket"}
             exp_annotations: { summary: "The agent at a:9946 is unable to probe origins (cause: stuck)." }
+  - name: WatchfireIntervalsStretched
+    interval: 1m
+    input_series:
+      - series: 'watchfire_probe_interval_stretch_ratio{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "2x30"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireIntervalsStretched
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "The agent at a:9946 is over capacity and probes less often than configured." }
   - name: WatchfireProbesLate
     interval: 1m
     input_series:

@@ -56,6 +56,13 @@ fn say_agent(status: &Status) {
         status.checks_probed,
         status.backend
     );
+    if status.interval_stretch_percent >= watchfire_host::limits::OVERLOAD_PERCENT {
+        say!(
+            "OVER CAPACITY: this agent has stretched its probe intervals to {}% of their \
+             configured length",
+            status.interval_stretch_percent
+        );
+    }
 }
 
 /// What keeps verdicts from changing, or members from being heard.

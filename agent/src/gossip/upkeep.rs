@@ -179,7 +179,7 @@ impl Upkeep {
         match shell.host.observe_probe_load(now, delay, is_congested) {
             Some(OverloadChange::Started(stretch)) => tracing::warn!(
                 factor = stretch.ratio(),
-                "this agent is overloaded and stretches all probe intervals; raise probe.threads \
+                "this agent is over capacity and stretches all probe intervals; raise probe.threads \
                  if the probe threads are out of CPU, raise probe.in_flight_max if \
                  watchfire_probe_slots is near it, or lengthen the intervals"
             ),

@@ -1,6 +1,7 @@
 //! Ownership of one node, driven by hand.
 
 mod long_timeouts;
+mod overload;
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -491,7 +492,7 @@ fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
         .expect("it is configured");
     let meta = CheckMeta {
         able: false,
-        ..bench.ownership.checks()[ix].meta
+        ..bench.ownership.checks()[ix].to_meta()
     };
     bench.act(|ownership, ctx| ownership.change(ctx, &[(check(0), meta)], &[check(0)]));
     let shown = |bench: &Bench| {
@@ -518,7 +519,7 @@ fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
         .checks()
         .ix(check(0))
         .expect("it is configured");
-    let mut meta = bench.ownership.checks()[ix].meta;
+    let mut meta = bench.ownership.checks()[ix].to_meta();
     bench.act(|ownership, ctx| ownership.change(ctx, &[], &[check(0)]));
     bench.pass(Duration::from_secs(20));
     meta.carried = Some(Carried {

@@ -49,6 +49,16 @@ pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
             ),
         ));
     }
+    if status.interval_stretch_percent >= watchfire_host::limits::OVERLOAD_PERCENT {
+        findings.push(Finding::advice(
+            "probing",
+            format!(
+                "this agent is over capacity and has stretched its probe intervals to {}%",
+                status.interval_stretch_percent
+            ),
+            format!("see {}", runbook_section("WatchfireIntervalsStretched")),
+        ));
+    }
     for held in &status.files_held {
         findings.push(Finding::wrong(
             "files",

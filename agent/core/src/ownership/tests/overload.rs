@@ -1,0 +1,70 @@
+//! Ownership while the probe threads are over capacity and stretch their intervals.
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Bench {
+    /// Lets `seconds` pass with all intervals stretched fourfold.
+    fn pass_stretched(&mut self, seconds: u32) {
+        let stretch = Stretch::from_delay(3 * SECOND, 4 * SECOND);
+        for _ in 0..seconds {
+            self.ownership.set_probe_load(stretch, Some(self.now));
+            self.pass(SECOND);
+        }
+    }
+}
+
+#[test]
+fn a_result_is_overdue_only_after_a_whole_period_on_schedule() {
+    let mut bench = Bench::new(3, 40);
+    bench.pass_stretched(60);
+    assert_eq!(bench.counters.outcomes_overdue, 0);
+    assert_eq!(bench.counters.unmeasurable, 0);
+    bench.pass(2 * SECOND);
+    assert!(bench.counters.outcomes_overdue > 0);
+}
+
+#[test]
+fn one_probe_without_a_slot_does_not_move_a_new_check() {
+    let mut bench = Bench::new(3, 40);
+    let is_probed = |bench: &Bench, n| bench.ownership.checks().is_probed(check(n));
+    let n = (0..40).find(|&n| is_probed(&bench, n)).unwrap();
+    let reason = Unmeasured::InFlightFull.cause();
+    for (in_a_row, stays) in [(1, true), (2, true), (3, false)] {
+        bench.tell(n, ReportKind::Unmeasured { reason, in_a_row });
+        assert_eq!(is_probed(&bench, n), stays, "{in_a_row}");
+    }
+}
+
+/// A quarter of the checks fail within one configured interval. On schedule, that is a quarter of
+/// all probes. With fourfold intervals, it is every probe.
+#[test]
+fn the_brake_compares_failures_with_the_real_probe_rate() {
+    for (is_stretched, brakes) in [(false, 0), (true, 1)] {
+        let mut bench = Bench::new(1, 400);
+        let in_own_network = |n: u32| {
+            let meta = bench.ownership.checks().meta(check(n)).unwrap();
+            let network = n.into();
+            (check(n), CheckMeta { network, ..meta })
+        };
+        let checks: Vec<_> = (0..400).map(in_own_network).collect();
+        bench.act(|ownership, ctx| ownership.change(ctx, &checks, &[]));
+        for n in 0..400 {
+            bench.measured(n, Verdict::Up);
+        }
+        bench.pass_stretched(u32::from(is_stretched));
+        for n in 0..100 {
+            let first_failure = ReportKind::Measured {
+                verdict: Verdict::Up,
+                reason: Reason::ConnectTimeout.cause(),
+                contrary: 1,
+                latency_us: 1,
+            };
+            bench.tell(n, first_failure);
+            bench.pass(SECOND / 100);
+        }
+        bench.measured(0, Verdict::Down);
+        assert_eq!(bench.counters.brakes, brakes, "{is_stretched}");
+    }
+}
