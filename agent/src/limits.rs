@@ -74,6 +74,18 @@ pub(crate) const ORIGINS_WATCH: Duration = Duration::from_secs(1);
 /// applies a changed file once two consecutive polls find it identical.
 pub(crate) const ORIGINS_SETTLE: Duration = Duration::from_millis(500);
 
+/// Time without a reload after which the agent compresses the parsed origins files in its memory.
+/// An earlier reload restarts the wait.
+pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(1);
+
+/// Delays between the further attempts to return freed memory to the operating system after a
+/// reload. They cover the time that the POP needs to reassign the checks.
+pub(crate) const HEAP_TRIM_DELAYS: [Duration; 3] = [
+    Duration::from_secs(3),
+    Duration::from_secs(15),
+    Duration::from_secs(120),
+];
+
 /// Interval at which the agent checks that its admin socket file still exists. The agent recreates
 /// a missing socket.
 pub(crate) const SOCKET_WATCH: Duration = Duration::from_secs(5);

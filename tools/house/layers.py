@@ -33,7 +33,7 @@ FORBIDDEN = {("cli", "admin"), ("cli", "gossip"), ("cli", "history"), ("cli", "m
 MODULES = {
     "agent/host/src/": ["effect limits", "cpu_budget origins", "dns publish", "probing", "host"],
     "agent/core/src/": [
-        "counters hasher limits mutations node_map prefetch rate rng rtt",
+        "compact counters hasher limits mutations node_map prefetch rate rng rtt",
         "budget query replay",
         "gate holdings swim",
         # The node's outputs name decisions, and these travel as replication's news does.

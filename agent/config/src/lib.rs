@@ -22,6 +22,7 @@ extern crate self as watchfire_config;
 mod admin;
 mod agent;
 mod brake;
+mod compressed;
 mod cost;
 mod duration;
 mod events;
@@ -49,6 +50,7 @@ mod table;
 pub mod untyped;
 
 pub use agent::AgentConfig;
+pub use compressed::Compressed;
 pub use cost::Cost;
 pub use events::{Destination, EventsConfig, WebhookConfig};
 pub use gossip::GossipConfig;
@@ -58,7 +60,9 @@ pub use metrics::Chosen;
 pub use named_files::{headers_of, secret_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
-pub use origins::{FileOrigin, FileOrigins, OriginDefaults, OriginSet, expand, merge, parse};
+pub use origins::{
+    FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, expand, merge, parse,
+};
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};
 pub use remote::Remote;

@@ -68,6 +68,7 @@
 #![forbid(unsafe_code)]
 
 pub mod budget;
+pub mod compact;
 pub mod counters;
 pub mod gate;
 mod hasher;

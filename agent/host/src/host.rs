@@ -95,7 +95,7 @@ impl<H: Home> Host<H> {
     /// # Errors
     /// Too many are being looked at.
     pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
-        let spec = self.catalogue().spec(check);
+        let spec = self.catalogue().settings(check);
         let timeout = spec.map_or(DEFAULT_TIMEOUT, |spec| spec.timeout);
         let query = self.node.query(now, check, timeout)?;
         self.handle(now, Input::Tick);
@@ -123,7 +123,7 @@ impl<H: Home> Host<H> {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
         let follows = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::follows);
-        let is_check = |id: &CheckId| catalogue.spec(*id).is_some_and(|it| !is_template(it));
+        let is_check = |id: &CheckId| catalogue.settings(*id).is_some_and(|it| !is_template(it));
         let taken = |id: &CheckId| is_check(id) && follows(id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
@@ -142,7 +142,7 @@ impl<H: Home> Host<H> {
                 (meta.unresolved == spec.has_address()).then_some(id)
             }))
             .filter_map(|id| {
-                let spec = self.catalogue().spec(*id).filter(|it| !is_template(it))?;
+                let spec = &self.catalogue().unpack(*id).filter(|it| !is_template(it))?;
                 let refusal = self.catalogue().refusal(*id);
                 let able = refusal.is_none();
                 let carried = self.publisher.carries(*id);
@@ -169,8 +169,8 @@ impl<H: Home> Host<H> {
             if self.node.winner(*check).is_none() {
                 let effect = self.publish(*check, None, wall_ms);
                 // A template only retains a verdict that was reported before.
-                let spec = self.catalogue().spec(*check);
-                if !spec.is_some_and(|it| is_template(it)) {
+                let spec = self.catalogue().settings(*check);
+                if !spec.is_some_and(is_template) {
                     self.out.push_back(effect);
                 }
             }
@@ -207,7 +207,7 @@ impl<H: Home> Host<H> {
 
     /// Passes the new addresses of `check` to the probe threads.
     fn retarget(&mut self, now: Time, check: CheckId) {
-        let Some(spec) = self.catalogue().spec(check).cloned() else {
+        let Some(spec) = self.catalogue().unpack(check) else {
             return;
         };
         let refusal = self.catalogue().refusal(check).map(|it| it.reason);
@@ -257,7 +257,7 @@ impl<H: Home> Host<H> {
         }
         let changed = self.catalogue().all_checks().filter_map(|(id, spec)| {
             let meta = self.node.meta(id)?;
-            let interval = self.interval(id, spec);
+            let interval = self.interval(id, &spec);
             (interval != meta.interval).then_some((id, CheckMeta { interval, ..meta }))
         });
         let add: Vec<_> = changed.collect();
@@ -401,7 +401,7 @@ impl<H: Home> Host<H> {
                 first,
             } => Effect::Probe(ProbeEffect::Start {
                 check,
-                spec: self.catalogue().spec(check)?.clone(),
+                spec: self.catalogue().unpack(check)?,
                 tenant: self.tenant(check),
                 generation,
                 inherited: match inherit {
@@ -469,7 +469,7 @@ impl<H: Home> Host<H> {
 
     /// Returns the command for a one-off probe, or `None` if it waits for the check's name.
     fn ask(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
-        let spec = self.catalogue().spec(check)?.clone();
+        let spec = self.catalogue().unpack(check)?;
         // The probe thread reports a check without an address as not measured.
         let waits = !spec.has_address() && self.demands.wait(check, ask);
         (!waits).then(|| ProbeEffect::Ask {

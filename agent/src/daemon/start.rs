@@ -55,6 +55,7 @@ pub(crate) fn run(
     hold_back(&[Signal::SIGXFSZ])?;
     // A core dump would hold the POP's keys.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+    watchfire_probe::heap::limit_retention();
     let (_log, lines_lost) = log::start(log_format, journal);
     let_through(&[Signal::SIGTERM, Signal::SIGINT])?;
     let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));

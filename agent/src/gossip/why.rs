@@ -74,7 +74,8 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
     let checks = host.catalogue().checks_of(name)?;
     let (mut all, mut specs, mut awaits_name) = (Vec::new(), HashMap::new(), false);
     for &id in checks.ids() {
-        let spec = host.probes().substitute(id).or(host.catalogue().spec(id))?;
+        let substitute = host.probes().substitute(id).cloned();
+        let spec = &substitute.or_else(|| host.catalogue().unpack(id))?;
         awaits_name |= !spec.has_address() && host.catalogue().refusal(id).is_none();
         specs.insert(id.to_string(), Arc::clone(spec));
         all.push(of_check(name, id, spec, shell)?);
@@ -102,7 +103,7 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
     let entry_of = host.catalogue().origin_of(name).cloned();
     let origin = entry_of.as_deref().unwrap_or(name);
     let templates = host.catalogue().templates_of(origin);
-    let template = templates.and_then(|it| host.catalogue().spec(it.ids()[0]));
+    let template = templates.and_then(|it| host.catalogue().unpack(it.ids()[0]));
     let inherits = host.publisher().inherits_override(name);
     let overridden = if inherits { origin } else { name };
     let operator = host.override_of(name);
@@ -121,7 +122,7 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
         why,
         specs,
         awaits_name,
-        template: template.cloned(),
+        template,
         entry_of,
     })
 }

@@ -5,6 +5,7 @@
 //! [`files`], then applies the same validation, quotas and fallback to the last valid content to
 //! all of them. To add a source, implement the trait and list it in [`all_sources`].
 
+mod active;
 pub(crate) mod added;
 pub(crate) mod files;
 pub(crate) mod loader;

@@ -6,14 +6,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_host::Origins;
 use watchfire_probe::{Crowds, Tenant};
 
 use crate::limits::CROWDS_NAMED;
 
 /// Whose checks have longer intervals than they ask for, the slowest first.
-pub(super) fn lines(crowds: &Crowds, origins: &Origins) -> Vec<String> {
-    let names: BTreeSet<&Arc<str>> = origins.tenants.values().collect();
+pub(super) fn lines<'a>(
+    crowds: &Crowds,
+    tenants: impl Iterator<Item = &'a Arc<str>>,
+) -> Vec<String> {
+    let names: BTreeSet<&Arc<str>> = tenants.collect();
     let names: HashMap<Tenant, &Arc<str>> = names
         .into_iter()
         .map(|name| (Tenant::of(name), name))

@@ -13,7 +13,8 @@ use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::{Crowds, Trust};
 use watchfire_wire::CheckId;
 
-use super::files::{HeldFile, How};
+use super::active::ActiveOrigins;
+use super::files::{HeldFile, How, StoredFile};
 use super::loader::{Reading, Sources};
 use super::readings::{Ended, Readings};
 use super::request::{DiffReply, ReloadScope, Reply};
@@ -25,7 +26,7 @@ use crate::gossip::command::{Command, CommandSender};
 /// What is in force now and where it came from.
 pub(crate) struct Configuration {
     agent: AgentConfig,
-    origins: OriginSet,
+    active: ActiveOrigins,
     keys: Option<Sealing>,
     trust: Option<Trust>,
     state: watch::Sender<ConfigState>,
@@ -71,8 +72,8 @@ impl ConfigState {
 impl Configuration {
     /// Takes what was read at the start, with the names in it.
     pub(crate) fn new(sources: Sources, reading: Reading, mut names: Names) -> Self {
-        let (mut origins, held, generated) = match reading.read {
-            Some(read) => (read.origins, read.held, read.generated),
+        let (mut origins, files, held, generated) = match reading.read {
+            Some(read) => (read.origins, read.files, read.held, read.generated),
             None => Default::default(),
         };
         let agent = reading.agent;
@@ -86,7 +87,7 @@ impl Configuration {
         };
         Self {
             agent,
-            origins,
+            active: ActiveOrigins::new(origins, files),
             keys: reading.keys,
             trust: reading.trust,
             state: watch::Sender::new(state),
@@ -112,12 +113,12 @@ impl Configuration {
 
     /// Sets which checks' names the resolver keeps fresh.
     pub(crate) fn set_name_demand(&self, changes: &[(CheckId, NameDemand)]) {
-        self.names.set_demand(changes, &self.origins.origins);
+        self.names.set_demand(changes, &self.active.set.origins);
     }
 
     /// Applies the resolver's results to the checks.
     pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
-        let origins = &mut self.origins.origins;
+        let origins = &mut self.active.set.origins;
         let change = self.names.apply_changes(origins, &self.agent.judge());
         self.move_names(change, gossip).await;
     }
@@ -125,19 +126,18 @@ impl Configuration {
     async fn move_names(&mut self, change: Option<OriginChange>, gossip: &CommandSender) {
         if let Some(change) = change {
             self.names_moved = true;
-            tell(change, &self.origins.origins, gossip).await;
+            tell(change, &self.active.set.origins, gossip).await;
         }
     }
 
     /// Shares out anew what the POP may send, where all checks ask for more.
     pub(crate) async fn share_out(&mut self, gossip: &CommandSender) {
         self.names_moved = false;
-        let origins = &self.origins.origins;
-        let crowds = origins.crowds(&self.agent.probe.limits());
+        let crowds = self.active.crowds(&self.agent.probe.limits());
         if crowds == *self.crowds {
             return;
         }
-        for line in rate_caps::lines(&crowds, origins) {
+        for line in rate_caps::lines(&crowds, self.active.tenants()) {
             tracing::warn!("{line}");
         }
         self.crowds = Arc::new(crowds);
@@ -152,14 +152,15 @@ impl Configuration {
 
     /// How many origins there are.
     pub(crate) fn origins(&self) -> usize {
-        self.origins.origins.names.len()
+        self.active.count()
     }
 
     /// All there is at the start.
     pub(crate) fn first(&self) -> OriginChange {
-        self.origins
+        self.active
+            .set
             .log_denied(None, |line| tracing::warn!("{line}"));
-        OriginChange::between(None, &self.origins.origins)
+        OriginChange::between(None, &self.active.complete())
     }
 
     /// Somebody wants what is written to be read and in force.
@@ -174,28 +175,29 @@ impl Configuration {
 
     /// From now on files that change are read, if the configuration says so.
     pub(crate) fn watch(&mut self) {
+        self.active.compact();
         self.readings.go_on(&self.agent);
     }
 
     /// Looks whether this server has gained or lost what checks need of it: an
     /// address, an interface.
     pub(crate) async fn look_at_ways(&mut self, gossip: &CommandSender) {
-        let origins = &mut self.origins.origins;
+        let origins = &mut self.active.set.origins;
         let change = self.names.look_at_ways(origins, &self.agent.judge());
         self.move_names(change, gossip).await;
         if self.names_moved {
             self.share_out(gossip).await;
         }
-        let judged = self.origins.judged_again(&self.agent.judge());
+        let judged = self.active.set.judged_again(&self.agent.judge());
         let Some((origins, lines)) = judged else {
             return;
         };
         for line in lines {
             tracing::warn!("{line}");
         }
-        let change = OriginChange::between(Some(&self.origins.origins), &origins);
-        tell(change, &self.origins.origins, gossip).await;
-        self.origins.origins = origins;
+        let change = OriginChange::between(Some(&self.active.set.origins), &origins);
+        tell(change, &self.active.set.origins, gossip).await;
+        self.active.set.origins = origins;
     }
 
     /// Waits for the reading that is going on; for ever, if there is none.
@@ -210,11 +212,11 @@ impl Configuration {
     /// Puts what was read in force, or says why not.
     pub(crate) async fn finish(&mut self, ended: Ended, gossip: &CommandSender) {
         match ended {
-            Ended::Interrupted => {}
+            Ended::Interrupted => return self.readings.go_on(&self.agent),
             Ended::Planned(result, replies) => {
                 for reply in replies {
                     let _ = reply.send(match &result {
-                        Ok(reading) => Ok(planned(&self.agent, &self.origins.origins, reading)),
+                        Ok(reading) => Ok(planned(&self.agent, &self.active.complete(), reading)),
                         Err(errors) => Err(errors.to_string()),
                     });
                 }
@@ -234,6 +236,7 @@ impl Configuration {
                 }
             }
         }
+        self.active.compact();
         self.readings.go_on(&self.agent);
     }
 
@@ -292,7 +295,7 @@ impl Configuration {
             waiting = read.waiting;
             generated = Some(read.generated);
             self.held_origins = read.held;
-            summary = Some(self.take_origins(read.origins, gossip).await);
+            summary = Some(self.take_origins(read.origins, read.files, gossip).await);
         }
         held.extend(self.held_origins.iter().cloned());
         let errors = in_words(&held);
@@ -330,9 +333,15 @@ impl Configuration {
         }
     }
 
-    async fn take_origins(&mut self, mut origins: OriginSet, gossip: &CommandSender) -> String {
+    async fn take_origins(
+        &mut self,
+        mut origins: OriginSet,
+        files: Vec<Arc<StoredFile>>,
+        gossip: &CommandSender,
+    ) -> String {
         self.names.open(&mut origins.origins, &self.agent.judge());
-        let change = OriginChange::between(Some(&self.origins.origins), &origins.origins);
+        let previous = self.active.complete();
+        let change = OriginChange::between(Some(&previous), &origins.origins);
         let mut summary = format!(
             "{} origins, {} checks: {} added or changed, {} removed",
             origins.origins.names.len(),
@@ -346,14 +355,15 @@ impl Configuration {
                 ", {refused} checks cannot be probed by this agent"
             ));
         }
-        origins.log_denied(Some(&self.origins), |line| tracing::warn!("{line}"));
-        if origins.origins.names.is_empty() && !self.origins.origins.names.is_empty() {
+        origins.log_denied(Some(&self.active.set), |line| tracing::warn!("{line}"));
+        if origins.origins.names.is_empty() && !previous.names.is_empty() {
             tracing::warn!("the reload removed all origins; this agent has nothing to probe");
         }
         if !change.is_empty() {
-            tell(change, &self.origins.origins, gossip).await;
+            tell(change, &previous, gossip).await;
         }
-        self.origins = origins;
+        drop(previous);
+        self.active.replace(origins, files);
         self.share_out(gossip).await;
         summary
     }

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::Status;
-use watchfire_config::{AgentConfig, ConfigError, FileOrigins, Skipped};
+use watchfire_config::{AgentConfig, ConfigError, Skipped};
+
+use super::files::NameSet;
 
 /// A provider of origins files. Only [`list`](Self::list) may block.
 pub(crate) trait OriginSource: Send + Sync {
@@ -85,10 +87,7 @@ impl OriginSources {
     }
 
     /// Pairs each source with the content that `active` returns for its generated file.
-    pub(super) fn generated(
-        &self,
-        active: impl Fn(&Path) -> Option<Arc<FileOrigins>>,
-    ) -> Generated {
+    pub(super) fn generated(&self, active: impl Fn(&Path) -> Option<Arc<NameSet>>) -> Generated {
         let sources = self.0.iter().cloned();
         let pairs = sources.map(|source| (source.generated_file().and_then(&active), source));
         Generated(pairs.collect())
@@ -100,30 +99,28 @@ impl OriginSources {
 pub(crate) struct Generated(Vec<SourceContent>);
 
 /// The active content of a source's generated file, if any, and the source.
-type SourceContent = (Option<Arc<FileOrigins>>, Arc<dyn OriginSource>);
+type SourceContent = (Option<Arc<NameSet>>, Arc<dyn OriginSource>);
 
 impl Generated {
     /// Returns the label of the source that provides `origin`, unless it is in an operator's file.
     pub(crate) fn label_of(&self, origin: &str) -> Option<String> {
-        self.0.iter().rev().find_map(|(file, source)| {
-            let mut origins = file.as_ref()?.origins.iter();
-            origins
-                .any(|it| &*it.name == origin)
-                .then(|| source.label())?
-        })
+        self.0
+            .iter()
+            .rev()
+            .find_map(|(file, source)| file.as_ref()?.contains(origin).then(|| source.label())?)
     }
 
     /// Returns the number of active origins that the source with this `key` generated.
     pub(crate) fn count(&self, key: &str) -> usize {
         let of_source = self.0.iter().filter(|(_, source)| source.key() == key);
         let files = of_source.filter_map(|(file, _)| file.as_ref());
-        files.map(|file| file.origins.len()).sum()
+        files.map(|file| file.len()).sum()
     }
 
     /// Adds the state of every source to `status`.
     pub(super) fn report(&self, status: &mut Status) {
         for (file, source) in &self.0 {
-            source.report(file.as_ref().map_or(0, |it| it.origins.len()), status);
+            source.report(file.as_ref().map_or(0, |it| it.len()), status);
         }
     }
 }

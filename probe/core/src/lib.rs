@@ -83,6 +83,7 @@ pub mod stream;
 pub mod tape;
 mod tenant;
 pub mod trace;
+mod weak_cache;
 mod wheel;
 
 pub use check::{CheckDraft, CheckSpec, HealthRule, HostName, SpecError};

@@ -1,25 +1,43 @@
 //! Regular expressions over bytes, matched in linear time, within limits of
 //! length and size.
 
+use core::cell::RefCell;
 use core::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::keys::KeyError;
 use crate::limits::{PATTERN_BYTES, PATTERN_SIZE};
+use crate::weak_cache::WeakCache;
+
+thread_local! {
+    /// The expressions that this thread has compiled and that are still in use, by their text.
+    static COMPILED: RefCell<WeakCache<Box<str>, Regex>> = RefCell::default();
+}
 
 /// A regular expression of the regex crate's syntax. Without letters beyond ASCII it is
 /// one over bytes: `.` is any but a line's end.
 #[derive(Clone, Debug)]
-pub struct Pattern(Regex);
+pub struct Pattern(Arc<Regex>);
 
 impl Pattern {
-    /// Compiles what stands under a key.
+    /// Compiles `text`, the value of `key`. Equal patterns that one thread creates share their
+    /// compiled form.
     ///
     /// # Errors
     ///
     /// It is none, or too long, or needs too much memory.
     pub fn new(key: &'static str, text: &str) -> Result<Self, KeyError> {
+        if let Some(regex) = COMPILED.with_borrow(|compiled| compiled.get(text)) {
+            return Ok(Self(regex));
+        }
+        let regex = Arc::new(Self::compile(key, text)?);
+        COMPILED.with_borrow_mut(|compiled| compiled.insert(text.into(), &regex));
+        Ok(Self(regex))
+    }
+
+    fn compile(key: &'static str, text: &str) -> Result<Regex, KeyError> {
         let hint = "use a shorter or simpler regular expression";
         if text.len() > PATTERN_BYTES {
             return Err(KeyError::new(
@@ -36,7 +54,6 @@ impl Pattern {
             .size_limit(PATTERN_SIZE)
             .dfa_size_limit(PATTERN_SIZE)
             .build()
-            .map(Self)
             .map_err(|cause| {
                 let hint = match cause {
                     regex::Error::Syntax(_) => {
@@ -95,6 +112,14 @@ mod tests {
         };
         assert!(matches("^[éè]tat$", "état") && matches("(?i)ÉTAT", "état"));
         assert!(matches("^..tat$", "état"), "two bytes");
+    }
+
+    #[test]
+    fn equal_patterns_share_their_compiled_form() {
+        let [first, other, equal] =
+            ["a+", "b+", "a+"].map(|text| Pattern::new("steps", text).unwrap());
+        assert!(Arc::ptr_eq(&first.0, &equal.0));
+        assert!(other.is_match(b"b") && !other.is_match(b"a"));
     }
 
     #[test]

@@ -8,12 +8,13 @@ mod accounts;
 mod checks;
 mod expand;
 mod file;
+mod packed;
 mod spec;
 #[cfg(test)]
 mod tests;
 mod warnings;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 pub use expand::expand;
 use file::twice;
 pub use file::{FileOrigin, FileOrigins, parse};
+pub use packed::PackedOrigins;
 use warnings::ConfigWarning;
 use watchfire_host::per_address::{ENTRIES, split_entry_name};
 use watchfire_host::{Origins, Refusal};
@@ -118,6 +120,46 @@ impl OriginSet {
             ..self.origins.clone()
         };
         Some((origins, lines))
+    }
+
+    /// Removes and returns the fixed checks, which only a reload can change. Checks that have a
+    /// host name or that [`judged_again`](Self::judged_again) examines remain, but only the latter
+    /// keep their origins' names. The result has no names.
+    pub fn take_fixed(&mut self) -> Origins {
+        let ways: BTreeSet<_> = self.ways.iter().collect();
+        let mut fixed = Origins {
+            refused: self.origins.refused.clone(),
+            checks: std::mem::take(&mut self.origins.checks),
+            tenants: std::mem::take(&mut self.origins.tenants),
+            ..Origins::default()
+        };
+        let (origins, all) = (&mut self.origins, fixed.checks.iter());
+        let variable = all.filter(|(id, spec)| spec.name.is_some() || ways.contains(id));
+        origins.checks = variable.map(|(id, spec)| (*id, Arc::clone(spec))).collect();
+        let move_tenant = |id: &CheckId| {
+            fixed.checks.remove(id);
+            fixed.tenants.remove_entry(id)
+        };
+        origins.tenants = origins.checks.keys().filter_map(move_tenant).collect();
+        let names = std::mem::take(&mut origins.names).into_iter();
+        let names = names.filter(|(_, checks)| checks.ids().iter().any(|id| ways.contains(id)));
+        origins.names = names.collect();
+        self.denied = Vec::new();
+        fixed
+    }
+
+    /// Returns all origins after [`take_fixed`](Self::take_fixed). `files` must be the files that
+    /// this set was merged from, in the same order.
+    pub fn restore(&self, files: &[&FileOrigins]) -> Origins {
+        let all: Vec<_> = files.iter().flat_map(|file| &file.origins).collect();
+        let mut origins = Origins {
+            refused: self.origins.refused.clone(),
+            references: self.origins.references.clone(),
+            alternates: self.origins.alternates.clone(),
+            ..origins_of(&all)
+        };
+        origins.checks.extend(self.origins.checks.clone());
+        origins
     }
 
     /// Says, for people, which origins are not probed and were not so before.

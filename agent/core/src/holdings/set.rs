@@ -15,7 +15,8 @@ use crate::limits::SET_BUCKETS;
 #[derive(Clone, Debug)]
 pub(super) struct OwnSet {
     sums: [u64; SET_BUCKETS],
-    by_prefix: BTreeMap<u64, CheckId>,
+    /// The second half of each ID, by its first half.
+    by_prefix: BTreeMap<u64, [u8; 8]>,
 }
 
 impl Default for OwnSet {
@@ -30,7 +31,8 @@ impl Default for OwnSet {
 impl OwnSet {
     /// False if it was there already.
     pub(super) fn insert(&mut self, check: CheckId) -> bool {
-        let new = self.by_prefix.insert(check.prefix(), check).is_none();
+        let suffix = *check.0.last_chunk().expect("8 of 16 bytes");
+        let new = self.by_prefix.insert(check.prefix(), suffix).is_none();
         if new {
             let sum = &mut self.sums[bucket(check.prefix())];
             *sum = sum.wrapping_add(mix(check));
@@ -70,7 +72,8 @@ impl OwnSet {
     }
 
     pub(super) fn check(&self, prefix: u64) -> Option<CheckId> {
-        self.by_prefix.get(&prefix).copied()
+        let halves = [prefix.to_le_bytes(), *self.by_prefix.get(&prefix)?];
+        halves.as_flattened().try_into().ok().map(CheckId)
     }
 
     /// The prefixes within a range, in order.
@@ -116,6 +119,9 @@ mod tests {
             let mut at_once = OwnSet::default();
             for &n in present.iter().rev() {
                 at_once.insert(check(n));
+            }
+            for &n in &present {
+                prop_assert_eq!(by_changes.check(check(n).prefix()), Some(check(n)));
             }
             prop_assert_eq!(by_changes.hash(), at_once.hash());
             prop_assert_eq!(by_changes.hash() == 0, present.is_empty());

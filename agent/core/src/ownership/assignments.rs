@@ -5,7 +5,7 @@ use core::time::Duration;
 use watchfire_wire::{First, NodeId, Time, Verdict};
 
 use super::budget::{BACKUP_START, Budgets, SHADOW_START};
-use super::check::{Basis, Check, Probing, Role, Standby};
+use super::check::{Basis, Check, Probing, Standby};
 use super::context::Ctx;
 use crate::io::{Inherit, Output};
 use crate::replica::AuthoredSlot;
@@ -74,7 +74,7 @@ impl Assignments {
         beginning: Beginning,
     ) {
         let now = ctx.now;
-        let meta = check.meta;
+        let meta = *check.meta;
         let first = self.first(ctx, check, beginning);
         self.probing += 1;
         self.budgets.account(now, meta.interval, None, Some(basis));
@@ -98,8 +98,8 @@ impl Assignments {
         if basis == Basis::Shadow {
             probing.silent_until = Some(now + ctx.config.shadow_silence);
         }
-        check.role = Role::Probing(Box::new(probing));
-        check.backoff.until = None;
+        check.set_probing(probing);
+        check.change_rare(|rare| rare.backoff.until = None);
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
             check: check.id,
@@ -148,7 +148,7 @@ impl Assignments {
         let Some(&probing) = check.probing() else {
             return;
         };
-        check.role = Role::Standby(Standby::default());
+        check.set_standby(Standby::default());
         self.cease(ctx, check, probing.basis);
         ctx.counters.stops += 1;
         let contrary = probing.measured.map_or(0, |measured| measured.contrary);

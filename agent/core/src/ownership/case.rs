@@ -88,7 +88,7 @@ impl<'a> Case<'a> {
             late: self.late,
             place,
             place_at,
-            given_up: check.backoff.lasts(now),
+            given_up: check.rare().backoff.lasts(now),
             evidence,
             told: told.is_some_and(|seq| seq <= self.fetched),
             cut_off,
@@ -137,10 +137,9 @@ impl<'a> Case<'a> {
 
     /// How this node is to begin.
     pub(super) fn beginning(&self, basis: Basis, overlap: bool) -> Beginning {
-        let meta = &self.check.meta;
         match (&self.standing.winner, basis) {
             (_, Basis::Backup | Basis::Shadow) => Beginning::CatchUp,
-            (None, Basis::Owner) if meta.carried.is_some() => Beginning::AtPhase,
+            (None, Basis::Owner) if self.check.rare().carried.is_some() => Beginning::AtPhase,
             (None, Basis::Owner) => Beginning::Within(self.first_within()),
             // Others may take it back too, and none knows of the next before that has written.
             (Some(_), Basis::Owner) if self.standing.declined.contains(&self.roster.me()) => {
@@ -204,7 +203,7 @@ impl<'a> Case<'a> {
         if self.could(self.roster.me()) {
             return (self.rank_among(|node| self.could(node)), again);
         }
-        if let Some(until) = self.check.backoff.until {
+        if let Some(until) = self.check.rare().backoff.until {
             again = again.min(until);
         }
         // Where all have declined that says nothing: the first of all goes on.
@@ -225,7 +224,7 @@ impl<'a> Case<'a> {
     /// Could this member probe the check, as far as is known here?
     fn could(&self, node: NodeId) -> bool {
         if node == self.roster.me() {
-            return self.check.is_probed() || !self.check.backoff.lasts(self.now);
+            return self.check.is_probed() || !self.check.rare().backoff.lasts(self.now);
         }
         !self.standing.declined.contains(&node) && self.may_hold(node)
     }
@@ -253,7 +252,7 @@ impl<'a> Case<'a> {
         // this node may have, and its slot takes as long.
         let behind = self.config.strained * u32::from(self.roster.is_strained(self.now));
         match &self.standing.winner {
-            None if meta.carried.is_some() => meta.interval + behind,
+            None if self.check.rare().carried.is_some() => meta.interval + behind,
             None => self.first_within() + behind,
             Some(authored) if self.goes_on_elsewhere(authored) => self.config.handover_news,
             Some(authored) if self.is_in_time(authored) => meta.interval,

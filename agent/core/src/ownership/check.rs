@@ -1,6 +1,8 @@
 //! One check, as this node knows it: what it is to it, and what it remembers of it.
 
+use core::ops::Deref;
 use core::time::Duration;
+use std::sync::Arc;
 
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Actor, Cause, CheckId, Time, Verdict};
@@ -8,10 +10,11 @@ use watchfire_wire::{Actor, Cause, CheckId, Time, Verdict};
 use super::config::OwnershipConfig;
 use super::path::PathState;
 use super::ranks::CheckIx;
-use crate::io::{CheckMeta, Published};
+use crate::compact::Interner;
+use crate::io::{Carried, CheckMeta, Published};
 use crate::replica::AuthoredSlot;
 
-/// One configured check.
+/// One configured check. Every node has one for each check of the POP, so its size matters.
 #[derive(Clone, Debug)]
 pub struct Check {
     pub(super) id: CheckId,
@@ -19,24 +22,103 @@ pub struct Check {
     pub(super) ix: CheckIx,
     /// Otherwise it is what was left behind a number that is free.
     pub(super) configured: bool,
-    pub(super) meta: CheckMeta,
+    pub(super) meta: Meta,
     /// Since when it is configured here.
     pub(super) learnt_at: Time,
-    pub(super) role: Role,
+    role: StoredRole,
     /// Names the present or last start.
     pub(super) generation: u32,
     /// This node has measured it once in this life.
     pub(super) measured_before: bool,
-    pub(super) backoff: Backoff,
     /// It has been Up once.
     pub(super) was_up: bool,
     /// What the table was told last.
     pub(super) published: Option<Published>,
+    /// `None` while it equals [`Rare::NONE`].
+    rare: Option<Box<Rare>>,
+}
+
+/// The parts of a [`CheckMeta`] that stay with a check. Dereferences to the shared ones.
+#[derive(Clone, Debug)]
+pub(super) struct Meta {
+    pub(super) network: u64,
+    shared: Arc<SharedMeta>,
+}
+
+/// The fields of [`CheckMeta`] that many checks have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct SharedMeta {
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+    pub(super) reference: bool,
+    pub(super) able: bool,
+    pub(super) unresolved: bool,
+}
+
+impl Meta {
+    pub(super) fn new(meta: CheckMeta, interner: &mut Interner<SharedMeta>) -> Self {
+        let CheckMeta {
+            interval,
+            timeout,
+            carried: _,
+            network,
+            reference,
+            able,
+            unresolved,
+        } = meta;
+        let shared = interner.intern(SharedMeta {
+            interval,
+            timeout,
+            reference,
+            able,
+            unresolved,
+        });
+        Self { network, shared }
+    }
+}
+
+impl Deref for Meta {
+    type Target = SharedMeta;
+
+    fn deref(&self) -> &SharedMeta {
+        &self.shared
+    }
+}
+
+/// The state that few checks have, or only for a short time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Rare {
+    pub(super) backoff: Backoff,
+    /// See [`CheckMeta::carried`].
+    pub(super) carried: Option<Carried>,
     /// Whose slot was there when it was configured here, and at which term, though nobody
     /// was at it any more: what a check found once says nothing of today.
     pub(super) outdated: Option<(Actor, u64)>,
     /// This node cannot probe it, and nobody else has been at it since then.
-    pub(super) deserted_at: Option<Time>,
+    deserted_at: Option<Time>,
+}
+
+impl Rare {
+    const NONE: Self = Self {
+        backoff: Backoff {
+            until: None,
+            times: 0,
+            was_late: false,
+        },
+        carried: None,
+        outdated: None,
+        deserted_at: None,
+    };
+}
+
+/// A [`Role`] in 16 bytes.
+#[derive(Clone, Debug)]
+enum StoredRole {
+    Idle,
+    LostAt(Time),
+    FirstSince(Time),
+    Standby(Box<Standby>),
+    Probing(Box<Probing>),
 }
 
 /// What this node is to one check.
@@ -44,9 +126,8 @@ pub struct Check {
 pub(super) enum Role {
     /// It does not probe it.
     Standby(Standby),
-    /// It probes it. Boxed, for in a large POP that is one check of a hundred, and an
-    /// enum is as large as its largest variant.
-    Probing(Box<Probing>),
+    /// It probes it.
+    Probing(Probing),
 }
 
 /// What a node remembers of a check that it does not probe.
@@ -132,32 +213,86 @@ pub(super) struct Backoff {
 }
 
 impl Check {
-    pub(super) fn new(id: CheckId, ix: CheckIx, meta: CheckMeta, now: Time) -> Self {
+    pub(super) fn new(id: CheckId, ix: CheckIx, meta: Meta, now: Time) -> Self {
         Self {
             id,
             ix,
             configured: true,
             meta,
             learnt_at: now,
-            role: Role::Standby(Standby::default()),
+            role: StoredRole::Idle,
             generation: 0,
             measured_before: false,
-            backoff: Backoff::default(),
             was_up: false,
             published: None,
-            outdated: None,
-            deserted_at: None,
+            rare: None,
         }
+    }
+
+    pub(super) fn to_meta(&self) -> CheckMeta {
+        CheckMeta {
+            interval: self.meta.interval,
+            timeout: self.meta.timeout,
+            carried: self.rare().carried,
+            network: self.meta.network,
+            reference: self.meta.reference,
+            able: self.meta.able,
+            unresolved: self.meta.unresolved,
+        }
+    }
+
+    pub(super) fn rare(&self) -> &Rare {
+        self.rare.as_deref().unwrap_or(&Rare::NONE)
+    }
+
+    pub(super) fn change_rare<R>(&mut self, change: impl FnOnce(&mut Rare) -> R) -> R {
+        let mut rare = *self.rare();
+        let result = change(&mut rare);
+        match &mut self.rare {
+            stored if rare == Rare::NONE => *stored = None,
+            Some(stored) => **stored = rare,
+            None => self.rare = Some(Box::new(rare)),
+        }
+        result
+    }
+
+    pub(super) fn role(&self) -> Role {
+        let standby = |lost_at, first_since| {
+            Role::Standby(Standby {
+                lost_at,
+                first_since,
+            })
+        };
+        match &self.role {
+            StoredRole::Idle => standby(None, None),
+            StoredRole::LostAt(at) => standby(Some(*at), None),
+            StoredRole::FirstSince(at) => standby(None, Some(*at)),
+            StoredRole::Standby(standby) => Role::Standby(**standby),
+            StoredRole::Probing(probing) => Role::Probing(**probing),
+        }
+    }
+
+    pub(super) fn set_standby(&mut self, standby: Standby) {
+        self.role = match (standby.lost_at, standby.first_since) {
+            (None, None) => StoredRole::Idle,
+            (Some(at), None) => StoredRole::LostAt(at),
+            (None, Some(at)) => StoredRole::FirstSince(at),
+            (Some(_), Some(_)) => StoredRole::Standby(Box::new(standby)),
+        };
+    }
+
+    pub(super) fn set_probing(&mut self, probing: Probing) {
+        self.role = StoredRole::Probing(Box::new(probing));
     }
 
     /// It is what was there before.
     pub(super) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Declined
-            && self.outdated == Some((authored.actor, authored.slot.term))
+            && self.rare().outdated == Some((authored.actor, authored.slot.term))
     }
 
     pub(super) const fn is_probed(&self) -> bool {
-        matches!(self.role, Role::Probing(_))
+        matches!(self.role, StoredRole::Probing(_))
     }
 
     /// It is Down, as far as the table was told.
@@ -168,15 +303,15 @@ impl Check {
 
     pub(super) fn probing(&self) -> Option<&Probing> {
         match &self.role {
-            Role::Probing(probing) => Some(probing),
-            Role::Standby(_) => None,
+            StoredRole::Probing(probing) => Some(probing),
+            _ => None,
         }
     }
 
     pub(super) fn probing_mut(&mut self) -> Option<&mut Probing> {
         match &mut self.role {
-            Role::Probing(probing) => Some(probing),
-            Role::Standby(_) => None,
+            StoredRole::Probing(probing) => Some(probing),
+            _ => None,
         }
     }
 
@@ -189,10 +324,10 @@ impl Check {
         after: Duration,
     ) -> Option<Time> {
         if self.meta.able || is_held {
-            self.deserted_at = None;
+            self.change_rare(|rare| rare.deserted_at = None);
             return None;
         }
-        Some(*self.deserted_at.get_or_insert(now) + after)
+        Some(self.change_rare(|rare| *rare.deserted_at.get_or_insert(now)) + after)
     }
 }
 
@@ -266,3 +401,5 @@ impl Backoff {
         self.times = self.times.saturating_add(1);
     }
 }
+
+const _: () = assert!(size_of::<Check>() <= 104);

@@ -2,25 +2,25 @@
 
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
-use std::collections::{BTreeSet, HashMap};
-use std::hash::BuildHasherDefault;
+use std::collections::BTreeSet;
 
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
-use super::check::{Check, Role, Standby};
+use super::check::{Check, Meta, SharedMeta, Standby};
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
 use super::stretch::ProbeLoad;
+use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{CheckMeta, Published};
 use crate::prefetch::prefetch;
-use crate::replica::CheckHasher;
 
 /// The configured checks. Numbers are small and dense, and used again: what stands
 /// behind one that is free is left over from a check that was there.
 #[derive(Clone, Debug, Default)]
 pub struct Checks {
     all: Vec<Check>,
-    by_id: HashMap<CheckId, CheckIx, BuildHasherDefault<CheckHasher>>,
+    by_id: CheckIndex,
+    metas: Interner<SharedMeta>,
     free: Vec<CheckIx>,
     /// Those that this node probes: in a large POP one of a hundred.
     probed: BTreeSet<CheckIx>,
@@ -48,7 +48,7 @@ impl Checks {
     /// The number of a configured check.
     #[must_use]
     pub fn ix(&self, id: CheckId) -> Option<CheckIx> {
-        self.by_id.get(&id).copied()
+        self.by_id.get(id, |ix| self[ix].id)
     }
 
     /// The numbers of those among these that are configured.
@@ -68,7 +68,6 @@ impl Checks {
                 check.is_down(),
                 check.meta.network,
                 check.learnt_at,
-                check.deserted_at,
             )
         });
     }
@@ -76,7 +75,7 @@ impl Checks {
     /// What is known of a configured check.
     #[must_use]
     pub fn meta(&self, id: CheckId) -> Option<CheckMeta> {
-        Some(self[self.ix(id)?].meta)
+        Some(self[self.ix(id)?].to_meta())
     }
 
     /// What the table was told of a check.
@@ -142,7 +141,7 @@ impl Checks {
     }
 
     /// One more is configured. `outdated` is the last word on it of somebody who is at it
-    /// no more, see [`Check::outdated`].
+    /// no more, see [`Check::is_outdated`].
     pub(super) fn insert(
         &mut self,
         now: Time,
@@ -152,15 +151,15 @@ impl Checks {
     ) -> CheckIx {
         let free = self.free.pop();
         let ix = free.unwrap_or_else(|| to_ix(self.all.len()));
-        let mut check = Check::new(id, ix, meta, now);
-        check.outdated = outdated;
+        let mut check = Check::new(id, ix, Meta::new(meta, &mut self.metas), now);
+        check.change_rare(|rare| (rare.carried, rare.outdated) = (meta.carried, outdated));
         if free.is_some() {
             check.generation = self[ix].generation;
             self[ix] = check;
         } else {
-            self.all.push(check);
+            compact::push(&mut self.all, check);
         }
-        self.by_id.insert(id, ix);
+        self.by_id.insert(ix, |ix| self.all[ix as usize].id);
         if meta.reference {
             self.references.push(ix);
         }
@@ -169,7 +168,8 @@ impl Checks {
     }
 
     pub(super) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
-        self[ix].meta = meta;
+        self[ix].meta = Meta::new(meta, &mut self.metas);
+        self[ix].change_rare(|rare| rare.carried = meta.carried);
         self.references.retain(|&other| other != ix);
         if meta.reference {
             self.references.push(ix);
@@ -179,12 +179,12 @@ impl Checks {
     /// It is configured no more, nor probed.
     pub(super) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
-        self.by_id.remove(&check.id);
+        self.by_id.remove(check.id, ix);
         check.configured = false;
         if check.published.take().is_none() {
             self.unheard -= 1;
         }
-        check.role = Role::Standby(Standby::default());
+        check.set_standby(Standby::default());
         self.references.retain(|&other| other != ix);
         self.free.push(ix);
     }
@@ -193,11 +193,11 @@ impl Checks {
     pub(super) fn publish(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
         if what.is_some() {
-            check.outdated = None;
+            check.change_rare(|rare| rare.outdated = None);
         }
         if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
             // From here on the check's own slots say since when.
-            check.meta.carried = None;
+            check.change_rare(|rare| rare.carried = None);
         }
         if check.published == what {
             return false;

@@ -483,10 +483,10 @@ impl Ownership {
     fn see_again(&mut self, ctx: &mut Ctx<'_>) {
         self.opinions.end_doubt(ctx);
         // What was given up for this reason may be taken up again.
-        let is_given_up = |&ix: &CheckIx| self.checks[ix].backoff.until.is_some();
+        let is_given_up = |&ix: &CheckIx| self.checks[ix].rare().backoff.until.is_some();
         let given_up: Vec<CheckIx> = self.checks.numbers().filter(is_given_up).collect();
         for &ix in &given_up {
-            self.checks[ix].backoff = Backoff::default();
+            self.checks[ix].change_rare(|rare| rare.backoff = Backoff::default());
         }
         self.reconcile(ctx, given_up);
     }

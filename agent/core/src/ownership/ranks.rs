@@ -8,6 +8,7 @@
 use watchfire_wire::{CheckId, NodeId};
 
 use super::hrw;
+use crate::compact;
 use crate::limits::RANKS;
 use crate::node_map::NodeMap;
 use crate::prefetch::prefetch;
@@ -33,28 +34,15 @@ struct Node {
     capacity: u16,
 }
 
-/// The remembered first ranks of one check, best first.
+/// The remembered first ranks of one check, best first. Their scores are recomputed when needed.
 #[derive(Clone, Copy, Debug)]
 struct Top {
-    scores: [u64; RANKS],
     nodes: [u16; RANKS],
     len: u8,
     used: bool,
 }
 
-impl Top {
-    /// No lower score gets in.
-    const fn least(&self) -> u64 {
-        if self.len as usize == RANKS {
-            self.scores[RANKS - 1]
-        } else {
-            0
-        }
-    }
-}
-
 const UNUSED: Top = Top {
-    scores: [0; RANKS],
     nodes: [0; RANKS],
     len: 0,
     used: false,
@@ -67,10 +55,8 @@ impl Ranks {
     /// A check is configured under this number, which is free.
     pub fn insert(&mut self, ix: CheckIx, check: CheckId) {
         let at = ix as usize;
-        if self.checks.len() <= at {
-            self.checks.resize(at + 1, UNUSED);
-            self.ids.resize(at + 1, CheckId([0; 16]));
-        }
+        compact::extend_to(&mut self.checks, at + 1, UNUSED);
+        compact::extend_to(&mut self.ids, at + 1, check);
         self.ids[at] = check;
         self.checks[at] = Top {
             used: true,
@@ -295,7 +281,6 @@ impl Ranks {
                 continue;
             };
             top.nodes.copy_within(rank + 1..len, rank);
-            top.scores.copy_within(rank + 1..len, rank);
             top.len -= 1;
             moved = true;
         }
@@ -304,7 +289,13 @@ impl Ranks {
             self.rank_anew(at);
             return true;
         }
-        let (check, least) = (self.ids[at], top.least());
+        if come.is_empty() {
+            return moved;
+        }
+        // No lower score enters a full list.
+        let last = (usize::from(top.len) == RANKS).then_some(top.nodes[RANKS - 1]);
+        let check = self.ids[at];
+        let least = last.map_or(0, |last| self.sort_key(last, check).0);
         for (so_far, &(place, node)) in come.iter().enumerate() {
             if let Some(score) = hrw::score_from(least, node.id, node.capacity, check) {
                 moved |= self.put_in(at, place, score, others + so_far);
@@ -316,30 +307,29 @@ impl Ranks {
     /// Puts a node among a check's remembered ranks, which are those of so many
     /// others, if it belongs there.
     fn put_in(&mut self, at: usize, node: u16, score: u64, others: usize) -> bool {
-        let id = self.nodes[usize::from(node)].id;
-        let nodes = &self.nodes;
-        let top = &mut self.checks[at];
+        let key = (score, self.nodes[usize::from(node)].id);
+        let (mut top, check) = (self.checks[at], self.ids[at]);
         let len = usize::from(top.len);
+        let is_above = |&other: &u16| self.sort_key(other, check) > key;
+        let last_above = top.nodes[..len].iter().rposition(is_above);
+        let rank = last_above.map_or(0, |above| above + 1);
         // If ranks are missing below the last remembered one, the newcomer's
         // place among those is not known.
-        if len == RANKS || len < others {
-            let last = len
-                .checked_sub(1)
-                .map(|last| (top.scores[last], nodes[usize::from(top.nodes[last])].id));
-            if last.is_some_and(|last| (score, id) < last) {
-                return false;
-            }
+        if len > 0 && rank == len && (len == RANKS || len < others) {
+            return false;
         }
-        let rank = (0..len)
-            .find(|&rank| (score, id) > (top.scores[rank], nodes[usize::from(top.nodes[rank])].id))
-            .unwrap_or(len);
         let end = (len + 1).min(RANKS);
         top.nodes.copy_within(rank..end - 1, rank + 1);
-        top.scores.copy_within(rank..end - 1, rank + 1);
         top.nodes[rank] = node;
-        top.scores[rank] = score;
         top.len = u8::try_from(end).expect("RANKS is small");
+        self.checks[at] = top;
         true
+    }
+
+    /// Returns the value by which the node at `place` is ranked for `check`.
+    fn sort_key(&self, place: u16, check: CheckId) -> (u64, NodeId) {
+        let node = self.nodes[usize::from(place)];
+        (hrw::score(node.id, node.capacity, check), node.id)
     }
 
     fn rank_anew(&mut self, at: usize) {
@@ -358,6 +348,7 @@ impl Ranks {
             used: true,
             ..UNUSED
         };
+        let mut scores = [0; RANKS];
         for (place, node) in self.nodes.iter().enumerate() {
             if node.capacity == 0 {
                 continue;
@@ -369,7 +360,7 @@ impl Ranks {
             let key = (score, node.id);
             let above = |rank: &usize| {
                 let other: u16 = top.nodes[*rank];
-                key > (top.scores[*rank], self.nodes[usize::from(other)].id)
+                key > (scores[*rank], self.nodes[usize::from(other)].id)
             };
             let rank = (0..len).find(above).unwrap_or(len);
             if rank == RANKS {
@@ -377,11 +368,11 @@ impl Ranks {
             }
             let end = (len + 1).min(RANKS);
             top.nodes.copy_within(rank..end - 1, rank + 1);
-            top.scores.copy_within(rank..end - 1, rank + 1);
+            scores.copy_within(rank..end - 1, rank + 1);
             top.nodes[rank] = u16::try_from(place).expect("the limit on members is below 2^16");
-            top.scores[rank] = score;
+            scores[rank] = score;
             top.len = u8::try_from(end).expect("RANKS is small");
-            least = least.max(top.least());
+            least = least.max(scores[RANKS - 1]);
         }
         top
     }

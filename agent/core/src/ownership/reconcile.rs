@@ -9,7 +9,7 @@ use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 use super::assignments::{Assignments, Release};
 use super::brake::{Brake, Clearance, Survey, failing, family_of};
 use super::case::Case;
-use super::check::{Backoff, Basis, Measured, Role, Unmeasurable};
+use super::check::{Backoff, Basis, Measured, Unmeasurable};
 use super::checks::Checks;
 use super::context::Ctx;
 use super::decide::{RoleChange, decide};
@@ -116,7 +116,7 @@ impl Reconciler<'_, '_> {
                 });
                 if verdict != Verdict::Down {
                     probing.confirmed = None;
-                    check.backoff = Backoff::default();
+                    check.change_rare(|rare| rare.backoff = Backoff::default());
                     self.opinions.drop_check(ix);
                 }
                 check.measured_before = true;
@@ -207,9 +207,9 @@ impl Reconciler<'_, '_> {
             let standing = self.standing(ix);
             let facts = self.case(ix, &standing).facts(self.ready, self.assignments);
             let check = &mut self.checks[ix];
-            match decide(&facts, &check.role, self.ctx.config) {
+            match decide(&facts, &check.role(), self.ctx.config) {
                 RoleChange::Rest { standby, until } => {
-                    check.role = Role::Standby(standby);
+                    check.set_standby(standby);
                     self.timers.set(self.ctx.now, ix, until);
                     return standing.winner;
                 }
@@ -273,7 +273,7 @@ impl Reconciler<'_, '_> {
     fn write(&mut self, ix: CheckIx, standing: &Standing) {
         let (now, me) = (self.ctx.now, self.ctx.store.me());
         let check = &mut self.checks[ix];
-        let (id, carried) = (check.id, check.meta.carried);
+        let (id, carried) = (check.id, check.rare().carried);
         let Some(probing) = check.probing_mut() else {
             return;
         };
@@ -475,7 +475,7 @@ impl Reconciler<'_, '_> {
         let period = check.meta.interval + check.meta.timeout + config.outcome_slack;
         let Some(probing) = check.probing_mut() else {
             if self.ctx.load.late {
-                check.backoff.late_again(now, config.retry_late);
+                check.change_rare(|rare| rare.backoff.late_again(now, config.retry_late));
             }
             return;
         };
@@ -588,9 +588,7 @@ impl Reconciler<'_, '_> {
             .interval
             .saturating_mul(before)
             .min(config.retry_max);
-        check
-            .backoff
-            .begin(now + turn, retry, config.retry_max, brief);
+        check.change_rare(|rare| (rare.backoff).begin(now + turn, retry, config.retry_max, brief));
         let id = check.id;
         let priority = self.roster.ranks().score(self.ctx.me(), id);
         let value = write::given_up(reason, dissented, standing, self.stamp());

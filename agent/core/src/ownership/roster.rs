@@ -311,6 +311,6 @@ impl Roster {
 /// The checks that this node does not probe, and of which it remembers this.
 fn waiting(checks: &Checks, what: impl Fn(&Standby) -> bool) -> impl Iterator<Item = CheckIx> {
     let waits = move |role: &Role| matches!(role, Role::Standby(standby) if what(standby));
-    let waiting = checks.iter().filter(move |check| waits(&check.role));
+    let waiting = checks.iter().filter(move |check| waits(&check.role()));
     waiting.map(|check| check.ix)
 }

@@ -7,6 +7,7 @@ use std::collections::BinaryHeap;
 use watchfire_wire::Time;
 
 use super::ranks::CheckIx;
+use crate::compact;
 use crate::prefetch::prefetch;
 
 /// The least time from one look at a check to the next.
@@ -28,9 +29,7 @@ impl Timers {
     pub(super) fn set(&mut self, now: Time, ix: CheckIx, at: Time) {
         let at = at.max(now + LEAST_WAIT);
         let place = ix as usize;
-        if self.due.len() <= place {
-            self.due.resize(place + 1, Time::NEVER);
-        }
+        compact::extend_to(&mut self.due, place + 1, Time::NEVER);
         if self.due[place] == at {
             return;
         }
@@ -69,6 +68,10 @@ impl Timers {
                 return None;
             }
             self.heap.pop();
+            // Every check has a deadline after a start, but few have one in the steady state.
+            if self.heap.capacity() > 64 + 4 * self.heap.len() {
+                self.heap.shrink_to(2 * self.heap.len());
+            }
             if self.due[ix as usize] == at {
                 self.due[ix as usize] = Time::NEVER;
                 return Some(ix);

@@ -2,13 +2,12 @@
 //! number that is free is used again.
 
 use core::ops::{Index, IndexMut, RangeBounds};
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::BuildHasherDefault;
+use std::collections::{BTreeMap, VecDeque};
 
 use watchfire_wire::{Actor, CheckId, NodeId};
 
 use super::cells::{Cell, CheckCell, Log, NIL};
-use crate::hasher::CheckHasher;
+use crate::compact::{self, CheckIndex};
 use crate::node_map::NodeMap;
 
 /// The logs of all actors.
@@ -90,7 +89,7 @@ impl Logs {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CheckCells {
     all: Vec<CheckCell>,
-    by_id: HashMap<CheckId, u32, BuildHasherDefault<CheckHasher>>,
+    by_id: CheckIndex,
     free: Vec<u32>,
     changed: Vec<u32>,
 }
@@ -102,16 +101,16 @@ impl CheckCells {
     }
 
     pub(super) fn get(&self, id: CheckId) -> Option<u32> {
-        self.by_id.get(&id).copied()
+        self.by_id.get(id, |at| self[at].id)
     }
 
     /// The number of this check, new if need be.
     pub(super) fn open(&mut self, id: CheckId) -> u32 {
-        if let Some(&at) = self.by_id.get(&id) {
+        if let Some(at) = self.get(id) {
             return at;
         }
         let at = put(&mut self.all, &mut self.free, CheckCell::new(id));
-        self.by_id.insert(id, at);
+        self.by_id.insert(at, |at| self.all[at as usize].id);
         at
     }
 
@@ -140,7 +139,7 @@ impl CheckCells {
     pub(super) fn forget_unused(&mut self, at: u32) {
         let check = &self.all[at as usize];
         if check.chain == NIL && !check.configured && !check.changed {
-            self.by_id.remove(&check.id);
+            self.by_id.remove(check.id, at);
             self.free.push(at);
         }
     }
@@ -182,7 +181,7 @@ impl Cells {
             self.free = self[cell].next;
             return cell;
         }
-        self.all.push(Cell::EMPTY);
+        compact::push(&mut self.all, Cell::EMPTY);
         to_u32(self.all.len() - 1)
     }
 
@@ -240,7 +239,7 @@ fn put<T>(all: &mut Vec<T>, free: &mut Vec<u32>, row: T) -> u32 {
         all[at as usize] = row;
         return at;
     }
-    all.push(row);
+    compact::push(all, row);
     to_u32(all.len() - 1)
 }
 

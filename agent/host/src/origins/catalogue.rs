@@ -1,130 +1,96 @@
 //! What is configured: the names that the proxy asks for, and the checks behind
 //! them. One check may stand behind many names.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::BuildHasherDefault;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
+use watchfire_core::compact::Interner;
 use watchfire_core::io::{Carried, CheckMeta, Published};
-use watchfire_core::replica::CheckHasher;
-use watchfire_probe_core::check::CheckSpec;
+use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::change::{OriginChange, Refusal};
 use super::combine::{OriginChecks, Several, Together, together};
 use super::expansion::Expansion;
+use super::records::Records;
+use super::watched::Watched;
 
 /// The names and the checks behind them.
 #[derive(Debug, Default)]
 pub struct Catalogue {
-    names: HashMap<Arc<str>, OriginChecks>,
-    checks: HashMap<CheckId, Watched, BuildHasherDefault<CheckHasher>>,
+    records: Records,
+    packer: CheckPacker,
+    tenants: Interner<Arc<str>>,
     /// Names with several checks, and the verdict that was last told of each.
     joint: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
     expansion: Expansion,
 }
 
-/// Most checks have one name.
-type Names = SmallVec<[Arc<str>; 1]>;
-
-/// One check and who looks at it.
-#[derive(Debug)]
-pub(crate) struct Watched {
-    pub(crate) spec: Arc<CheckSpec>,
-    /// Those whose only check it is.
-    pub(crate) names: Names,
-    /// Those that have others, too.
-    pub(crate) joint: Names,
-    /// What the POP holds of it.
-    pub(crate) published: Option<Published>,
-    /// Why this agent does not take part in it.
-    pub(crate) refused: Option<Refusal>,
-    /// Since when that is so, milliseconds since 1970.
-    pub(crate) refused_ms: u64,
-    /// Whose it is, if that is known.
-    pub(crate) tenant: Option<Arc<str>>,
-}
-
-impl Watched {
-    /// What proxies are told of it, if it is the only check of an origin.
-    pub(crate) fn verdict(&self) -> Verdict {
-        match self.published {
-            Some(what) if !what.is_undecided() => what.verdict,
-            _ if self.refused.is_some() => Verdict::Unknown,
-            _ => self.spec.rule.initial(),
-        }
-    }
-
-    /// What the POP holds of it, or why this agent, `me`, holds nothing of it.
-    fn held(&self, me: NodeId) -> Option<Published> {
-        let refused = || {
-            let refusal = self.refused.as_ref()?;
-            Some(Published {
-                verdict: Verdict::Unknown,
-                reason: refusal.reason.cause(),
-                since_ms: self.refused_ms,
-                latency_us: 0,
-                owner: me,
-                frozen: false,
-            })
-        };
-        self.published.or_else(refused)
-    }
-}
-
 impl Catalogue {
     /// The checks behind an origin's name.
     #[must_use]
     pub fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
-        self.names.get(name)
+        self.records.checks_of(name)
     }
 
-    /// The definition of a check that some origin names.
+    /// Returns the definition of a check, and keeps it in memory in unpacked form.
     #[must_use]
+    #[deprecated(note = "use `unpack`, which does not increase the catalogue's memory")]
     pub fn spec(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
-        self.checks.get(&id).map(|watched| &watched.spec)
+        self.records.get(id).map(Watched::cached_spec)
+    }
+
+    /// Returns the definition of a check. The result is usually a new allocation.
+    #[must_use]
+    pub fn unpack(&self, id: CheckId) -> Option<Arc<CheckSpec>> {
+        Some(self.records.get(id)?.spec().unpack())
+    }
+
+    /// Returns the [settings](PackedCheck::template) of a check, without unpacking it.
+    pub(crate) fn settings(&self, id: CheckId) -> Option<&CheckSpec> {
+        Some(self.records.get(id)?.spec().template())
     }
 
     /// The names whose only check this is.
     #[must_use]
     pub fn names_of(&self, id: CheckId) -> &[Arc<str>] {
-        let watched = self.checks.get(&id);
-        watched.map_or(&[], |watched| watched.names.as_slice())
+        self.records.get(id).map_or(&[], Watched::names)
     }
 
     /// All names that look at a check, those that have others too among them.
     pub fn all_names_of(&self, id: CheckId) -> impl Iterator<Item = &Arc<str>> {
-        let watched = self.checks.get(&id).into_iter();
-        watched.flat_map(|watched| watched.names.iter().chain(&watched.joint))
+        let watched = self.records.get(id).into_iter();
+        watched.flat_map(|watched| watched.names().iter().chain(watched.joint()))
     }
 
     /// Why this agent does not take part in a check that some origin names.
     #[must_use]
     pub fn refusal(&self, id: CheckId) -> Option<&Refusal> {
-        self.checks.get(&id)?.refused.as_ref()
+        self.records.get(id)?.refused()
     }
 
     /// Returns what the table shows of a check. Unlike the core's state, that includes a verdict
     /// that is retained because the check's name has no address.
     #[must_use]
     pub fn published(&self, id: CheckId) -> Option<Published> {
-        self.checks.get(&id)?.published
+        self.records.get(id)?.published
     }
 
     /// Whose a check is, by name, if that is known.
     #[must_use]
     pub fn tenant(&self, id: CheckId) -> Option<&Arc<str>> {
-        self.checks.get(&id)?.tenant.as_ref()
+        self.records.get(id)?.tenant.as_deref()
     }
 
     /// How many checks it does not take part in.
     #[must_use]
     pub fn refused(&self) -> usize {
-        let watched = self.checks.values();
-        watched.filter(|watched| watched.refused.is_some()).count()
+        let watched = self.records.iter();
+        watched
+            .filter(|watched| watched.refused().is_some())
+            .count()
     }
 
     /// The names of references. One that is an origin's check, too, is not among them.
@@ -139,18 +105,20 @@ impl Catalogue {
     /// How many names there are.
     #[must_use]
     pub fn names(&self) -> usize {
-        self.names.len()
+        self.records.name_count()
     }
 
     /// All names, in no order.
     pub fn all_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.names.keys()
+        self.records.names()
     }
 
     /// How many checks there are.
     #[must_use]
     pub fn checks(&self) -> usize {
-        self.checks.len().saturating_sub(self.expansion.templates())
+        self.records
+            .check_count()
+            .saturating_sub(self.expansion.templates())
     }
 
     /// Returns the templates of `origin`, or `None` if it does not use `addresses = "each"`.
@@ -181,36 +149,53 @@ impl Catalogue {
     }
 
     /// All checks and their definitions, in no order.
-    pub(crate) fn all_checks(&self) -> impl Iterator<Item = (CheckId, &Arc<CheckSpec>)> {
-        self.checks.iter().map(|(id, watched)| (*id, &watched.spec))
+    pub(crate) fn all_checks(&self) -> impl Iterator<Item = (CheckId, Arc<CheckSpec>)> + '_ {
+        let all = self.records.iter_by_hash();
+        all.map(|watched| (watched.id(), watched.spec().unpack()))
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.names.contains_key(name)
+        self.checks_of(name).is_some()
     }
 
     pub(crate) fn watched(&self, id: CheckId) -> Option<&Watched> {
-        self.checks.get(&id)
+        self.records.get(id)
     }
 
     pub(crate) fn watched_mut(&mut self, id: CheckId) -> Option<&mut Watched> {
-        self.checks.get_mut(&id)
+        self.records.get_mut(id)
     }
 
     pub(crate) fn all_watched(&self) -> impl Iterator<Item = &Watched> {
-        self.checks.values()
+        self.records.iter()
     }
 
     pub(crate) fn add_check(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
-        self.checks.entry(id).or_insert_with(|| Watched {
-            spec: Arc::clone(spec),
-            names: Names::new(),
-            joint: Names::new(),
-            published: None,
-            refused: None,
-            refused_ms: 0,
-            tenant: None,
-        });
+        if self.records.get(id).is_none() {
+            let spec = self.pack(spec);
+            self.records.insert(Watched::new(id, spec));
+        }
+    }
+
+    pub(crate) fn set_spec(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
+        let spec = self.pack(spec);
+        if let Some(watched) = self.records.get_mut(id) {
+            watched.set_spec(spec);
+        }
+    }
+
+    fn pack(&mut self, spec: &Arc<CheckSpec>) -> PackedCheck {
+        match spec.name {
+            // The DNS cache needs the unpacked check, so packing it would only add a copy.
+            Some(_) => Arc::clone(spec).into(),
+            None => self.packer.pack(spec),
+        }
+    }
+
+    pub(crate) fn set_tenant(&mut self, id: CheckId, tenant: &Arc<str>) {
+        if let Some(watched) = self.records.get_mut(id) {
+            watched.tenant = Some(self.tenants.intern(Arc::clone(tenant)));
+        }
     }
 
     pub(crate) fn set_references(&mut self, references: &BTreeSet<CheckId>) {
@@ -218,34 +203,22 @@ impl Catalogue {
     }
 
     pub(crate) fn remove_check(&mut self, id: CheckId) {
-        self.checks.remove(&id);
+        self.records.remove(id);
     }
 
     pub(crate) fn remove_name(&mut self, name: &Arc<str>) {
         self.joint.remove(name);
-        if let Some(checks) = self.names.remove(name) {
-            self.unlink(&checks, name);
-        }
+        self.records.remove_name(name);
     }
 
     /// A name looks at these checks from now on.
     pub(crate) fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks) {
-        let before = self.names.insert(Arc::clone(name), checks.clone());
-        if before.as_ref() == Some(checks) {
-            return;
+        match self.checks_of(name) {
+            Some(before) if before == checks => return,
+            Some(_) => self.records.remove_name(name),
+            None => {}
         }
-        if let Some(before) = before {
-            self.unlink(&before, name);
-        }
-        for id in checks.ids() {
-            if let Some(watched) = self.checks.get_mut(id) {
-                let names = match checks {
-                    OriginChecks::One(_) => &mut watched.names,
-                    OriginChecks::Several(_) => &mut watched.joint,
-                };
-                names.push(Arc::clone(name));
-            }
-        }
+        self.records.insert_name(name, checks);
         match checks {
             OriginChecks::One(_) => drop(self.joint.remove(name)),
             OriginChecks::Several(_) => {
@@ -254,19 +227,10 @@ impl Catalogue {
         }
     }
 
-    fn unlink(&mut self, checks: &OriginChecks, name: &Arc<str>) {
-        for id in checks.ids() {
-            if let Some(watched) = self.checks.get_mut(id) {
-                watched.names.retain(|known| known != name);
-                watched.joint.retain(|known| known != name);
-            }
-        }
-    }
-
     /// Names with several checks, and those.
     pub(crate) fn all_joint(&self) -> impl Iterator<Item = (&Arc<str>, &Several)> {
         let names = self.joint.keys();
-        names.filter_map(|name| match self.names.get(name)? {
+        names.filter_map(|name| match self.records.checks_of(name)? {
             OriginChecks::Several(several) => Some((name, &**several)),
             OriginChecks::One(_) => None,
         })
@@ -296,7 +260,7 @@ impl Catalogue {
     }
 
     fn combine(&self, several: &Several, me: NodeId) -> Together {
-        let held = |id| self.checks.get(id)?.held(me);
+        let held = |&id| self.records.get(id)?.held(me);
         let held: Vec<_> = several.checks.iter().map(held).collect();
         together(several.combine, &held)
     }

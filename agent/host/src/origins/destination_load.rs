@@ -21,6 +21,13 @@ impl Origins {
     /// names, so it extrapolates from them to the others.
     #[must_use]
     pub fn crowds(&self, limits: &Limits) -> Crowds {
+        Crowds::of(self.demands().into_iter(), limits)
+    }
+
+    /// Returns the load that each check puts on its destinations, which is the input of
+    /// [`crowds`](Self::crowds).
+    #[must_use]
+    pub fn demands(&self) -> Vec<Demand> {
         // Of a tenant's name a number is made, which costs more than all else here.
         let mut numbers: HashMap<&Arc<str>, Tenant> = HashMap::new();
         let mut asks = Vec::with_capacity(self.checks.len());
@@ -64,7 +71,7 @@ impl Origins {
                 asks.extend(std::iter::repeat_n(demand, copies));
             }
         }
-        Crowds::of(asks.into_iter(), limits)
+        asks
     }
 
     /// Returns how many checks of names each resolved one stands for.

@@ -79,8 +79,9 @@ impl Expansion {
                 derived.is_configured = added.contains(id);
             }
         }
-        let is_configured =
-            |id| added.contains(&id) || (catalogue.spec(id).is_some() && !removed.contains(&id));
+        let is_configured = |id| {
+            added.contains(&id) || (catalogue.settings(id).is_some() && !removed.contains(&id))
+        };
         for origin in &stale {
             old_entries.extend(self.expand_origin(origin, &mut out, catalogue, &is_configured));
         }
@@ -180,7 +181,7 @@ impl Expansion {
                 ids.push(id);
                 let derived = self.derived.entry(id).or_insert_with(|| {
                     let is_configured = is_configured(id);
-                    if !is_configured && catalogue.spec(id).is_none() {
+                    if !is_configured && catalogue.settings(id).is_none() {
                         out.checks_added.push((id, Arc::new(spec)));
                     }
                     Derived {

@@ -6,3 +6,5 @@ pub(crate) mod combine;
 pub(crate) mod destination_load;
 pub(crate) mod expansion;
 pub mod per_address;
+mod records;
+pub(crate) mod watched;

@@ -20,9 +20,10 @@ use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 use super::tally::Tally;
 use super::written::Written;
 use crate::effect::JointTransition;
-use crate::origins::catalogue::{Catalogue, Watched};
+use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{OriginChecks, Together};
+use crate::origins::watched::Watched;
 
 /// The table, and what it is to say.
 #[derive(Debug)]
@@ -61,14 +62,10 @@ impl<H: Home> Publisher<H> {
             self.catalogue.add_check(*id, spec);
         }
         for (id, spec) in &change.retargeted {
-            if let Some(watched) = self.catalogue.watched_mut(*id) {
-                watched.spec = Arc::clone(spec);
-            }
+            self.catalogue.set_spec(*id, spec);
         }
         for (id, tenant) in &change.tenants {
-            if let Some(watched) = self.catalogue.watched_mut(*id) {
-                watched.tenant = Some(Arc::clone(tenant));
-            }
+            self.catalogue.set_tenant(*id, tenant);
         }
         self.catalogue.set_references(&change.references);
         for (id, refusal) in &change.refused {
@@ -117,11 +114,7 @@ impl<H: Home> Publisher<H> {
         let Some(watched) = self.catalogue.watched_mut(id) else {
             return;
         };
-        if watched
-            .refused
-            .as_ref()
-            .is_some_and(|refusal| !refusal.follows())
-        {
+        if watched.refused().is_some_and(|refusal| !refusal.follows()) {
             return;
         }
         let before = std::mem::replace(&mut watched.published, what);
@@ -133,8 +126,8 @@ impl<H: Home> Publisher<H> {
         // definition or this start is better than nothing.
         let undecided = what.is_some_and(|what| what.is_undecided());
         let entry = told(me, watched, wall_ms);
-        let joint = watched.joint.clone();
-        for name in &watched.names {
+        let joint = watched.joint().to_vec();
+        for name in watched.names() {
             if undecided && self.written.shows_a_verdict(name) {
                 continue;
             }
@@ -154,9 +147,9 @@ impl<H: Home> Publisher<H> {
     /// only if the resolver has failed, which says nothing about the origin.
     pub(crate) fn retained(&self, id: CheckId) -> Option<Published> {
         let watched = self.catalogue.watched(id)?;
-        let refusal = watched.refused.as_ref().filter(|it| it.lacks_address())?;
+        let refusal = watched.refused().filter(|it| it.lacks_address())?;
         let carried = || {
-            let entry = self.written.verdict_shown(watched.names.first()?)?;
+            let entry = self.written.verdict_shown(watched.names().first()?)?;
             Some(published_of(entry, entry.owner.unwrap_or(self.me)))
         };
         match watched.published {
@@ -306,9 +299,9 @@ impl<H: Home> Publisher<H> {
             OriginChecks::One(id) => self.catalogue.watched(*id),
             OriginChecks::Several(_) => None,
         };
-        let waits = |it: &Watched| it.published.is_none() && it.refused.as_ref().is_none_or(waits);
+        let waits = |it: &Watched| it.published.is_none() && it.refused().is_none_or(waits);
         let stays_down = |entry: &Entry, it: &Watched| {
-            let lacks_address = it.refused.as_ref().is_some_and(Refusal::lacks_address);
+            let lacks_address = it.refused().is_some_and(Refusal::lacks_address);
             entry.verdict == TableVerdict::Down && it.published.is_none() && lacks_address
         };
         let carried =
@@ -348,16 +341,15 @@ impl<H: Home> Publisher<H> {
         let Some(watched) = self.catalogue.watched_mut(id) else {
             return;
         };
-        watched.refused = refusal;
-        watched.refused_ms = wall_ms;
-        if watched.refused.as_ref().is_some_and(Refusal::follows) {
+        watched.set_refused(refusal, wall_ms);
+        if watched.refused().is_some_and(Refusal::follows) {
             return;
         }
         watched.published = None;
-        let waits = watched.refused.as_ref().is_none_or(waits);
+        let waits = watched.refused().is_none_or(waits);
         let entry = told(self.me, watched, wall_ms);
-        let joint = watched.joint.clone();
-        for name in watched.names.clone() {
+        let joint = watched.joint().to_vec();
+        for name in watched.names().to_vec() {
             let carried = self.written.carried(&name).filter(|_| waits);
             let entry = carried.unwrap_or(entry);
             self.turned
@@ -473,7 +465,7 @@ fn told(me: NodeId, watched: &Watched, wall_ms: u64) -> Entry {
         Some(what) if what.verdict == watched.verdict() => return entry_of(what, false),
         _ => {}
     }
-    let refused = watched.refused.as_ref().map(|refusal| refusal.reason);
+    let refused = watched.refused().map(|refusal| refusal.reason);
     Entry {
         verdict: watched.verdict().into(),
         ..unknown(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)

@@ -5,8 +5,9 @@ use watchfire_wire::NodeId;
 
 use super::shown::verdict_of;
 use super::written::Written;
-use crate::origins::catalogue::{Catalogue, Watched};
+use crate::origins::catalogue::Catalogue;
 use crate::origins::combine::{OriginChecks, Together};
+use crate::origins::watched::Watched;
 
 /// Verdicts by number of origins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,9 +33,9 @@ impl Tally {
         let mut tally = Self::default();
         for watched in catalogue.all_watched() {
             if watched.published.is_some_and(|what| !what.is_undecided()) {
-                *tally.count(watched.verdict().into()) += watched.names.len();
+                *tally.count(watched.verdict().into()) += watched.names().len();
             } else {
-                for name in &watched.names {
+                for name in watched.names() {
                     *tally.count(counted(name)) += 1;
                 }
             }

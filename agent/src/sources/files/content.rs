@@ -4,17 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::HeldStatus;
-use watchfire_config::{
-    ConfigError, ConfigErrors, FileOrigins, Named, OriginDefaults, Source, parse,
-};
+use watchfire_config::{ConfigError, ConfigErrors, FileOrigins, OriginDefaults, Source, parse};
+
+use super::stored::StoredFile;
 
 /// A content that can count.
 #[derive(Clone, Debug)]
 pub(super) struct Good {
-    pub(super) text: Arc<str>,
+    pub(super) stored: Arc<StoredFile>,
     pub(super) origins: Arc<FileOrigins>,
-    /// What it says is not in its text alone.
-    pub(super) named: Named,
 }
 
 impl Good {
@@ -35,16 +33,21 @@ impl Good {
         defaults: &OriginDefaults,
     ) -> Result<Self, Vec<ConfigError>> {
         let origins = Arc::new(parse(source, defaults)?);
-        Ok(Self {
-            text,
-            origins,
-            named: source.named(),
-        })
+        let stored = Arc::new(StoredFile::new(text, Arc::clone(&origins), source.named()));
+        Ok(Self { stored, origins })
+    }
+
+    /// Returns the content of `stored`, which is decompressed if necessary.
+    pub(super) fn of_stored(stored: &Arc<StoredFile>) -> Self {
+        Self {
+            stored: Arc::clone(stored),
+            origins: stored.origins(),
+        }
     }
 
     /// This text would be read as the same origins.
     pub(super) fn is_all_of(&self, text: &str) -> bool {
-        *self.text == *text && self.named.is_empty()
+        self.stored.named.is_empty() && self.stored.has_text(text)
     }
 }
 

@@ -9,6 +9,7 @@ mod candidate;
 mod content;
 mod decide;
 mod quota;
+mod stored;
 mod writers;
 
 use std::collections::{BTreeMap, HashSet};
@@ -25,6 +26,7 @@ use self::candidate::Candidate;
 use self::content::Good;
 pub(crate) use self::content::HeldFile;
 use self::decide::Selection;
+pub(super) use self::stored::{NameSet, StoredFile};
 use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
 use crate::state::last_good::LastGood;
@@ -66,6 +68,8 @@ pub(crate) enum How {
 /// What was read.
 pub(crate) struct Read {
     pub(crate) origins: OriginSet,
+    /// The active files, in the order in which they are merged.
+    pub(super) files: Vec<Arc<StoredFile>>,
     pub(crate) held: Vec<HeldFile>,
     /// Files that somebody is writing: they are read when they are at rest.
     pub(crate) waiting: Vec<PathBuf>,
@@ -80,7 +84,7 @@ struct Known {
     seen: Option<FileStamp>,
     /// What it names, as that looked when it was last read.
     named: Named,
-    good: Option<Good>,
+    good: Option<Arc<StoredFile>>,
     held: Option<HeldFile>,
 }
 
@@ -144,8 +148,8 @@ impl Files {
                 known.insert(
                     path,
                     Known {
-                        named: good.named.clone(),
-                        good: Some(good),
+                        named: good.stored.named.clone(),
+                        good: Some(good.stored),
                         ..Known::default()
                     },
                 );
@@ -220,6 +224,7 @@ impl Files {
             let candidates = decided.candidates.into_iter();
             return Ok(Some(Read {
                 origins: decided.set,
+                files: self.active(),
                 held: candidates.filter_map(|one| one.held).collect(),
                 waiting,
                 generated: self.generated(),
@@ -245,8 +250,7 @@ impl Files {
         let mut all = BTreeMap::new();
         for (path, known) in &self.known {
             if let Some(old) = &known.good {
-                let new =
-                    Good::of_text(path, Arc::clone(&old.text), defaults).map_err(ConfigErrors)?;
+                let new = Good::of_text(path, old.text(), defaults).map_err(ConfigErrors)?;
                 all.insert(path.clone(), new);
             }
         }
@@ -403,8 +407,8 @@ impl Files {
             let known = self.known.get(&path);
             let old = reparsed
                 .and_then(|all| all.get(&path))
-                .or_else(|| known.and_then(|known| known.good.as_ref()))
-                .cloned();
+                .cloned()
+                .or_else(|| known?.good.as_ref().map(Good::of_stored));
             let held = known.and_then(|known| known.held.clone());
             let mut candidate = Candidate::unchanged(path.clone(), old, held);
             candidate.by_name = self.sources.removes_by_name(&path);
@@ -440,15 +444,14 @@ impl Files {
             let path = candidate.path.clone();
             let before = self.known.remove(&path).unwrap_or_default();
             log(&candidate, before.held.as_ref());
-            let in_force = candidate.in_force().cloned();
-            let text = |good: &Option<Good>| good.as_ref().map(|good| Arc::clone(&good.text));
+            let in_force = candidate.in_force().map(|good| Arc::clone(&good.stored));
             if let Some(kept) = &mut self.kept {
-                match text(&in_force) {
-                    Some(new) if text(&before.good).as_ref() != Some(&new) => {
-                        kept.store(&path, &new);
-                    }
-                    None if before.good.is_some() => kept.remove(&path),
-                    _ => {}
+                match (&in_force, &before.good) {
+                    (Some(new), Some(old))
+                        if Arc::ptr_eq(new, old) || old.has_text(&new.text()) => {}
+                    (Some(new), _) => kept.store(&path, &new.text()),
+                    (None, Some(_)) => kept.remove(&path),
+                    (None, None) => {}
                 }
             }
             held.extend(candidate.held.clone());
@@ -468,17 +471,23 @@ impl Files {
         }
         Read {
             origins: decided.set,
+            files: self.active(),
             held,
             waiting,
             generated: self.generated(),
         }
     }
 
+    fn active(&self) -> Vec<Arc<StoredFile>> {
+        let known = self.known.values();
+        known.filter_map(|known| known.good.clone()).collect()
+    }
+
     /// What is in force of the agent's own files.
     fn generated(&self) -> Generated {
         self.sources.generated(|path: &Path| {
             let good = self.known.get(path)?.good.as_ref()?;
-            Some(Arc::clone(&good.origins))
+            Some(good.names())
         })
     }
 }

@@ -35,6 +35,11 @@ impl CheckDraft {
 }
 
 impl CheckSpec {
+    /// Wraps `draft`, which must be a copy of a valid check.
+    pub(super) const fn from_valid(draft: CheckDraft) -> Self {
+        Self(draft)
+    }
+
     /// A copy that can be changed.
     #[must_use]
     pub fn to_draft(&self) -> CheckDraft {

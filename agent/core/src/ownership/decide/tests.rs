@@ -63,7 +63,7 @@ fn first(at: Time) -> Role {
 }
 
 fn probing(basis: Basis, paid_until: Time) -> Role {
-    Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
+    Role::Probing(Probing::new(basis, paid_until, Time::NEVER))
 }
 
 /// What a decision comes to, for the table.

@@ -6,7 +6,7 @@ use crate::kind::http;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
     /// What `http` would ask and expect; its connection is never kept.
-    pub(super) http: http::Spec,
+    pub(crate) http: http::Spec,
 }
 
 impl Spec {

@@ -3,6 +3,7 @@
 
 use core::fmt;
 use core::str::FromStr;
+use std::borrow::Cow;
 
 use crate::limits::STATUS_RANGES;
 
@@ -10,8 +11,11 @@ use crate::limits::STATUS_RANGES;
 /// that equal sets are equal values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StatusSet {
-    ranges: Vec<(u16, u16)>,
+    /// Borrowed for [`SUCCESS`], which saves most checks an allocation.
+    ranges: Cow<'static, [(u16, u16)]>,
 }
+
+const SUCCESS: &[(u16, u16)] = &[(200, 299)];
 
 /// Why a text is not a [`StatusSet`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +54,7 @@ impl StatusSet {
     #[must_use]
     pub fn success() -> Self {
         Self {
-            ranges: vec![(200, 299)],
+            ranges: SUCCESS.into(),
         }
     }
 
@@ -108,7 +112,12 @@ impl FromStr for StatusSet {
         if ranges.is_empty() {
             return Err(StatusSetError::Nothing(text.to_owned()));
         }
-        let set = Self { ranges };
+        if ranges == SUCCESS {
+            return Ok(Self::success());
+        }
+        let set = Self {
+            ranges: ranges.into(),
+        };
         if !set.contains(101) && set.ranges.iter().all(|&(_, high)| high < 200) {
             return Err(StatusSetError::Interim(text.to_owned()));
         }

@@ -1,0 +1,208 @@
+//! Stores a parsed origins file compactly between reloads.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use watchfire_host::{OriginChecks, Several};
+use watchfire_probe_core::CheckSpec;
+use watchfire_probe_core::check::CheckPacker;
+use watchfire_wire::CheckId;
+
+use super::file::{FileOrigin, FileOrigins};
+use crate::compressed::Compressed;
+
+const IS_REFERENCE: u8 = 1;
+const LACKS_TLS_TIMEOUT: u8 = 2;
+const HAS_SEVERAL_CHECKS: u8 = 4;
+
+/// The content of a [`FileOrigins`] in about a twentieth of its memory.
+#[derive(Debug)]
+pub struct PackedOrigins {
+    path: PathBuf,
+    count: usize,
+    /// One record per origin. The records refer to the lists below by index.
+    records: Compressed,
+    templates: Vec<Arc<CheckSpec>>,
+    tenants: Vec<Arc<str>>,
+    combinations: Vec<Arc<Several>>,
+}
+
+impl PackedOrigins {
+    /// Packs `file`. Files that use the same `packer` share the settings of their checks.
+    pub fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
+        let (mut templates, mut tenants) = (Distinct::default(), Distinct::default());
+        let mut combinations = Vec::new();
+        let mut out = Vec::new();
+        for origin in &file.origins {
+            write_bytes(&mut out, origin.name.as_bytes());
+            write_number(&mut out, origin.line);
+            write_number(&mut out, tenants.index_of(&*origin.tenant, &origin.tenant));
+            let flags = u8::from(origin.is_reference) * IS_REFERENCE
+                + u8::from(origin.lacks_tls_timeout) * LACKS_TLS_TIMEOUT;
+            match &origin.checks {
+                OriginChecks::One(id) => {
+                    out.push(flags);
+                    out.extend(id.0);
+                }
+                OriginChecks::Several(several) => {
+                    out.push(flags | HAS_SEVERAL_CHECKS);
+                    write_number(&mut out, combinations.len());
+                    combinations.push(Arc::clone(several));
+                }
+            }
+            for spec in &origin.specs {
+                let packed = packer.pack(spec);
+                let template = packed.template();
+                let index = templates.index_of(Arc::as_ptr(template), template);
+                write_number(&mut out, index);
+                write_bytes(&mut out, packed.difference());
+            }
+        }
+        Self {
+            path: file.path.clone(),
+            count: file.origins.len(),
+            records: Compressed::new(&out),
+            templates: templates.values,
+            tenants: tenants.values,
+            combinations,
+        }
+    }
+
+    /// Returns the file that was packed.
+    pub fn unpack(&self) -> FileOrigins {
+        let records = self.records.decompress();
+        let mut input = records.as_slice();
+        let read = |_| self.read_origin(&mut input).expect("`new` wrote it");
+        FileOrigins {
+            path: self.path.clone(),
+            origins: (0..self.count).map(read).collect(),
+        }
+    }
+
+    fn read_origin(&self, input: &mut &[u8]) -> Option<FileOrigin> {
+        let name = std::str::from_utf8(read_bytes(input)?).ok()?.into();
+        let line = read_number(input)?;
+        let tenant = Arc::clone(self.tenants.get(read_number(input)?)?);
+        let flags = *input.split_off_first()?;
+        let checks = if flags & HAS_SEVERAL_CHECKS == 0 {
+            let id = input.split_off(..size_of::<CheckId>())?;
+            OriginChecks::One(CheckId(id.try_into().ok()?))
+        } else {
+            OriginChecks::Several(Arc::clone(self.combinations.get(read_number(input)?)?))
+        };
+        let mut specs = Vec::with_capacity(checks.ids().len());
+        for _ in checks.ids() {
+            let template = self.templates.get(read_number(input)?)?;
+            specs.push(template.with_difference(read_bytes(input)?)?);
+        }
+        Some(FileOrigin {
+            name,
+            line,
+            checks,
+            specs: specs.into(),
+            is_reference: flags & IS_REFERENCE != 0,
+            lacks_tls_timeout: flags & LACKS_TLS_TIMEOUT != 0,
+            tenant,
+        })
+    }
+}
+
+/// A list with one value per key.
+struct Distinct<K, V> {
+    indices: HashMap<K, usize>,
+    values: Vec<V>,
+}
+
+impl<K, V> Default for Distinct<K, V> {
+    fn default() -> Self {
+        Self {
+            indices: HashMap::new(),
+            values: Vec::new(),
+        }
+    }
+}
+
+impl<K: Hash + Eq, V: Clone> Distinct<K, V> {
+    /// Returns the index of the value for `key`. Appends `value` if `key` is new.
+    fn index_of(&mut self, key: K, value: &V) -> usize {
+        *self.indices.entry(key).or_insert_with(|| {
+            self.values.push(value.clone());
+            self.values.len() - 1
+        })
+    }
+}
+
+fn write_number(out: &mut Vec<u8>, number: usize) {
+    let number = u32::try_from(number).expect("an origins file is smaller than 4 GiB");
+    out.extend(number.to_le_bytes());
+}
+
+fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_number(out, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+fn read_number(input: &mut &[u8]) -> Option<usize> {
+    let bytes = input.split_off(..size_of::<u32>())?;
+    Some(u32::from_le_bytes(bytes.try_into().ok()?) as usize)
+}
+
+fn read_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = read_number(input)?;
+    input.split_off(..length)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{OriginDefaults, Source, merge, parse};
+
+    const TEXT: &str = r#"
+origin = [
+    { name = "tcp", address = "192.0.2.1:80", kind = "tcp" },
+    { name = "same-check", address = "192.0.2.1:80", kind = "tcp" },
+    { name = "v6", address = "[2001:db8::1]:81", kind = "tcp" },
+    { name = "web-1", address = "192.0.2.2:443", kind = "https", host = "a.example" },
+    { name = "web-2", address = "192.0.2.3:443", kind = "https", host = "b.example", path = "/b" },
+    { name = "regex", address = "192.0.2.4:80", kind = "http", expect_body_regex = "u+p" },
+    { name = "named-1", address = "a.example:80", kind = "http" },
+    { name = "named-2", address = "b.example:80", kind = "http" },
+    { name = "each", address = "c.example:80", kind = "http", addresses = "each" },
+    { name = "ping", address = "192.0.2.5", kind = "icmp" },
+    { name = "two", address = "192.0.2.6:80", check = [{ kind = "tcp" }, { kind = "http" }] },
+]
+reference = [{ name = "uplink", address = "192.0.2.7:80", kind = "tcp" }]
+"#;
+
+    fn file() -> FileOrigins {
+        let source = Source::from_text(Path::new("o.toml"), TEXT.to_owned()).unwrap();
+        parse(&source, &OriginDefaults::default()).unwrap()
+    }
+
+    #[test]
+    fn unpacking_returns_the_parsed_file() {
+        let packed = PackedOrigins::new(&file(), &mut CheckPacker::default());
+        assert_eq!(packed.unpack(), file());
+    }
+
+    #[test]
+    fn a_set_is_restored_from_its_files_after_its_fixed_origins_were_removed() {
+        let file = file();
+        let mut set = merge(&[&file], &|_| None).unwrap();
+        let named = set.origins.names["named-1"].ids()[0];
+        let resolved = set.origins.checks[&named].at(([192, 0, 2, 9], 80).into());
+        let resolved = Arc::new(resolved.build().unwrap());
+        set.origins.checks.insert(named, resolved);
+        let complete = set.origins.clone();
+
+        let fixed = set.take_fixed();
+        assert_eq!(set.origins.checks.len(), 4, "three names and one ping");
+        assert_eq!(fixed.checks.len() + 4, complete.checks.len());
+        assert_eq!(set.origins.names.len(), 1, "only the ping is judged again");
+        assert_eq!(set.restore(&[&file]), complete);
+    }
+}

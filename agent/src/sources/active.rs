@@ -1,0 +1,132 @@
+//! Holds the active set of origins, and releases the memory that only a reload needs.
+//!
+//! Between reloads, only checks that can change by themselves stay in the set, such as those with
+//! a host name. A reload restores the others from the compressed files.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::task::{JoinHandle, spawn_blocking};
+use watchfire_config::OriginSet;
+use watchfire_host::Origins;
+use watchfire_probe::{Crowds, heap};
+use watchfire_probe_core::check::CheckPacker;
+use watchfire_probe_core::crowd::{Demand, Limits};
+
+use super::files::StoredFile;
+use crate::limits::{COMPACTION_DELAY, HEAP_TRIM_DELAYS};
+
+pub(super) struct ActiveOrigins {
+    /// After [`compact`](Self::compact), this lacks the fixed checks and most names.
+    pub(super) set: OriginSet,
+    /// The files that `set` was merged from, in order.
+    files: Vec<Arc<StoredFile>>,
+    fixed: Option<FixedSummary>,
+    packer: Arc<Mutex<CheckPacker>>,
+    compaction: Option<JoinHandle<()>>,
+}
+
+/// The data about the fixed checks that is needed between reloads.
+struct FixedSummary {
+    /// The number of origins in the complete set.
+    origins: usize,
+    /// The load on each destination, and the tenants that cause it. Only a DNS change makes the
+    /// agent recompute its rate limits, so both are empty if no check has a host name.
+    demands: Vec<Demand>,
+    tenants: Vec<Arc<str>>,
+}
+
+impl ActiveOrigins {
+    pub(super) fn new(set: OriginSet, files: Vec<Arc<StoredFile>>) -> Self {
+        Self {
+            set,
+            files,
+            fixed: None,
+            packer: Arc::default(),
+            compaction: None,
+        }
+    }
+
+    /// Activates the complete set `set`. Unchanged checks keep their previous definition, which the
+    /// gossip thread also holds.
+    pub(super) fn replace(&mut self, mut set: OriginSet, files: Vec<Arc<StoredFile>>) {
+        for (id, previous) in &self.set.origins.checks {
+            if let Some(spec) = set.origins.checks.get_mut(id)
+                && spec == previous
+            {
+                *spec = Arc::clone(previous);
+            }
+        }
+        (self.set, self.files, self.fixed) = (set, files, None);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        let fixed = self.fixed.as_ref();
+        fixed.map_or(self.set.origins.names.len(), |fixed| fixed.origins)
+    }
+
+    /// Returns all origins, including the fixed ones.
+    pub(super) fn complete(&self) -> Cow<'_, Origins> {
+        if self.fixed.is_none() {
+            return Cow::Borrowed(&self.set.origins);
+        }
+        let files: Vec<_> = self.files.iter().map(|file| file.origins()).collect();
+        let files: Vec<_> = files.iter().map(Arc::as_ref).collect();
+        Cow::Owned(self.set.restore(&files))
+    }
+
+    /// Returns the destinations whose checks exceed `limits`.
+    pub(super) fn crowds(&self, limits: &Limits) -> Crowds {
+        let variable = self.set.origins.demands();
+        let fixed = self.fixed.iter().flat_map(|fixed| &fixed.demands);
+        Crowds::of(fixed.chain(&variable).copied(), limits)
+    }
+
+    /// Returns the tenants that [`crowds`](Self::crowds) can refer to, possibly repeated.
+    pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
+        let fixed = self.fixed.iter().flat_map(|fixed| &fixed.tenants);
+        fixed.chain(self.set.origins.tenants.values())
+    }
+
+    /// Removes the fixed checks from the set. Unless another call follows shortly, a background
+    /// task then compresses the files and returns the freed memory to the operating system.
+    pub(super) fn compact(&mut self) {
+        let removed = self.fixed.is_none().then(|| self.take_fixed());
+        let (files, packer) = (self.files.clone(), Arc::clone(&self.packer));
+        let task = tokio::spawn(async move {
+            let _ = spawn_blocking(move || drop(removed)).await;
+            tokio::time::sleep(COMPACTION_DELAY).await;
+            let compaction = spawn_blocking(move || {
+                let mut packer = packer.lock().unwrap_or_else(PoisonError::into_inner);
+                files.iter().for_each(|file| file.compact(&mut packer));
+                heap::trim();
+            });
+            let _ = compaction.await;
+            for delay in HEAP_TRIM_DELAYS {
+                tokio::time::sleep(delay).await;
+                let _ = spawn_blocking(heap::trim).await;
+            }
+        });
+        if let Some(previous) = self.compaction.replace(task) {
+            previous.abort();
+        }
+    }
+
+    fn take_fixed(&mut self) -> Origins {
+        let mut summary = FixedSummary {
+            origins: self.count(),
+            demands: Vec::new(),
+            tenants: Vec::new(),
+        };
+        let fixed = self.set.take_fixed();
+        let mut remaining = self.set.origins.checks.values();
+        if remaining.any(|spec| spec.name.is_some()) {
+            let tenants: BTreeSet<_> = fixed.tenants.values().collect();
+            summary.tenants = tenants.into_iter().cloned().collect();
+            summary.demands = fixed.demands();
+        }
+        self.fixed = Some(summary);
+        fixed
+    }
+}

@@ -1,0 +1,119 @@
+//! Stores the valid content of an origins file. The content is needed only during a reload, so it
+//! is compressed in between.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use watchfire_config::{Compressed, FileOrigins, Named, PackedOrigins};
+use watchfire_probe_core::check::CheckPacker;
+
+/// The text of a valid origins file and the origins that it defines.
+#[derive(Debug)]
+pub(crate) struct StoredFile {
+    /// The other files that the origins were parsed from.
+    pub(super) named: Named,
+    form: Mutex<Form>,
+    names: OnceLock<Arc<NameSet>>,
+}
+
+#[derive(Debug)]
+enum Form {
+    Parsed {
+        text: Arc<str>,
+        origins: Arc<FileOrigins>,
+    },
+    Packed {
+        text: Compressed,
+        origins: PackedOrigins,
+        /// A cache that lasts until the next compaction.
+        unpacked: Option<Arc<FileOrigins>>,
+    },
+}
+
+impl StoredFile {
+    pub(super) fn new(text: Arc<str>, origins: Arc<FileOrigins>, named: Named) -> Self {
+        Self {
+            named,
+            form: Mutex::new(Form::Parsed { text, origins }),
+            names: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn text(&self) -> Arc<str> {
+        match &*self.form() {
+            Form::Parsed { text, .. } => Arc::clone(text),
+            Form::Packed { text, .. } => {
+                let text = String::from_utf8(text.decompress());
+                text.expect("it was compressed from a string").into()
+            }
+        }
+    }
+
+    pub(super) fn has_text(&self, other: &str) -> bool {
+        match &*self.form() {
+            Form::Parsed { text, .. } => **text == *other,
+            Form::Packed { text, .. } => text.equals(other.as_bytes()),
+        }
+    }
+
+    /// Returns the origins. They stay in memory until the next [`compact`](Self::compact).
+    pub(crate) fn origins(&self) -> Arc<FileOrigins> {
+        match &mut *self.form() {
+            Form::Parsed { origins, .. } => Arc::clone(origins),
+            Form::Packed {
+                origins, unpacked, ..
+            } => Arc::clone(unpacked.get_or_insert_with(|| Arc::new(origins.unpack()))),
+        }
+    }
+
+    /// Returns the names of the origins. They stay in memory, at eight bytes each.
+    pub(super) fn names(&self) -> Arc<NameSet> {
+        let collect = || Arc::new(NameSet::of(&self.origins()));
+        Arc::clone(self.names.get_or_init(collect))
+    }
+
+    /// Drops the uncompressed form of the content.
+    pub(crate) fn compact(&self, packer: &mut CheckPacker) {
+        let (text, origins) = match &mut *self.form() {
+            Form::Parsed { text, origins } => (Arc::clone(text), Arc::clone(origins)),
+            Form::Packed { unpacked, .. } => return *unpacked = None,
+        };
+        // The lock is released meanwhile, so that a reload does not wait for the compression.
+        let packed = Form::Packed {
+            text: Compressed::new(text.as_bytes()),
+            origins: PackedOrigins::new(&origins, packer),
+            unpacked: None,
+        };
+        *self.form() = packed;
+    }
+
+    fn form(&self) -> MutexGuard<'_, Form> {
+        self.form.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The origin names of one file, as sorted 64-bit hashes with a random key.
+#[derive(Debug)]
+pub(crate) struct NameSet {
+    hasher: RandomState,
+    hashes: Box<[u64]>,
+}
+
+impl NameSet {
+    fn of(file: &FileOrigins) -> Self {
+        let hasher = RandomState::new();
+        let names = file.origins.iter().map(|origin| &*origin.name);
+        let mut hashes: Box<[u64]> = names.map(|name| hasher.hash_one(name)).collect();
+        hashes.sort_unstable();
+        Self { hasher, hashes }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.hashes.len()
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        let hash = self.hasher.hash_one(name);
+        self.hashes.binary_search(&hash).is_ok()
+    }
+}

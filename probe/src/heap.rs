@@ -1,0 +1,25 @@
+//! Returns freed heap memory to the operating system. With a C library other than glibc, these
+//! functions do nothing.
+
+/// Makes the allocator return large blocks as soon as they are freed.
+///
+/// By default, glibc raises its thresholds each time that a large block is freed. One large
+/// temporary buffer can therefore make every thread retain up to 64 MiB of free memory.
+pub fn limit_retention() {
+    #[cfg(target_env = "gnu")]
+    for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        // SAFETY: `mallopt` takes no pointers, and locks the allocator while it changes a setting.
+        unsafe {
+            libc::mallopt(parameter, crate::limits::HEAP_RETAINED_BYTES);
+        }
+    }
+}
+
+/// Returns the free pages between live allocations. Takes a few milliseconds on a large heap.
+pub fn trim() {
+    // SAFETY: `malloc_trim` takes no pointers, is thread-safe and affects only free memory.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
