@@ -102,7 +102,10 @@ fn a_writer_killed_anywhere_leaves_a_whole_table() {
     let mut moves = 0;
     for kill in 0..kills {
         let writes = || Reader::open(&path).ok()?.stat(0).map(|s| s.writes);
-        let before = writes();
+        // Every second writer first completes a random number of writes. The sleep
+        // below is too short for the table to move on a slow or emulated processor.
+        let head_start = (kill % 2) * random.below(1_000);
+        let before = writes().map(|writes| writes + head_start);
         let mut child = doom(&path);
         // From before its first word into the midst of its work.
         let patience = Instant::now();
