@@ -53,6 +53,8 @@ def get(route: str) -> Json:
 def set_up(plan: Json) -> None:
     run("systemd-sysusers", "watchfire.conf")
     run("systemd-tmpfiles", "--create", "watchfire.conf")
+    if features := plan["disabled_features"]:
+        run("systemctl", "set-environment", f"WATCHFIRE_DISABLE_FEATURES={features}")
     group = os.stat("/etc/watchfire").st_gid
     run("sysctl", "-w", f"net.ipv4.ping_group_range={group} {group}")
     run("sysctl", "-w", "net.ipv6.conf.default.accept_dad=0")
@@ -156,7 +158,7 @@ def main() -> None:
     with open("/dev/ttyS1", "w", buffering=1) as host:
         set_up(plan)
         for step in plan["runs"]:
-            observed = {"release": os.uname().release, **execute(step, plan["report_host"])}
+            observed = execute(step, plan["report_host"])
             print(json.dumps(observed, separators=(",", ":")), file=host)
     # The host stops the guest when it has received the last line.
     time.sleep(60)

@@ -8,6 +8,7 @@ docs/development/kernels.md.
 
 import argparse
 import json
+import os
 import re
 import subprocess
 import sys
@@ -86,13 +87,15 @@ def evaluate(scenario: plan.Scenario, backend: str, observed: Json) -> Json:
 
 def test_kernel(kernel: Kernel, files: Path, base: bytes, runs: Runs, timeout_s: int) -> Json:
     started = time.monotonic()
-    console = files / "console.log"
+    console = CACHE / f"console-{kernel.version}-{os.getpid()}.log"
     with tempfile.NamedTemporaryFile(dir=CACHE) as initramfs:
         initramfs.write(base + image.archive(files, "modules"))
         initramfs.flush()
         with closing(boot(files / "vmlinuz", Path(initramfs.name), console, timeout_s)) as guest:
             results = [evaluate(*step, observed) for step, observed in zip(runs, guest)]
     seconds = round(time.monotonic() - started)
+    if not console.exists():
+        raise SetupError("failed to start QEMU; see its message above")
     failures = [
         f"the kernel logged a bug: {match.group()[1:].strip()}; see {console}"
         for match in KERNEL_BUG.finditer(console.read_text(errors="replace"))
@@ -104,6 +107,8 @@ def test_kernel(kernel: Kernel, files: Path, base: bytes, runs: Runs, timeout_s:
         )
     for failure in failures:
         progress(f"  FAILED {failure}")
+    if not failures:
+        console.unlink()
     return {
         "version": kernel.version,
         "release": kernel.release,
@@ -145,6 +150,11 @@ def parse_arguments() -> argparse.Namespace:
         help="run only this scenario; may be repeated",
     )
     add("--backend", choices=list(plan.BACKENDS), help="test only this value of probe.backend")
+    add(
+        "--disable-features",
+        metavar="NAMES",
+        help="the agent's WATCHFIRE_DISABLE_FEATURES, to test fallbacks that no kernel needs",
+    )
     add("--list", action="store_true", help="list the selected kernels and exit")
     add("--suite", default="bookworm", help="the Debian release (default: %(default)s)")
     add(
@@ -173,7 +183,9 @@ def test_kernels(args: argparse.Namespace, archive: Archive, kernels: list[Kerne
     ]
     progress(f"building the initramfs for {run(args.agent.resolve(), '--version').strip()}")
     with tempfile.TemporaryDirectory(dir=CACHE) as work:
-        base = image.build(Path(work), args.agent.resolve(), plan.guest_plan(runs))
+        base = image.build(
+            Path(work), args.agent.resolve(), plan.guest_plan(runs, args.disable_features)
+        )
     results = []
     for number, kernel in enumerate(kernels, start=1):
         progress(f"[{number}/{len(kernels)}] Linux {kernel.version}")

@@ -13,8 +13,6 @@ Keys = dict[str, Any]
 # Maps each tested value of `probe.backend` to the backend that the agent must then use.
 BACKENDS = {"auto": "io_uring", "epoll": "epoll"}
 SERVER_NAME = "origin.example"
-# The kernel ignores a range outside net.ipv4.ip_local_port_range.
-PORT_RANGE = (40000, 40999)
 
 
 @dataclass(frozen=True)
@@ -102,7 +100,9 @@ SCENARIOS = [
         },
         exhaustive=True,
     ),
-    Scenario("port-range", {"plain": Egress(), "source": SOURCE}, port_range=PORT_RANGE),
+    Scenario("port-range", {"plain": Egress(), "source": SOURCE}, port_range=(40000, 40999)),
+    # The kernel ignores a range outside net.ipv4.ip_local_port_range, so the agent must emulate it.
+    Scenario("low-ports", {"plain": Egress(), "source": SOURCE}, port_range=(20000, 20999)),
     Scenario("mark", {"plain": Egress(), "mark": Egress(mark=7)}),
     Scenario(
         "probe-section",
@@ -124,7 +124,7 @@ class Origin:
         return "up" if self.reason == "passed" else "down"
 
 
-@dataclass
+@dataclass(frozen=True)
 class State:
     """A condition of an origin: its host, its port and the reason that probes must report."""
 
@@ -256,8 +256,6 @@ def guest_run(scenario: Scenario, backend: str) -> Keys:
     """Returns the instructions from which the guest runs `scenario` on `backend`."""
     listed = list_origins(scenario)
     return {
-        "scenario": scenario.name,
-        "backend": backend,
         "net_admin": scenario.needs_net_admin,
         "agent_toml": agent_toml(scenario, backend),
         "origins_toml": "".join(
@@ -267,8 +265,9 @@ def guest_run(scenario: Scenario, backend: str) -> Keys:
     }
 
 
-def guest_plan(runs: list[tuple[Scenario, str]]) -> Keys:
+def guest_plan(runs: list[tuple[Scenario, str]], disabled_features: str | None) -> Keys:
     return {
+        "disabled_features": disabled_features,
         "agent_commands": network.agent_commands(),
         "origin_commands": network.origin_commands(),
         "origin_firewall": network.origin_firewall(),
