@@ -241,6 +241,8 @@ fn report_searches(kind: BenchKind, searches: &[Search], report: &mut Report) {
     section.add("engine_rate_per_s", median(engine_rates));
     section.add("cpu_us", median(cpu));
     section.add("origin_core_utilization", median(origin_core));
+    let others = column(searches, |it| it.observation.window.other_utilization);
+    section.add("other_utilization", median(others));
 }
 
 fn report_overloads(kind: BenchKind, runs: &[Overload], report: &mut Report) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Result;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig};
-use super::report::{Report, Target};
+use super::report::{Report, Section, Target};
 use super::sweep::measure_haproxy;
 use super::testbed::Testbed;
 use super::window::Window;
@@ -13,10 +13,8 @@ use crate::probe::contender::BenchKind;
 use crate::probe::pairs::{median, ratio};
 use crate::progress;
 
-/// Probes per second in the comparison with HAProxy.
-const HAPROXY_RATE: u32 = 15_000;
-/// Probes per second in the comparison of two probe threads with one.
-const THREADS_RATE: u32 = 30_000;
+/// Probes per second in the parts `cost` and `threads`.
+const HIGH_RATE: u32 = 15_000;
 /// Probes per second of one agent in a typical POP.
 const POP_RATE: u32 = 120;
 
@@ -31,26 +29,31 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
         let mut haproxy = Vec::new();
         for _ in 0..testbed.options.rounds {
             // HAProxy runs between the backends, so that it is adjacent to both.
-            for (index, (backend, _, costs)) in backends.iter_mut().enumerate() {
+            for (index, (backend, _, windows)) in backends.iter_mut().enumerate() {
                 let config = AgentConfig {
                     backend,
                     ..AgentConfig::new(testbed)
                 };
-                let load = (HAPROXY_RATE, testbed.window());
-                costs.push(measure_cost(testbed, &config, &mut origins, load, backend)?);
+                let load = (HIGH_RATE, testbed.window());
+                windows.push(measure_agent(
+                    testbed,
+                    &config,
+                    &mut origins,
+                    load,
+                    backend,
+                )?);
                 if index == 0 {
-                    let window = measure_haproxy(testbed, &mut origins, HAPROXY_RATE)?;
-                    haproxy.push(window.cpu_us_per_probe());
+                    haproxy.push(measure_haproxy(testbed, &mut origins, HIGH_RATE)?);
                 }
             }
         }
         let mut section = report.section(format!("cost_{}", kind.word()));
-        for (backend, target, costs) in backends {
+        for (backend, target, windows) in backends {
             let name = format!("{backend}_vs_haproxy");
-            section.check(&name, ratio(&costs, &haproxy), Target::AtMost(target));
-            section.add(&format!("{backend}_cpu_us"), median(costs));
+            section.check(&name, cpu_ratio(&windows, &haproxy), Target::AtMost(target));
+            add_medians(&mut section, backend, &windows);
         }
-        section.add("haproxy_cpu_us", median(haproxy));
+        add_medians(&mut section, "haproxy", &haproxy);
     }
     Ok(())
 }
@@ -64,17 +67,17 @@ pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<
         cores: vec![testbed.prober_core(), testbed.origin_core()],
         ..one_thread.clone()
     };
-    let load = (THREADS_RATE, testbed.window());
+    let load = (HIGH_RATE, testbed.window());
     let (mut one, mut two) = (Vec::new(), Vec::new());
     for _ in 0..testbed.options.rounds {
-        one.push(measure_cost(
+        one.push(measure_agent(
             testbed,
             &one_thread,
             &mut origins,
             load,
             "one thread",
         )?);
-        two.push(measure_cost(
+        two.push(measure_agent(
             testbed,
             &two_threads,
             &mut origins,
@@ -83,9 +86,9 @@ pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<
         )?);
     }
     let mut section = report.section("threads_tcp".to_owned());
-    section.check("two_vs_one", ratio(&two, &one), Target::AtMost(1.2));
-    section.add("one_cpu_us", median(one));
-    section.add("two_cpu_us", median(two));
+    section.check("two_vs_one", cpu_ratio(&two, &one), Target::AtMost(1.2));
+    add_medians(&mut section, "one", &one);
+    add_medians(&mut section, "two", &two);
     Ok(())
 }
 
@@ -100,11 +103,17 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
     let load = (POP_RATE, testbed.window() * 2);
     for &kind in &testbed.options.kinds {
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
-        let (mut costs, mut baseline) = (Vec::new(), Vec::new());
+        let (mut windows, mut baseline) = (Vec::new(), Vec::new());
         for _ in 0..testbed.options.rounds {
-            costs.push(measure_cost(testbed, &config, &mut origins, load, "agent")?);
+            windows.push(measure_agent(
+                testbed,
+                &config,
+                &mut origins,
+                load,
+                "agent",
+            )?);
             if let Some(config) = &baseline_config {
-                baseline.push(measure_cost(
+                baseline.push(measure_agent(
                     testbed,
                     config,
                     &mut origins,
@@ -116,22 +125,26 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
         let mut section = report.section(format!("pop_rate_{}", kind.word()));
         if !baseline.is_empty() {
             // The target is equality, with a margin for the noise between runs.
-            section.check("vs_baseline", ratio(&costs, &baseline), Target::AtMost(1.1));
-            section.add("baseline_cpu_us", median(baseline));
+            section.check(
+                "vs_baseline",
+                cpu_ratio(&windows, &baseline),
+                Target::AtMost(1.1),
+            );
+            add_medians(&mut section, "baseline", &baseline);
         }
-        section.add("cpu_us", median(costs));
+        add_medians(&mut section, "agent", &windows);
     }
     Ok(())
 }
 
-/// Starts an agent with `checks` checks and returns its CPU time per probe in microseconds.
-fn measure_cost(
+/// Starts an agent with `checks` checks and measures it for `duration`.
+fn measure_agent(
     testbed: &Testbed,
     config: &AgentConfig<'_>,
     origins: &mut Origins,
     (checks, duration): (u32, Duration),
     label: &str,
-) -> Result<f64> {
+) -> Result<Window> {
     let mut agent = Agent::start(testbed, config, origins, checks)?;
     agent.settle()?;
     let window = Window::measure_for(origins, agent.pid(), duration)?;
@@ -153,5 +166,20 @@ fn measure_cost(
         )
         .into());
     }
-    Ok(window.cpu_us_per_probe())
+    Ok(window)
+}
+
+fn cpu_per_probe(windows: &[Window]) -> Vec<f64> {
+    windows.iter().map(Window::cpu_us_per_probe).collect()
+}
+
+fn cpu_ratio(of: &[Window], to: &[Window]) -> Option<f64> {
+    ratio(&cpu_per_probe(of), &cpu_per_probe(to))
+}
+
+/// Adds the CPU time per probe and the rate, which shows whether the prober kept its schedule.
+fn add_medians(section: &mut Section<'_>, name: &str, windows: &[Window]) {
+    section.add(&format!("{name}_cpu_us"), median(cpu_per_probe(windows)));
+    let rates = windows.iter().map(|window| window.rate).collect();
+    section.add(&format!("{name}_rate_per_s"), median(rates));
 }

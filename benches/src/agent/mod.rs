@@ -20,6 +20,8 @@ use std::path::PathBuf;
 use clap::{Parser, ValueEnum};
 
 use crate::probe::contender::BenchKind;
+use crate::progress;
+use capacity::Capacities;
 use origins::Latency;
 use report::Report;
 use testbed::Testbed;
@@ -102,7 +104,7 @@ enum Part {
     Sweep,
     /// CPU time per probe relative to HAProxy at 15,000 probes per second
     Cost,
-    /// CPU time per probe with two probe threads relative to one
+    /// CPU time per probe with two probe threads relative to one, at the same rate
     Threads,
     /// Four agents share 80 % of the capacity, and three are killed
     Failover,
@@ -122,54 +124,66 @@ fn parse_load(text: &str) -> std::result::Result<f64, &'static str> {
         .ok_or("specify a number from 0.01 to 4")
 }
 
-/// Runs the `agent` subcommand. If a part fails, the earlier results are still printed.
+/// Runs the `agent` subcommand. If a part fails, the other parts still run.
 ///
 /// # Errors
 ///
-/// Fails if the network namespace, the origins, an agent or HAProxy cannot be started.
+/// Fails if the network namespace cannot be created or if a part has failed.
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let name = "watchfire-benches agent".to_owned();
     let options = Options::parse_from(std::iter::once(name).chain(args));
     let testbed = Testbed::enter(options)?;
     let mut report = Report::default();
-    let result = run_parts(&testbed, &mut report);
+    let mut capacities = Capacities::default();
+    let mut failures = Vec::new();
+    for &part in Part::value_variants() {
+        if testbed.options.includes(part)
+            && let Err(error) = run_part(part, &testbed, &mut capacities, &mut report)
+        {
+            let value = part.to_possible_value().expect("no part is hidden");
+            let failure = format!("the part {} failed: {error}", value.get_name());
+            progress::log(&failure);
+            failures.push(failure);
+        }
+    }
     report.print(testbed.options.json);
-    result
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(failures.join("\n").into())
+    }
 }
 
-fn run_parts(testbed: &Testbed, report: &mut Report) -> Result<()> {
+fn run_part(
+    part: Part,
+    testbed: &Testbed,
+    capacities: &mut Capacities,
+    report: &mut Report,
+) -> Result<()> {
     let options = &testbed.options;
-    let mut capacities = capacity::Capacities::default();
-    if options.includes(Part::Capacity) || options.includes(Part::Overload) {
-        for &kind in &options.kinds {
-            capacities.measure(testbed, kind, report)?;
+    match part {
+        // The part `capacity` has already run the overload in each of its rounds.
+        Part::Overload if options.includes(Part::Capacity) => Ok(()),
+        Part::Capacity | Part::Overload => {
+            (options.kinds.iter()).try_for_each(|&kind| capacities.measure(testbed, kind, report))
         }
-    }
-    if options.includes(Part::Cost) {
-        cost::compare_with_haproxy(testbed, report)?;
-    }
-    if options.includes(Part::Threads) {
-        cost::compare_threads(testbed, report)?;
-    }
-    if options.includes(Part::Failover) {
-        let capacity = capacities.get_or_search(testbed, BenchKind::Tcp)?;
-        failover::measure(testbed, capacity, report)?;
-    }
-    if options.includes(Part::PopRate) {
-        cost::measure_pop_rate(testbed, report)?;
-    }
-    if options.includes(Part::Sweep) {
-        for &kind in &options.kinds {
-            let capacity = capacities.get_or_search(testbed, kind)?;
-            sweep::measure(testbed, kind, capacity, &mut report.sweeps)?;
+        Part::Sweep => {
+            for &kind in &options.kinds {
+                let capacity = capacities.get_or_search(testbed, kind)?;
+                sweep::measure(testbed, kind, capacity, &mut report.sweeps)?;
+            }
+            let path = options.plot.display();
+            plot::write(&options.plot, &report.sweeps)
+                .map_err(|error| format!("failed to write the plot {path}: {error}"))?;
+            progress::log(format_args!("wrote {path}"));
+            Ok(())
         }
-        plot::write(&options.plot, &report.sweeps).map_err(|error| {
-            format!(
-                "failed to write the plot {}: {error}",
-                options.plot.display()
-            )
-        })?;
-        crate::progress::log(format_args!("wrote {}", options.plot.display()));
+        Part::Cost => cost::compare_with_haproxy(testbed, report),
+        Part::Threads => cost::compare_threads(testbed, report),
+        Part::Failover => {
+            let capacity = capacities.get_or_search(testbed, BenchKind::Tcp)?;
+            failover::measure(testbed, capacity, report)
+        }
+        Part::PopRate => cost::measure_pop_rate(testbed, report),
     }
-    Ok(())
 }

@@ -45,7 +45,7 @@ impl Latency {
 pub(super) struct Origins {
     pub(super) kind: BenchKind,
     pub(super) latency: Latency,
-    /// The core on which the origins run.
+    /// The core on which the origins run. The prober runs on the core before it.
     pub(super) core: usize,
     port: u16,
     server: Server,
@@ -81,6 +81,14 @@ impl Origins {
 
     pub(super) fn address(&self, origin: u32) -> SocketAddrV4 {
         SocketAddrV4::new(ip_of(origin), self.port)
+    }
+
+    /// Returns the id of the server's process, unless the server is a thread of this process.
+    pub(super) fn server_pid(&self) -> Option<u32> {
+        match &self.server {
+            Server::Farm(farm) => Some(farm.pid()),
+            Server::DelayedTcp(_) => None,
+        }
     }
 
     /// Returns the response time of `origin` in milliseconds.

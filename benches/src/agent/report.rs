@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Map, Value, json};
 
 use super::sweep::{Point, Sweep};
-use super::window::Window;
+use super::window::{DISTURBED_UTILIZATION, Window};
 use crate::probe::pairs::rounded;
 
 /// The utilization of the origins' core above which the origins may limit the probe rate.
@@ -144,6 +144,7 @@ fn point_to_json(sweep: &Sweep, point: &Point) -> Value {
             "rate_per_s": window.rate.round(),
             "cpu_us": rounded(window.cpu_us_per_probe()),
             "cpu_utilization": rounded(window.prober_utilization),
+            "other_utilization": rounded(window.other_utilization),
             "origin_core_utilization": rounded(window.origin_utilization),
         })
     };
@@ -170,8 +171,9 @@ fn print_sweep(sweep: &Sweep) {
     );
     println!("{:9} | {:73} | HAProxy", "", "Watchfire");
     println!("offered/s | {WINDOW_HEADER}  stretch  connect ms  Unknown   Down | {WINDOW_HEADER}");
-    let mut is_saturated = false;
+    let (mut is_saturated, mut is_disturbed) = (false, false);
     let mut format_window = |window: Window| {
+        is_disturbed |= window.other_utilization > DISTURBED_UTILIZATION;
         is_saturated |= window.origin_utilization > ORIGINS_SATURATED;
         format!(
             "{:8.0}  {:8.1}  {:5.0}  {:9.0}",
@@ -193,6 +195,11 @@ fn print_sweep(sweep: &Sweep) {
             point
                 .haproxy
                 .map_or_else(|| "-".to_owned(), &mut format_window),
+        );
+    }
+    if is_disturbed {
+        println!(
+            "Other processes used the two cores during this sweep; repeat it on an idle machine."
         );
     }
     if is_saturated {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use nix::time::clock_getcpuclockid;
+use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use super::Result;
@@ -13,6 +13,8 @@ use super::origins::Origins;
 const ON_SCHEDULE_SHARE: f64 = 0.98;
 /// The share above which a prober is still catching up, or still probing removed checks.
 const CATCHING_UP_SHARE: f64 = 1.05;
+/// The share of a core above which the CPU time of other processes is reported.
+pub(super) const DISTURBED_UTILIZATION: f64 = 0.15;
 /// The number of samples per second in a [`Timeline`].
 const SAMPLES_PER_S: usize = 4;
 /// The time for which a prober must stay on schedule to count as recovered, in seconds.
@@ -28,6 +30,8 @@ pub(super) struct Window {
     pub(super) prober_utilization: f64,
     /// The share of the time in which the origins' core was not idle.
     pub(super) origin_utilization: f64,
+    /// The time that other processes and the hypervisor took from both cores, as a share of one.
+    pub(super) other_utilization: f64,
 }
 
 impl Window {
@@ -37,19 +41,21 @@ impl Window {
         pid: u32,
         wait: impl FnOnce() -> Result<()>,
     ) -> Result<Self> {
-        let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))?;
         let probes_before = origins.count_probes()?;
         let started = Instant::now();
-        let (cpu_before, idle_before) = (clock.now()?, idle_seconds(origins.core)?);
+        let before = CpuTimes::read(origins, pid)?;
         wait()?;
         let probes = origins.count_probes()? - probes_before;
         let seconds = started.elapsed().as_secs_f64();
-        let cpu = Duration::from(clock.now()? - cpu_before);
-        let idle = idle_seconds(origins.core)? - idle_before;
+        let after = CpuTimes::read(origins, pid)?;
+        let share = |time: fn(&CpuTimes) -> f64| (time(&after) - time(&before)) / seconds;
+        let accounted =
+            share(|it| it.prober + it.benchmark + it.prober_core_idle + it.origin_core_idle);
         Ok(Self {
             rate: probes as f64 / seconds,
-            prober_utilization: cpu.as_secs_f64() / seconds,
-            origin_utilization: (1.0 - idle / seconds).max(0.0),
+            prober_utilization: share(|it| it.prober),
+            origin_utilization: (1.0 - share(|it| it.origin_core_idle)).max(0.0),
+            other_utilization: (2.0 - accounted).max(0.0),
         })
     }
 
@@ -79,8 +85,45 @@ impl fmt::Display for Window {
             self.cpu_us_per_probe(),
             self.prober_utilization * 100.0,
             self.origin_utilization * 100.0
-        )
+        )?;
+        if self.other_utilization > DISTURBED_UTILIZATION {
+            write!(
+                f,
+                " (other processes {:.0} %)",
+                self.other_utilization * 100.0
+            )?;
+        }
+        Ok(())
     }
+}
+
+/// Cumulative times in seconds.
+struct CpuTimes {
+    prober: f64,
+    /// The CPU time of this process and of the origin server.
+    benchmark: f64,
+    prober_core_idle: f64,
+    origin_core_idle: f64,
+}
+
+impl CpuTimes {
+    fn read(origins: &Origins, prober_pid: u32) -> Result<Self> {
+        let server = origins.server_pid().map_or(Ok(0.0), cpu_seconds)?;
+        Ok(Self {
+            prober: cpu_seconds(prober_pid)?,
+            benchmark: cpu_seconds(std::process::id())? + server,
+            prober_core_idle: idle_seconds(origins.core - 1)?,
+            origin_core_idle: idle_seconds(origins.core)?,
+        })
+    }
+}
+
+/// Returns the user and kernel time of all threads of the process `pid`.
+fn cpu_seconds(pid: u32) -> Result<f64> {
+    let time = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))
+        .and_then(ClockId::now)
+        .map_err(|error| format!("failed to read the CPU time of process {pid}: {error}"))?;
+    Ok(Duration::from(time).as_secs_f64())
 }
 
 /// Returns the time that `core` has spent idle or waiting for I/O since boot.

@@ -75,6 +75,10 @@ impl FarmProcess {
         })
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// The address of this origin.
     pub(crate) fn address(&self, origin: u32) -> SocketAddrV4 {
         SocketAddrV4::new(
