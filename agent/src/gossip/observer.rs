@@ -60,7 +60,8 @@ pub(super) struct Observer {
 #[derive(Clone, Copy)]
 struct Last {
     verdict: Verdict,
-    owner: NodeId,
+    /// The owner's ID as bytes, which avoids seven bytes of padding per check.
+    owner: [u8; 8],
 }
 
 /// What was new in what the table was told of a check.
@@ -106,12 +107,17 @@ impl Observer {
         // The table keeps its verdict while a new start of the check is undecided.
         let shown = self.last.get(&check).filter(|_| what.is_undecided());
         let (verdict, owner) = (shown.map_or(what.verdict, |it| it.verdict), what.owner);
-        let before = self.last.insert(check, Last { verdict, owner });
+        let last = Last {
+            verdict,
+            owner: owner.0.to_ne_bytes(),
+        };
+        let before = self.last.insert(check, last);
         let mut took_over = false;
         if let Some(before) = before
             && owner == self.me
-            && before.owner != self.me
-            && let Some(since) = self.suspected.get(&before.owner)
+            && let previous = NodeId(u64::from_ne_bytes(before.owner))
+            && previous != self.me
+            && let Some(since) = self.suspected.get(&previous)
         {
             let gap = now.since(*since);
             self.timings.takeover_gap.observe(gap.as_secs_f64());

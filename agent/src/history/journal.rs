@@ -1,32 +1,53 @@
 //! Keeps recent transitions in memory: up to [`TRANSITIONS_PER_ORIGIN`] per origin and
 //! [`TRANSITIONS`] in total. At either limit, the oldest transition within that limit is dropped.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
 
 use glob::Pattern;
+use hashbrown::HashTable;
 use watchfire_api::{Flapper, Record};
 use watchfire_config::pattern::fits;
+use watchfire_core::compact;
 use watchfire_wire::Verdict;
 
 use super::packed::PackedRecord;
 use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
 
+/// The number of entries, including dropped ones, at which the journal is rebuilt.
+const REBUILD_AT: usize = TRANSITIONS + TRANSITIONS / 8;
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    by_origin: HashMap<Arc<str>, VecDeque<Kept>>,
-    /// Every record's number and origin, in order; some have gone since.
-    order: VecDeque<(u64, Arc<str>)>,
+    /// In order of their numbers. A dropped entry stays in place until the next rebuild.
+    entries: Vec<Entry>,
+    /// The origin names of all entries, concatenated.
+    names: String,
+    /// The index of each origin's latest entry, by the origin's name.
+    latest: HashTable<u32>,
+    hasher: RandomState,
+    /// All entries before this index are dropped.
+    oldest: usize,
     kept: usize,
     /// The number of the last record.
     last: u64,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     number: u64,
-    record: Box<PackedRecord>,
+    record: PackedRecord,
+    name_start: u32,
+    name_end: u32,
+    /// The index of the origin's previous entry, or of this entry if there is none.
+    previous: u32,
+    is_dropped: bool,
+}
+
+impl Entry {
+    fn origin<'a>(&self, names: &'a str) -> &'a str {
+        &names[self.name_start as usize..self.name_end as usize]
+    }
 }
 
 /// What is asked for.
@@ -51,109 +72,113 @@ impl Journal {
         };
         packed.sent = sent;
         self.last += 1;
-        let number = self.last;
-        let known = self.by_origin.get_key_value(record.origin.as_str());
-        let origin = known.map_or_else(|| record.origin.as_str().into(), |(name, _)| name.clone());
-        let of_it = self.by_origin.entry(Arc::clone(&origin)).or_default();
-        if of_it.len() == of_it.capacity() {
-            // Most origins change once or twice.
-            of_it.reserve_exact(of_it.len().max(1));
+        self.append(self.last, &record.origin, packed);
+        let excess = self.indices_of(&record.origin).nth(TRANSITIONS_PER_ORIGIN);
+        if let Some(excess) = excess {
+            self.drop_entry(excess);
         }
-        of_it.push_back(Kept {
-            number,
-            record: Box::new(packed),
-        });
-        self.kept += 1;
-        if of_it.len() > TRANSITIONS_PER_ORIGIN {
-            of_it.pop_front();
-            self.kept -= 1;
-        }
-        self.order.push_back((number, origin));
         while self.kept > TRANSITIONS {
-            self.drop_oldest();
+            self.drop_entry(self.oldest);
+            self.oldest += 1;
         }
-        if self.order.len() >= 2 * TRANSITIONS {
-            let by_origin = &self.by_origin;
-            self.order.retain(|(number, origin)| {
-                let front = by_origin.get(origin).and_then(VecDeque::front);
-                front.is_some_and(|oldest| oldest.number <= *number)
-            });
+        if self.entries.len() >= REBUILD_AT {
+            self.rebuild();
         }
     }
 
-    fn drop_oldest(&mut self) {
-        let Some((number, origin)) = self.order.pop_front() else {
-            return;
+    fn append(&mut self, number: u64, origin: &str, record: PackedRecord) {
+        let narrow = |number| u32::try_from(number).expect("the journal is smaller than 4 GiB");
+        let (index, name_start) = (narrow(self.entries.len()), narrow(self.names.len()));
+        let origin_at = |&at: &u32| self.entries[at as usize].origin(&self.names);
+        let latest = self.latest.entry(
+            self.hasher.hash_one(origin),
+            |at| origin_at(at) == origin,
+            |at| self.hasher.hash_one(origin_at(at)),
+        );
+        let previous = std::mem::replace(latest.or_insert(index).get_mut(), index);
+        self.names.push_str(origin);
+        let entry = Entry {
+            number,
+            record,
+            name_start,
+            name_end: narrow(self.names.len()),
+            previous,
+            is_dropped: false,
         };
-        let Some(of_it) = self.by_origin.get_mut(&origin) else {
-            return;
-        };
-        // Unless it has gone as one of too many of its origin.
-        if of_it.front().is_some_and(|oldest| oldest.number == number) {
-            of_it.pop_front();
-            self.kept -= 1;
-            if of_it.is_empty() {
-                self.by_origin.remove(&origin);
-            }
+        compact::push(&mut self.entries, entry);
+        self.kept += 1;
+    }
+
+    fn drop_entry(&mut self, index: usize) {
+        let was_dropped = std::mem::replace(&mut self.entries[index].is_dropped, true);
+        self.kept -= usize::from(!was_dropped);
+    }
+
+    /// Frees the dropped entries.
+    fn rebuild(&mut self) {
+        let entries = std::mem::take(&mut self.entries);
+        let names = std::mem::take(&mut self.names);
+        self.latest.clear();
+        (self.oldest, self.kept) = (0, 0);
+        for entry in entries.into_iter().filter(|entry| !entry.is_dropped) {
+            self.append(entry.number, entry.origin(&names), entry.record);
         }
+    }
+
+    /// Returns the indices of the entries of `origin`, the latest first.
+    fn indices_of(&self, origin: &str) -> impl Iterator<Item = usize> {
+        let is_match = |&at: &u32| self.entries[at as usize].origin(&self.names) == origin;
+        let latest = self.latest.find(self.hasher.hash_one(origin), is_match);
+        let previous = |&at: &u32| Some(self.entries[at as usize].previous).filter(|&it| it != at);
+        std::iter::successors(latest.copied(), previous)
+            .map(|at| at as usize)
+            .take_while(|&at| !self.entries[at].is_dropped)
+    }
+
+    fn unpack(&self, index: usize) -> Record {
+        let entry = &self.entries[index];
+        entry.record.unpack(entry.origin(&self.names))
     }
 
     /// What is kept of an origin, the oldest first.
     pub(crate) fn of(&self, origin: &str) -> impl DoubleEndedIterator<Item = Record> {
-        let of_it = self.by_origin.get_key_value(origin).into_iter();
-        of_it.flat_map(|(name, all)| all.iter().map(|kept| kept.record.unpack(name)))
+        let indices: Vec<_> = self.indices_of(origin).collect();
+        indices.into_iter().rev().map(|at| self.unpack(at))
     }
 
     /// What an origin last turned to.
     pub(super) fn verdict_of(&self, origin: &str) -> Option<Verdict> {
-        Some(self.by_origin.get(origin)?.back()?.record.to)
+        Some(self.entries[self.indices_of(origin).next()?].record.to)
     }
 
     /// What this agent has not sent of an origin since it last did, or since then, the
     /// oldest first. It counts as sent from now on.
     pub(crate) fn take_unsent(&mut self, origin: &str, since_ms: u64) -> Vec<Record> {
-        let Some((name, _)) = self.by_origin.get_key_value(origin) else {
-            return Vec::new();
+        let is_unsent = |&at: &usize| {
+            let record = &self.entries[at].record;
+            !record.sent && record.at_ms >= since_ms
         };
-        let name = Arc::clone(name);
-        let of_it = self.by_origin.get_mut(&name).into_iter();
-        let unsent = of_it.flat_map(|of_it| of_it.iter_mut().rev());
-        let unsent = unsent.take_while(|kept| !kept.record.sent && kept.record.at_ms >= since_ms);
-        let mut taken: Vec<Record> = unsent
-            .map(|kept| {
-                kept.record.sent = true;
-                kept.record.unpack(&name)
-            })
-            .collect();
-        taken.reverse();
-        taken
+        let unsent: Vec<_> = self.indices_of(origin).take_while(is_unsent).collect();
+        let take = |at: usize| {
+            self.entries[at].record.sent = true;
+            self.unpack(at)
+        };
+        unsent.into_iter().rev().map(take).collect()
     }
 
     /// What is asked for, the oldest first, and the number to go on after.
     pub(crate) fn find(&self, query: &Query) -> (Vec<Record>, u64) {
-        let from = self
-            .order
-            .partition_point(|(number, _)| *number <= query.after);
-        let mut found: Vec<Record> = self
-            .order
-            .range(from..)
-            .rev()
-            .filter(|(_, origin)| query.name.as_ref().is_none_or(|name| fits(name, origin)))
-            .filter_map(|(number, origin)| Some((origin, self.numbered(*number, origin)?)))
-            .filter(|(_, record)| record.at_ms >= query.since_ms)
-            .take(query.limit)
-            .map(|(origin, record)| record.unpack(origin))
-            .collect();
+        let from = self.entries.partition_point(|it| it.number <= query.after);
+        let is_match = |&at: &usize| {
+            let (entry, name) = (&self.entries[at], query.name.as_ref());
+            !entry.is_dropped
+                && entry.record.at_ms >= query.since_ms
+                && name.is_none_or(|name| fits(name, entry.origin(&self.names)))
+        };
+        let latest = (from..self.entries.len()).rev().filter(is_match);
+        let mut found: Vec<_> = latest.take(query.limit).map(|at| self.unpack(at)).collect();
         found.reverse();
         (found, self.last)
-    }
-
-    fn numbered(&self, number: u64, origin: &str) -> Option<&PackedRecord> {
-        let of_it = self.by_origin.get(origin)?;
-        let at = of_it
-            .binary_search_by_key(&number, |kept| kept.number)
-            .ok()?;
-        Some(&of_it[at].record)
     }
 
     /// The number of the last record.
@@ -163,18 +188,16 @@ impl Journal {
 
     /// Origins by how often they changed since then, those that did the most first.
     pub(crate) fn flapping(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
-        let mut counts: Vec<_> = self
-            .by_origin
-            .iter()
-            .map(|(origin, of_it)| {
-                let late = |kept: &&Kept| kept.record.at_ms >= since_ms;
-                Flapper {
-                    origin: origin.to_string(),
-                    transitions: of_it.iter().filter(late).count(),
-                }
+        let flapper = |&latest: &u32| {
+            let origin = self.entries[latest as usize].origin(&self.names);
+            let is_recent = |&at: &usize| self.entries[at].record.at_ms >= since_ms;
+            let transitions = self.indices_of(origin).filter(is_recent).count();
+            (transitions > 1).then(|| Flapper {
+                origin: origin.to_owned(),
+                transitions,
             })
-            .filter(|it| it.transitions > 1)
-            .collect();
+        };
+        let mut counts: Vec<_> = self.latest.iter().filter_map(flapper).collect();
         counts.sort_unstable_by(|a, b| {
             let by_count = b.transitions.cmp(&a.transitions);
             by_count.then_with(|| a.origin.cmp(&b.origin))
@@ -183,17 +206,11 @@ impl Journal {
         counts
     }
 
-    /// Memory that it holds, bytes, about: names and opinions at their usual length.
+    /// Returns the allocated memory in bytes, excluding second opinions.
     pub(crate) fn bytes(&self) -> usize {
-        // What an allocation costs beside what it holds, a name, and what tables of
-        // names have beside it.
-        const NAME: usize = 48;
-        let each = size_of::<PackedRecord>() + 16 + 2 * size_of::<Kept>();
-        let entry = size_of::<(Arc<str>, VecDeque<Kept>)>() + 1;
-        self.kept * each
-            + self.order.capacity() * size_of::<(u64, Arc<str>)>()
-            + self.by_origin.capacity() * 8 / 7 * entry
-            + self.by_origin.len() * NAME
+        self.entries.capacity() * size_of::<Entry>()
+            + self.names.capacity()
+            + self.latest.allocation_size()
     }
 
     /// How many are kept.
@@ -234,7 +251,7 @@ mod tests {
         assert_eq!(journal.of("flaps").count(), TRANSITIONS_PER_ORIGIN);
         for at in 0..TRANSITIONS as u64 {
             journal.push(&record(&format!("o{at}"), at), false);
-            assert!(journal.len() <= TRANSITIONS && journal.order.len() <= 2 * TRANSITIONS + 1);
+            assert!(journal.len() <= TRANSITIONS && journal.entries.len() < REBUILD_AT);
         }
         assert_eq!(journal.of("quiet").count(), 0);
         assert_eq!(journal.len(), TRANSITIONS);
@@ -282,8 +299,7 @@ mod tests {
             journal.push(&record(&format!("origin-{}", at % 20_000), at), false);
         }
         assert_eq!(journal.len(), TRANSITIONS);
-        // Beside it stand at most 15.7 MB of probes and answers: 24 MB in all.
-        assert!(journal.bytes() < 8_200_000, "{} bytes", journal.bytes());
+        assert!(journal.bytes() < 4_500_000, "{} bytes", journal.bytes());
         // What came of it is the same.
         let kept: Vec<Record> = journal.of("origin-7").collect();
         assert_eq!(kept[0], record("origin-7", kept[0].at_ms));

@@ -13,9 +13,10 @@ pub(super) struct PackedRecord {
     pub(super) at_ms: u64,
     since_ms: u64,
     check: CheckId,
-    owner: Arc<str>,
+    owner: Arc<String>,
     /// Nothing if nobody was asked.
-    opinions: Option<Box<[Said]>>,
+    #[expect(clippy::box_collection, reason = "one word in each record")]
+    opinions: Option<Box<Vec<Said>>>,
     latency_us: u32,
     from: Verdict,
     pub(super) to: Verdict,
@@ -57,7 +58,7 @@ impl PackedRecord {
             reason: self.reason.key().to_owned(),
             owner: self.owner.to_string(),
             latency_us: self.latency_us,
-            opinions: self.opinions.as_deref().unwrap_or_default().to_vec(),
+            opinions: self.opinions.as_deref().cloned().unwrap_or_default(),
         }
     }
 }
@@ -83,8 +84,8 @@ fn verdict(text: &str) -> Option<Verdict> {
 }
 
 /// The one place of an owner's name.
-fn owner(name: &str) -> Arc<str> {
-    static NAMES: LazyLock<Mutex<HashSet<Arc<str>>>> = LazyLock::new(Mutex::default);
+fn owner(name: &String) -> Arc<String> {
+    static NAMES: LazyLock<Mutex<HashSet<Arc<String>>>> = LazyLock::new(Mutex::default);
     let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(known) = names.get(name) {
         return Arc::clone(known);
@@ -92,7 +93,7 @@ fn owner(name: &str) -> Arc<str> {
     if names.len() >= OWNERS {
         names.retain(|name| Arc::strong_count(name) > 1);
     }
-    let fresh: Arc<str> = name.into();
+    let fresh = Arc::new(name.clone());
     names.insert(Arc::clone(&fresh));
     fresh
 }

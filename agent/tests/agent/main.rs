@@ -33,6 +33,7 @@ mod herd;
 mod history;
 mod hysteresis;
 mod mass;
+mod memory;
 mod metrics;
 mod names;
 mod nginx;

@@ -335,6 +335,13 @@ pub const ALPN_BYTES: usize = 255;
 /// dropped.
 pub const TRACED_PROBES: usize = 64;
 
+/// Number of checks per probe thread that always keep `TRACED_PROBES` results.
+pub(crate) const FULLY_TRACED_CHECKS: u32 = 1_024;
+
+/// Number of recent probe results that are kept for each check beyond `FULLY_TRACED_CHECKS`. From
+/// its first probe that does not pass, such a check keeps `TRACED_PROBES` results.
+pub(crate) const TRACED_PASSES: usize = 16;
+
 /// Maximum number of checks per agent whose recent probe results are kept (700 bytes each). Further
 /// checks have no probe history.
 pub const TRACED_CHECKS: u32 = 24_576;

@@ -2,9 +2,9 @@
 //! long each phase took and what came of it, up to [`TRACED_PROBES`] of each; and
 //! of the last turns what the origin had answered.
 //!
-//! All probes lie in one arena, ten bytes each, at the place that the engine gave
-//! to their check: to remember one costs no search and no allocation. A check that
-//! is probed no more is remembered until another takes its place.
+//! Each check has a ring buffer of ten bytes per probe, at the index that the engine gave to the
+//! check. Beyond [`FULLY_TRACED_CHECKS`], a ring holds [`TRACED_PASSES`] probes until one of them
+//! does not pass. A stopped check is remembered until another check takes its index.
 
 mod cell;
 mod shown;
@@ -14,7 +14,7 @@ use std::collections::{HashMap, VecDeque};
 use watchfire_wire::{Cause, CheckId, Time, Verdict};
 
 use self::cell::{PackedProbe, ProbeFacts};
-use crate::limits::{TRACED_ANSWERS, TRACED_PROBES};
+use crate::limits::{FULLY_TRACED_CHECKS, TRACED_ANSWERS, TRACED_PASSES, TRACED_PROBES};
 use crate::outcome::{Outcome, Phases};
 
 pub(crate) use self::shown::shown;
@@ -51,7 +51,8 @@ pub struct Deciding {
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Trace {
-    pages: Vec<Page>,
+    /// The number of cells in all rings.
+    cells: usize,
     /// By place.
     rings: Vec<Ring>,
     places: HashMap<CheckId, u32>,
@@ -60,15 +61,11 @@ pub struct Trace {
     most: u32,
 }
 
-/// Rings of a page, so that the arena grows without being copied.
-const RINGS: usize = 16;
-
-type Page = Box<[PackedProbe; RINGS * TRACED_PROBES]>;
-
 /// Where a check's probes lie.
 #[derive(Debug)]
 struct Ring {
     check: CheckId,
+    cells: Box<[PackedProbe]>,
     /// When the last one ended.
     last: Time,
     /// Where the next one goes.
@@ -128,10 +125,8 @@ impl Trace {
     /// that the cache misses overlap.
     pub fn record_all(&mut self, probes: &mut Vec<EndedProbe>) {
         for probe in probes.iter() {
-            let place = probe.place as usize;
-            if let Some(ring) = self.rings.get(place) {
-                let cell = place % RINGS * TRACED_PROBES + usize::from(ring.next);
-                core::hint::black_box(self.pages[place / RINGS][cell]);
+            if let Some(ring) = self.rings.get(probe.place as usize) {
+                core::hint::black_box(ring.cells.get(usize::from(ring.next)).copied());
             }
         }
         for probe in probes.drain(..) {
@@ -157,10 +152,6 @@ impl Trace {
         }
         let place_of = place as usize;
         while self.rings.len() <= place_of {
-            if self.rings.len().is_multiple_of(RINGS) {
-                self.pages
-                    .push(Box::new([PackedProbe::default(); RINGS * TRACED_PROBES]));
-            }
             self.rings.push(Ring::of(CheckId([0; 16]), at));
         }
         let ring = &mut self.rings[place_of];
@@ -168,6 +159,7 @@ impl Trace {
             if self.places.get(&ring.check) == Some(&place) {
                 self.places.remove(&ring.check);
             }
+            self.cells -= ring.cells.len();
             *ring = Ring::of(check, at);
             self.places.insert(check, place);
         }
@@ -176,12 +168,16 @@ impl Trace {
             cause: outcome.cause(),
             phases,
         };
-        let cells = &mut self.pages[place_of / RINGS];
-        cells[place_of % RINGS * TRACED_PROBES + usize::from(ring.next)] =
-            PackedProbe::pack(&facts);
+        let depth = match outcome {
+            Outcome::Pass if place >= FULLY_TRACED_CHECKS => TRACED_PASSES,
+            _ => TRACED_PROBES,
+        };
+        if ring.cells.len() < depth {
+            self.cells += depth - ring.cells.len();
+            ring.grow_to(depth);
+        }
+        ring.push(PackedProbe::pack(&facts));
         ring.last = at;
-        ring.next = (ring.next + 1) % TRACED_PROBES as u8;
-        ring.count = (ring.count + 1).min(TRACED_PROBES as u8);
     }
 
     fn answered(&mut self, check: CheckId, at: Time, cause: Cause, turned: Deciding) {
@@ -206,11 +202,11 @@ impl Trace {
     pub fn of(&self, check: CheckId) -> Option<Traced> {
         let place = *self.places.get(&check)? as usize;
         let ring = &self.rings[place];
-        let cells = &self.pages[place / RINGS][place % RINGS * TRACED_PROBES..][..TRACED_PROBES];
+        let cells = &ring.cells;
         let mut at = ring.last;
         let mut probes: Vec<Past> = (1..=usize::from(ring.count))
             .map(|back| {
-                let which = (usize::from(ring.next) + TRACED_PROBES - back) % TRACED_PROBES;
+                let which = (usize::from(ring.next) + cells.len() - back) % cells.len();
                 let ProbeFacts {
                     ago_ms,
                     cause,
@@ -233,8 +229,7 @@ impl Trace {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let texts = |it: &Excerpt| it.answer.len() + it.tls.as_ref().map_or(0, |tls| tls.len());
-        self.pages.len() * size_of::<[PackedProbe; RINGS * TRACED_PROBES]>()
-            + self.pages.capacity() * size_of::<Page>()
+        self.cells * size_of::<PackedProbe>()
             + self.rings.capacity() * size_of::<Ring>()
             // A table of this kind is filled to seven eighths, and has a byte for each.
             + self.places.capacity() * 8 / 7 * (size_of::<(CheckId, u32)>() + 1)
@@ -244,13 +239,37 @@ impl Trace {
 }
 
 impl Ring {
-    const fn of(check: CheckId, at: Time) -> Self {
+    fn of(check: CheckId, at: Time) -> Self {
         Self {
             check,
+            cells: Box::default(),
             last: at,
             next: 0,
             count: 0,
         }
+    }
+
+    fn push(&mut self, probe: PackedProbe) {
+        let depth = self.cells.len() as u8;
+        self.cells[usize::from(self.next)] = probe;
+        self.next = if self.next + 1 == depth {
+            0
+        } else {
+            self.next + 1
+        };
+        self.count = (self.count + 1).min(depth);
+    }
+
+    /// Enlarges the ring to `depth` cells and keeps its probes.
+    #[cold]
+    fn grow_to(&mut self, depth: usize) {
+        let (newer, older) = self.cells[..usize::from(self.count)].split_at(self.next.into());
+        let probes = older.iter().chain(newer).copied();
+        let mut cells = Vec::with_capacity(depth);
+        cells.extend(probes);
+        cells.resize(depth, PackedProbe::default());
+        self.cells = cells.into();
+        self.next = self.count;
     }
 }
 
@@ -307,6 +326,29 @@ mod tests {
     }
 
     #[test]
+    fn a_short_history_grows_at_the_first_failure_and_keeps_its_order() {
+        for passes in [0, 3, TRACED_PASSES, TRACED_PASSES + 5] {
+            let mut trace = Trace::new(TRACED_CHECKS);
+            let total = passes + 40;
+            for n in 0..total {
+                let outcome = if n == passes {
+                    Outcome::Fail(Reason::BadStatus)
+                } else {
+                    Outcome::Pass
+                };
+                trace.record(probed(FULLY_TRACED_CHECKS, id(0), n as u64, outcome));
+            }
+            let probes = trace.of(id(0)).unwrap().probes;
+            let kept: Vec<_> = probes
+                .iter()
+                .map(|it| it.phases.total_us as usize)
+                .collect();
+            let expected: Vec<_> = (passes.saturating_sub(TRACED_PASSES)..total).collect();
+            assert_eq!(kept, expected);
+        }
+    }
+
+    #[test]
     fn a_place_changes_hands_and_a_place_too_many_has_nothing() {
         let mut trace = Trace::new(20);
         trace.record(probed(3, id(1), 10, Outcome::Pass));
@@ -326,7 +368,7 @@ mod tests {
         let mut trace = Trace::new(TRACED_CHECKS);
         for n in 0..20_000 {
             for at in 0..2 {
-                let mut it = probed(n, id(n), at, Outcome::Pass);
+                let mut it = probed(n, id(n), at, Outcome::Fail(Reason::BadStatus));
                 it.turned = Some(Box::new(Deciding {
                     to: Verdict::Up,
                     answer: "x".repeat(TRACED_TEXT_BYTES),
