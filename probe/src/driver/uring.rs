@@ -26,7 +26,7 @@ use super::batching::Batching;
 use super::envelope::Envelope;
 use super::features::Feature;
 use super::pool::SocketPool;
-use super::socket::{SocketPlans, is_icmp_advice, local_addr};
+use super::socket::{SocketPlans, is_icmp_advice};
 use super::uring_entries::{self, SlotGeneration};
 use super::uring_queue::Submissions;
 use super::uring_slots::{Descriptor, GENERATION_MASK, Immediate, RingOp, SlotMemory, untag};
@@ -337,12 +337,7 @@ impl<'a> UringDriver<'a> {
                 self.tell_failed(engine, now, slot, (During::Connect, libc::EHOSTUNREACH));
             }
             RingOp::Look => {
-                if let (Some(peer), Some(Descriptor::Regular(socket))) =
-                    (state.peer, &state.descriptor)
-                    && let Some(local) = local_addr(socket)
-                {
-                    engine.set_addresses(slot, local, peer);
-                }
+                state.report_addresses(engine, slot);
                 engine.on_event(now, slot, Completion::Connected);
             }
             RingOp::Send => self.sent_in_part(engine, now, slot, result),

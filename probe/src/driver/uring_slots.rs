@@ -4,11 +4,11 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use socket2::Socket;
-use watchfire_probe_core::engine::{During, Endpoint, Slot, SocketMode};
+use watchfire_probe_core::engine::{During, Endpoint, Engine, Slot, SocketMode};
 
 use super::envelope::Envelope;
 use super::ports::PortLease;
-use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6};
+use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6, local_addr};
 
 /// What the kernel reads and writes while operations are in progress. It
 /// outlives them: see the driver's `drop`.
@@ -122,6 +122,15 @@ impl SlotState {
         self.watching = false;
         self.send_errno = 0;
         self.sends_apart = false;
+    }
+
+    /// Passes the addresses of the established connection to `engine`, if the probe needs them.
+    pub(super) fn report_addresses(&self, engine: &mut Engine, slot: Slot) {
+        if let (Some(peer), Some(Descriptor::Regular(socket))) = (self.peer, &self.descriptor)
+            && let Some(local) = local_addr(socket)
+        {
+            engine.set_addresses(slot, local, peer);
+        }
     }
 
     /// How its socket was made.
