@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from network import LINKS
 from origins import REPORT_PORT
 
 Json = dict[str, Any]
@@ -22,6 +23,7 @@ DROP_IN = Path("/run/systemd/system/watchfire.service.d/mark.conf")
 # docs/requirements.md prescribes this change to the unit for firewall marks.
 NET_ADMIN = "[Service]\nCapabilityBoundingSet=CAP_NET_ADMIN\nAmbientCapabilities=CAP_NET_ADMIN\n"
 IN_ORIGINS = ("ip", "netns", "exec", "origins")
+LINK_TIMEOUT_S = 10
 VERDICT_TIMEOUT_S = 10
 LOG_LINES_MAX = 20
 
@@ -50,6 +52,17 @@ def get(route: str) -> Json:
     return json.loads(body)
 
 
+def wait_for_links() -> None:
+    """Waits for the link-local address of each link, without which neighbour discovery fails."""
+    show = ("ip", "-6", "-oneline", "address", "show", "scope", "link", "-tentative")
+    deadline = time.monotonic() + LINK_TIMEOUT_S
+    for command in (show, (*IN_ORIGINS, *show)):
+        while len(run(*command).splitlines()) < len(LINKS):
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"the links did not come up within {LINK_TIMEOUT_S} s")
+            time.sleep(0.25)
+
+
 def set_up(plan: Json) -> None:
     run("systemd-sysusers", "watchfire.conf")
     run("systemd-tmpfiles", "--create", "watchfire.conf")
@@ -61,7 +74,13 @@ def set_up(plan: Json) -> None:
     run("ip", "-batch", "-", stdin=plan["agent_commands"])
     # Without rate limits, every probe of a closed port or an unreachable host gets its ICMP error.
     unlimited = ["net.ipv4.icmp_ratemask=0", "net.ipv6.icmp.ratemask=255"]
-    run(*IN_ORIGINS, "sysctl", "-w", "net.ipv6.conf.main0.accept_dad=0", *unlimited)
+    run(
+        *IN_ORIGINS,
+        "sysctl",
+        "-w",
+        *unlimited,
+        *(f"net.ipv6.conf.{it}.accept_dad=0" for it in LINKS),
+    )
     run(*IN_ORIGINS, "ip", "-batch", "-", stdin=plan["origin_commands"])
     run(*IN_ORIGINS, "nft", "-f", "-", stdin=plan["origin_firewall"])
     run(*IN_ORIGINS, "tc", "qdisc", "add", "dev", "main0", "root", "netem", "delay", "5ms")
@@ -70,6 +89,7 @@ def set_up(plan: Json) -> None:
     server = subprocess.Popen(command, stdout=subprocess.PIPE)
     if not server.stdout or server.stdout.readline() != b"ready\n":
         raise RuntimeError("failed to start the origins; see the console log")
+    wait_for_links()
 
 
 def configure(step: Json) -> None:

@@ -115,7 +115,7 @@ def add_python(tree: Tree) -> None:
                 tree.copy_program(path)
             elif path.is_relative_to("/usr/lib") and path.exists():
                 tree.copy(path)
-    for name in ("guest.py", "origins.py"):
+    for name in ("guest.py", "network.py", "origins.py"):
         tree.copy(here / name, f"matrix/{name}")
 
 
