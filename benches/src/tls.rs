@@ -41,9 +41,12 @@ struct Options {
     /// directory of this program]
     #[arg(long = "watchfire", value_name = "FILE")]
     agents: Vec<PathBuf>,
-    /// Number of distinct certificates, which is also the number of probes per second
+    /// Number of distinct certificates
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     certificates: u32,
+    /// Probes per second; a lower rate makes each probe more expensive, especially a TCP probe
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    rate: u32,
     /// Number of paired runs that compare full handshakes with TCP probes; 0 skips them
     #[arg(long, default_value_t = 5)]
     rounds: u32,
@@ -158,8 +161,8 @@ fn compare_handshakes(options: &Options, origins: &mut Origins) -> Result<Vec<Op
     Ok(pairs.iter().map(summarize).collect())
 }
 
-/// Returns the CPU time per probe in microseconds, with one check per certificate and second.
-/// The measurement starts after the first probe of every check.
+/// Returns the CPU time per probe in microseconds, with one check per certificate.
+/// The measurement starts after the second probe of every check.
 fn measure_cpu_us(
     binary: &Path,
     kind: Kind,
@@ -168,9 +171,9 @@ fn measure_cpu_us(
 ) -> Result<f64> {
     let checks = origins.certificates;
     let mut agent = Agent::start(binary, kind, checks, origins)?;
-    let warm = agent.connections()? + u64::from(checks) * 3 / 2;
+    let warm = agent.connections()? + 2 * u64::from(checks);
     while agent.connections()? < warm {
-        agent.wait(START_TIMEOUT)?;
+        agent.wait()?;
     }
     origins.take_requests()?;
     let (cpu_before, connections_before) = (agent.cpu_us()?, agent.connections()?);
@@ -183,12 +186,12 @@ fn measure_cpu_us(
         Kind::Tcp => probes,
         _ => requests.iter().filter(|it| !it.resumed).count() as f64,
     };
-    let due = f64::from(checks) * window.as_secs_f64();
+    let due = f64::from(origins.rate) * window.as_secs_f64();
     if completed < 0.8 * due.max(probes) {
-        let log = agent.process.log();
+        let log = agent.warnings();
         return Err(format!(
             "failed to measure: only {completed} of {due} probes completed; use an idle machine \
-             or fewer --certificates. The agent's log:\n{log}"
+             or a lower --rate. The agent's warnings:\n{log}"
         )
         .into());
     }
@@ -199,7 +202,6 @@ fn measure_cpu_us(
 /// counts those whose second request used a resumed session.
 fn measure_resumption(binary: &Path, checks: u32, origins: &mut Origins) -> Result<Value> {
     let mut agent = Agent::start(binary, Kind::Resuming, checks, origins)?;
-    let timeout = START_TIMEOUT + 4 * Duration::from_secs(origins.interval_s(checks).into());
     let mut seen = HashMap::<String, u32>::new();
     let (mut requests, mut second, mut resumed) = (0, 0, 0);
     // The CPU time and the number of requests, before the first request and after the first pass.
@@ -207,7 +209,7 @@ fn measure_resumption(binary: &Path, checks: u32, origins: &mut Origins) -> Resu
     let mut first_pass = None;
     let mut report_at = Instant::now();
     while second < checks {
-        agent.wait(timeout)?;
+        agent.wait()?;
         for request in origins.take_requests()? {
             let count = seen.entry(request.name).or_default();
             *count += 1;
@@ -253,6 +255,8 @@ enum Kind {
 struct Agent {
     process: ProxyProcess,
     started: Instant,
+    /// The maximum time for which [`Self::wait`] continues to wait for probes.
+    timeout: Duration,
     _folder: TempDir,
 }
 
@@ -266,7 +270,7 @@ impl Agent {
         )?;
         let config = "[node]\nname = 'bench'\nstate_dir = 'state'\n\
              [gossip]\nbind = '127.0.0.1:7946'\ninsecure = true\n\
-             [probe]\nthreads = 1\ntls_roots = 'root.pem'\n\
+             [probe]\nthreads = 1\nallow = ['127.16.0.0/12']\ntls_roots = 'root.pem'\n\
              [table]\npath = 'table'\n[admin]\nsocket = 'admin.sock'\n\
              [origins]\nfiles = ['origins.toml']\n";
         let config_path = folder.path().join("agent.toml");
@@ -283,20 +287,27 @@ impl Agent {
         Ok(Self {
             process: ProxyProcess::spawn(&mut command, folder.path().join("agent.log"))?,
             started: Instant::now(),
+            timeout: START_TIMEOUT + 4 * origins.interval(checks),
             _folder: folder,
         })
     }
 
-    /// Sleeps for one poll interval. Fails if the agent has exited or is older than `timeout`.
-    fn wait(&mut self, timeout: Duration) -> Result<()> {
+    /// Sleeps for one poll interval. Fails if the agent has exited or the timeout has passed.
+    fn wait(&mut self) -> Result<()> {
         sleep(POLL_INTERVAL);
         self.process.ensure_running()?;
-        if self.started.elapsed() > timeout {
-            let log = self.process.log();
+        if self.started.elapsed() > self.timeout {
+            let (log, timeout) = (self.warnings(), self.timeout);
             let cause = format!("the agent did not probe all checks within {timeout:?}");
-            return Err(format!("failed to measure: {cause}. Its log:\n{log}").into());
+            return Err(format!("failed to measure: {cause}. Its warnings:\n{log}").into());
         }
         Ok(())
+    }
+
+    fn warnings(&self) -> String {
+        let log = self.process.log();
+        let lines = log.split_inclusive('\n');
+        lines.filter(|line| !line.contains(" INFO ")).collect()
     }
 
     fn cpu_us(&self) -> Result<f64> {
@@ -332,6 +343,8 @@ struct Request {
 struct Origins {
     _process: ProxyProcess,
     certificates: u32,
+    /// Probes per second.
+    rate: u32,
     log: BufReader<File>,
     /// The part of a log line that nginx has written so far.
     line: String,
@@ -368,15 +381,16 @@ impl Origins {
         Ok(Self {
             _process: process,
             certificates: options.certificates,
+            rate: options.rate,
             log: BufReader::new(File::open(folder.path().join("access.log"))?),
             line: String::new(),
             folder,
         })
     }
 
-    /// Returns the interval at which `checks` checks send one probe per certificate and second.
-    const fn interval_s(&self, checks: u32) -> u32 {
-        checks.div_ceil(self.certificates)
+    /// Returns the interval at which `checks` checks produce the requested probe rate.
+    fn interval(&self, checks: u32) -> Duration {
+        Duration::from_secs(checks.into()) / self.rate
     }
 
     /// Returns an origins file in which every check has its own address and server name.
@@ -386,8 +400,10 @@ impl Origins {
             Kind::FullHandshake => "kind = 'https'\ntls_resumption = false",
             Kind::Resuming => "kind = 'https'",
         };
-        let interval_s = self.interval_s(count);
-        let mut text = format!("[defaults]\n{keys}\ninterval = '{interval_s}s'\ntimeout = '1s'\n");
+        let interval_ms = self.interval(count).as_millis();
+        // A failed probe discards its session, so a backlog at nginx must not cause timeouts.
+        let mut text =
+            format!("[defaults]\n{keys}\ninterval = '{interval_ms}ms'\ntimeout = '10s'\n");
         for check in 0..count {
             let ip = Ipv4Addr::from_bits(FIRST_ORIGIN.to_bits() + check);
             writeln!(
