@@ -110,7 +110,14 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::queue(waker);
         let mut host = Host::new(node, &config.name, table);
-        host.configure(crate::clock::now(), &first);
+        // Another thread allocates from another heap. In this thread's heap, the records would fill
+        // the gaps between the parsed origins and keep their pages resident after they are freed.
+        thread::scope(|scope| {
+            let configure = || host.configure(crate::clock::now(), &first);
+            thread::Builder::new()
+                .spawn_scoped(scope, configure)
+                .map(drop)
+        })?;
         // It lists every origin, and would otherwise be kept for the agent's life.
         drop(first);
         let name = config.name.clone();

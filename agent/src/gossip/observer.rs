@@ -51,10 +51,17 @@ pub(super) struct Observer {
     me: NodeId,
     timings: Timings,
     /// By check that the POP holds something of: as many as are configured.
-    last: HashMap<CheckId, Last, BuildHasherDefault<CheckHasher>>,
+    last: HashMap<Key, Last, BuildHasherDefault<CheckHasher>>,
     /// Since when members have been suspected, until they are back: as many as
     /// membership remembers.
     suspected: HashMap<NodeId, Time>,
+}
+
+/// The prefix of a check's ID, which also identifies the check in gossip about configurations.
+type Key = [u8; 8];
+
+fn key(check: CheckId) -> Key {
+    check.prefix().to_ne_bytes()
 }
 
 #[derive(Clone, Copy)]
@@ -101,17 +108,17 @@ impl Observer {
         what: Option<Published>,
     ) -> Option<TableChange> {
         let Some(what) = what else {
-            self.last.remove(&check);
+            self.last.remove(&key(check));
             return None;
         };
         // The table keeps its verdict while a new start of the check is undecided.
-        let shown = self.last.get(&check).filter(|_| what.is_undecided());
+        let shown = self.last.get(&key(check)).filter(|_| what.is_undecided());
         let (verdict, owner) = (shown.map_or(what.verdict, |it| it.verdict), what.owner);
         let last = Last {
             verdict,
             owner: owner.0.to_ne_bytes(),
         };
-        let before = self.last.insert(check, last);
+        let before = self.last.insert(key(check), last);
         let mut took_over = false;
         if let Some(before) = before
             && owner == self.me
@@ -138,7 +145,7 @@ impl Observer {
     /// These are no longer configured. Whoever is so again begins anew.
     pub(super) fn forget(&mut self, checks: &[CheckId]) {
         for check in checks {
-            self.last.remove(check);
+            self.last.remove(&key(*check));
         }
     }
 

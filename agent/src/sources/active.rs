@@ -58,7 +58,11 @@ impl ActiveOrigins {
                 *spec = Arc::clone(previous);
             }
         }
-        (self.set, self.files, self.fixed) = (set, files, None);
+        self.fixed = None;
+        let previous_set = std::mem::replace(&mut self.set, set);
+        let previous_files = std::mem::replace(&mut self.files, files);
+        // Freeing them takes tens of milliseconds, which would delay the reply to the reload.
+        spawn_blocking(move || drop((previous_set, previous_files)));
     }
 
     pub(super) fn count(&self) -> usize {

@@ -340,7 +340,7 @@ pub(crate) const FULLY_TRACED_CHECKS: u32 = 1_024;
 
 /// Number of recent probe results that are kept for each check beyond `FULLY_TRACED_CHECKS`. From
 /// its first probe that does not pass, such a check keeps `TRACED_PROBES` results.
-pub(crate) const TRACED_PASSES: usize = 16;
+pub(crate) const TRACED_PASSES: usize = 8;
 
 /// Maximum number of checks per agent whose recent probe results are kept (700 bytes each). Further
 /// checks have no probe history.

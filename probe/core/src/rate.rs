@@ -25,7 +25,6 @@ use crate::tenant::Tenant;
 pub struct Pace {
     whole_at_us: AtomicU64,
     cost_us: u64,
-    burst_us: u64,
     /// Tenants with a check here.
     tenants: AtomicU32,
 }
@@ -42,7 +41,6 @@ impl Pace {
         Self {
             whole_at_us: AtomicU64::new(0),
             cost_us,
-            burst_us: BURST_US.max(cost_us),
             tenants: AtomicU32::new(0),
         }
     }
@@ -50,10 +48,11 @@ impl Pace {
     /// Takes one probe's allowance, if there is any at `now` for one of that
     /// standing.
     fn take(&self, now: Time, standing: Standing) -> bool {
+        let burst_us = BURST_US.max(self.cost_us);
         let part = match standing {
-            Standing::Check => self.burst_us,
-            Standing::Tenant => self.burst_us / 2,
-            Standing::Rest => self.burst_us / 4,
+            Standing::Check => burst_us,
+            Standing::Tenant => burst_us / 2,
+            Standing::Rest => burst_us / 4,
         };
         let part = part.max(self.cost_us);
         let spend = |whole_at: u64| {

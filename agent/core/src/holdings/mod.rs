@@ -256,6 +256,7 @@ impl Holdings {
                     .for_each(|set| set.own_added(prefix));
             }
         }
+        self.own.repack_after(add.len());
         if self.own.hash() == before {
             return;
         }

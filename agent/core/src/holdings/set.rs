@@ -50,6 +50,14 @@ impl OwnSet {
         known
     }
 
+    /// Rebuilds the tree with full nodes if `added` checks are a large part of it. Insertions in
+    /// random order leave a third of each node empty.
+    pub(super) fn repack_after(&mut self, added: usize) {
+        if added > self.by_prefix.len() / 4 {
+            self.by_prefix = core::mem::take(&mut self.by_prefix).into_iter().collect();
+        }
+    }
+
     /// The hash of the set: 0 if and only if it is empty.
     pub(super) fn hash(&self) -> u64 {
         if self.by_prefix.is_empty() {

@@ -44,6 +44,9 @@ impl Backlog {
         for &ix in &taken {
             self.queued[ix as usize] = false;
         }
+        if self.queue.is_empty() {
+            self.queue.shrink_to(most);
+        }
         taken
     }
 }

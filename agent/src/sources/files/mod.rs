@@ -203,7 +203,10 @@ impl Files {
             }
             // Those at rest are looked at again too: all are taken together.
             self.fresh.extend(settled);
-            std::thread::sleep(LOOK_AGAIN);
+            // The wait is long enough to decompress the active files, which are needed next.
+            let next_poll = Instant::now() + LOOK_AGAIN;
+            self.active().iter().for_each(|file| drop(file.origins()));
+            std::thread::sleep(next_poll.saturating_duration_since(Instant::now()));
         };
         if !asked {
             self.tell_waiting(&waiting);

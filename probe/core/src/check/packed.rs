@@ -234,22 +234,19 @@ fn difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
             out.extend(target.scope_id().to_le_bytes());
         }
     }
-    let mut write_text = |flags: u8, text: &str| {
-        out[0] |= flags;
-        out.extend_from_slice(text.as_bytes());
-        out.push(END_OF_TEXT);
-    };
     if let Some(name) = draft.name.as_ref().filter(|_| draft.name != template.name) {
         let trust = if name.is_trusted() {
             NAME_IS_TRUSTED
         } else {
             0
         };
-        write_text(NAME | trust, &name.to_key());
+        out[0] |= NAME | trust;
+        write_text(&mut out, &name.to_key(), "");
     }
     for ((flag, text), shared) in TEXTS.into_iter().zip(texts(draft)).zip(texts(template)) {
-        if let Some(text) = text.filter(|_| text != shared) {
-            write_text(flag, text);
+        if let Some((text, shared)) = text.zip(shared).filter(|_| text != shared) {
+            out[0] |= flag;
+            write_text(&mut out, text, shared);
         }
     }
     match out[0] {
@@ -277,15 +274,13 @@ fn apply(template: &CheckDraft, mut input: &[u8]) -> Option<CheckDraft> {
         ));
     }
     if flags & NAME != 0 {
-        let name = HostName::from_key(read_text(input)?)?;
+        let name = HostName::from_key(&read_text(input, "")?)?;
         draft.name = Some(name.with_trust(flags & NAME_IS_TRUSTED != 0));
     }
     for (flag, text) in TEXTS.into_iter().zip(texts_mut(&mut draft)) {
         if flags & flag != 0 {
-            let (text, value) = (text?, read_text(input)?);
-            text.clear();
-            text.reserve_exact(value.len());
-            text.push_str(value);
+            let text = text?;
+            *text = read_text(input, text)?;
         }
     }
     input.is_empty().then_some(draft)
@@ -297,10 +292,29 @@ fn read_array<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
     Some(*array)
 }
 
-fn read_text<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
-    let (text, rest) = input.split_at(input.iter().position(|&byte| byte == END_OF_TEXT)?);
+/// Writes the lengths of the prefix and suffix that `text` has in common with `shared`, and then
+/// the rest of `text`.
+fn write_text(out: &mut Vec<u8>, text: &str, shared: &str) {
+    fn common<'a>(pairs: impl Iterator<Item = (&'a u8, &'a u8)>) -> u8 {
+        let equal = pairs.take_while(|(one, other)| one == other).count();
+        u8::try_from(equal).unwrap_or(u8::MAX)
+    }
+    let (text, shared) = (text.as_bytes(), shared.as_bytes());
+    let prefix = common(text.iter().zip(shared));
+    let rest = &text[usize::from(prefix)..];
+    let suffix = common(rest.iter().rev().zip(shared.iter().rev()));
+    out.extend([prefix, suffix]);
+    out.extend_from_slice(&rest[..rest.len() - usize::from(suffix)]);
+    out.push(END_OF_TEXT);
+}
+
+fn read_text(input: &mut &[u8], shared: &str) -> Option<String> {
+    let [prefix, suffix] = read_array::<2>(input)?.map(usize::from);
+    let (middle, rest) = input.split_at(input.iter().position(|&byte| byte == END_OF_TEXT)?);
     *input = &rest[1..];
-    core::str::from_utf8(text).ok()
+    let shared = shared.as_bytes();
+    let suffix = &shared[shared.len().checked_sub(suffix)?..];
+    String::from_utf8([shared.get(..prefix)?, middle, suffix].concat()).ok()
 }
 
 #[cfg(test)]
@@ -318,7 +332,11 @@ mod tests {
             "[2001:db8::2%3]:443",
         ]);
         let name = prop::option::of(("_?[ab]\\.example", any::<bool>()));
-        let texts = ("[ab]\\.example", "/[ab]?", prop::option::of("[ab]\\.test"));
+        let texts = (
+            "[ab]\\.example",
+            "/[ab]{0,4}",
+            prop::option::of("[ab]\\.test"),
+        );
         let all = (target, name, texts, 0..4, 1..3_u64);
         all.prop_filter_map("invalid", |(target, name, texts, kind, seconds)| {
             let (target, (host, path, server_name)) = (target.parse().unwrap(), texts);
@@ -374,6 +392,6 @@ mod tests {
         let difference = packed[1].difference();
         assert!(difference.len() < 24, "{difference:?}");
         assert_eq!(first.with_difference(&difference[..5]), None);
-        assert_eq!(first.with_difference(b"\x20no slash\xff"), None);
+        assert_eq!(first.with_difference(b"\x20\0\0no slash\xff"), None);
     }
 }

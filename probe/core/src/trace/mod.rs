@@ -152,6 +152,9 @@ impl Trace {
         }
         let place_of = place as usize;
         while self.rings.len() <= place_of {
+            if self.rings.len() == self.rings.capacity() {
+                self.rings.reserve_exact(self.rings.len() / 8 + 16);
+            }
             self.rings.push(Ring::of(CheckId([0; 16]), at));
         }
         let ring = &mut self.rings[place_of];
