@@ -6,9 +6,6 @@ use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
-/// The fastest level that adapts its Huffman codes to the input.
-const LEVEL: Compression = Compression::new(2);
-
 /// Bytes that are stored compressed.
 #[derive(Debug)]
 pub struct Compressed {
@@ -19,7 +16,7 @@ pub struct Compressed {
 impl Compressed {
     /// Compresses `bytes`.
     pub fn new(bytes: &[u8]) -> Self {
-        let mut encoder = DeflateEncoder::new(Vec::new(), LEVEL);
+        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
         let deflated = encoder.write_all(bytes).and_then(|()| encoder.finish());
         Self {
             deflated: deflated.expect("the output is in memory").as_slice().into(),

@@ -15,6 +15,7 @@ use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
 
 /// The number of entries, including dropped ones, at which the journal is rebuilt.
 const REBUILD_AT: usize = TRANSITIONS + TRANSITIONS / 8;
+const _: () = assert!(REBUILD_AT <= u16::MAX as usize);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ pub(crate) struct Journal {
     /// The origin names of all entries, concatenated.
     names: String,
     /// The index of each origin's latest entry, by the origin's name.
-    latest: HashTable<u32>,
+    latest: HashTable<u16>,
     hasher: RandomState,
     /// All entries before this index are dropped.
     oldest: usize,
@@ -37,17 +38,16 @@ pub(crate) struct Journal {
 struct Entry {
     number: u64,
     record: PackedRecord,
-    name_start: u32,
+    /// The end of the origin's name, which starts where that of the preceding entry ends.
     name_end: u32,
     /// The index of the origin's previous entry, or of this entry if there is none.
-    previous: u32,
+    previous: u16,
     is_dropped: bool,
 }
 
-impl Entry {
-    fn origin<'a>(&self, names: &'a str) -> &'a str {
-        &names[self.name_start as usize..self.name_end as usize]
-    }
+fn origin_at<'a>(entries: &[Entry], names: &'a str, index: usize) -> &'a str {
+    let start = index.checked_sub(1).map_or(0, |at| entries[at].name_end);
+    &names[start as usize..entries[index].name_end as usize]
 }
 
 /// What is asked for.
@@ -87,21 +87,19 @@ impl Journal {
     }
 
     fn append(&mut self, number: u64, origin: &str, record: PackedRecord) {
-        let narrow = |number| u32::try_from(number).expect("the journal is smaller than 4 GiB");
-        let (index, name_start) = (narrow(self.entries.len()), narrow(self.names.len()));
-        let origin_at = |&at: &u32| self.entries[at as usize].origin(&self.names);
+        let index = u16::try_from(self.entries.len()).expect("it is below REBUILD_AT");
+        let origin_of = |&at: &u16| origin_at(&self.entries, &self.names, at.into());
         let latest = self.latest.entry(
             self.hasher.hash_one(origin),
-            |at| origin_at(at) == origin,
-            |at| self.hasher.hash_one(origin_at(at)),
+            |at| origin_of(at) == origin,
+            |at| self.hasher.hash_one(origin_of(at)),
         );
         let previous = std::mem::replace(latest.or_insert(index).get_mut(), index);
         self.names.push_str(origin);
         let entry = Entry {
             number,
             record,
-            name_start,
-            name_end: narrow(self.names.len()),
+            name_end: u32::try_from(self.names.len()).expect("the names are smaller than 4 GiB"),
             previous,
             is_dropped: false,
         };
@@ -120,24 +118,29 @@ impl Journal {
         let names = std::mem::take(&mut self.names);
         self.latest.clear();
         (self.oldest, self.kept) = (0, 0);
-        for entry in entries.into_iter().filter(|entry| !entry.is_dropped) {
-            self.append(entry.number, entry.origin(&names), entry.record);
+        let mut start = 0;
+        for entry in entries {
+            let end = entry.name_end as usize;
+            if !entry.is_dropped {
+                self.append(entry.number, &names[start..end], entry.record);
+            }
+            start = end;
         }
     }
 
     /// Returns the indices of the entries of `origin`, the latest first.
     fn indices_of(&self, origin: &str) -> impl Iterator<Item = usize> {
-        let is_match = |&at: &u32| self.entries[at as usize].origin(&self.names) == origin;
+        let is_match = |&at: &u16| origin_at(&self.entries, &self.names, at.into()) == origin;
         let latest = self.latest.find(self.hasher.hash_one(origin), is_match);
-        let previous = |&at: &u32| Some(self.entries[at as usize].previous).filter(|&it| it != at);
+        let previous = |&at: &u16| Some(self.entries[at as usize].previous).filter(|&it| it != at);
         std::iter::successors(latest.copied(), previous)
             .map(|at| at as usize)
             .take_while(|&at| !self.entries[at].is_dropped)
     }
 
     fn unpack(&self, index: usize) -> Record {
-        let entry = &self.entries[index];
-        entry.record.unpack(entry.origin(&self.names))
+        let origin = origin_at(&self.entries, &self.names, index);
+        self.entries[index].record.unpack(origin)
     }
 
     /// What is kept of an origin, the oldest first.
@@ -173,7 +176,7 @@ impl Journal {
             let (entry, name) = (&self.entries[at], query.name.as_ref());
             !entry.is_dropped
                 && entry.record.at_ms >= query.since_ms
-                && name.is_none_or(|name| fits(name, entry.origin(&self.names)))
+                && name.is_none_or(|name| fits(name, origin_at(&self.entries, &self.names, at)))
         };
         let latest = (from..self.entries.len()).rev().filter(is_match);
         let mut found: Vec<_> = latest.take(query.limit).map(|at| self.unpack(at)).collect();
@@ -188,8 +191,8 @@ impl Journal {
 
     /// Origins by how often they changed since then, those that did the most first.
     pub(crate) fn flapping(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
-        let flapper = |&latest: &u32| {
-            let origin = self.entries[latest as usize].origin(&self.names);
+        let flapper = |&latest: &u16| {
+            let origin = origin_at(&self.entries, &self.names, latest.into());
             let is_recent = |&at: &usize| self.entries[at].record.at_ms >= since_ms;
             let transitions = self.indices_of(origin).filter(is_recent).count();
             (transitions > 1).then(|| Flapper {

@@ -1,6 +1,6 @@
 //! Stores a transition in a compact form, about a fifth of the size of its API record.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt::Write;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
@@ -13,16 +13,20 @@ pub(super) struct PackedRecord {
     pub(super) at_ms: u64,
     since_ms: u64,
     check: CheckId,
-    owner: Arc<String>,
-    /// Nothing if nobody was asked.
-    #[expect(clippy::box_collection, reason = "one word in each record")]
-    opinions: Option<Box<Vec<Said>>>,
+    authors: Arc<Authors>,
     latency_us: u32,
     from: Verdict,
     pub(super) to: Verdict,
     reason: Cause,
     /// This agent has sent it to where events go.
     pub(super) sent: bool,
+}
+
+/// The members that decided a transition.
+#[derive(Debug)]
+struct Authors {
+    owner: Box<str>,
+    opinions: Box<[Said]>,
 }
 
 /// Names of owners that are remembered, so that each is there once. Above it those
@@ -37,8 +41,7 @@ impl PackedRecord {
             at_ms: record.at_ms,
             since_ms: record.since_ms,
             check,
-            owner: owner(&record.owner),
-            opinions: (!record.opinions.is_empty()).then(|| record.opinions.clone().into()),
+            authors: authors(record),
             latency_us: record.latency_us,
             from: verdict(&record.from)?,
             to: verdict(&record.to)?,
@@ -56,9 +59,9 @@ impl PackedRecord {
             from: self.from.as_str().to_owned(),
             to: self.to.as_str().to_owned(),
             reason: self.reason.key().to_owned(),
-            owner: self.owner.to_string(),
+            owner: self.authors.owner.to_string(),
             latency_us: self.latency_us,
-            opinions: self.opinions.as_deref().cloned().unwrap_or_default(),
+            opinions: self.authors.opinions.to_vec(),
         }
     }
 }
@@ -83,18 +86,27 @@ fn verdict(text: &str) -> Option<Verdict> {
     all.find(|verdict| verdict.as_str() == text)
 }
 
-/// The one place of an owner's name.
-fn owner(name: &String) -> Arc<String> {
-    static NAMES: LazyLock<Mutex<HashSet<Arc<String>>>> = LazyLock::new(Mutex::default);
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = names.get(name) {
+/// Returns the authors of `record`. Records without opinions share one value per owner.
+fn authors(record: &Record) -> Arc<Authors> {
+    static BY_OWNER: LazyLock<Mutex<HashMap<String, Arc<Authors>>>> = LazyLock::new(Mutex::default);
+    let create = || {
+        Arc::new(Authors {
+            owner: record.owner.as_str().into(),
+            opinions: record.opinions.as_slice().into(),
+        })
+    };
+    if !record.opinions.is_empty() {
+        return create();
+    }
+    let mut shared = BY_OWNER.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(known) = shared.get(&record.owner) {
         return Arc::clone(known);
     }
-    if names.len() >= OWNERS {
-        names.retain(|name| Arc::strong_count(name) > 1);
+    if shared.len() >= OWNERS {
+        shared.retain(|_, authors| Arc::strong_count(authors) > 1);
     }
-    let fresh = Arc::new(name.clone());
-    names.insert(Arc::clone(&fresh));
+    let fresh = create();
+    shared.insert(record.owner.clone(), Arc::clone(&fresh));
     fresh
 }
 

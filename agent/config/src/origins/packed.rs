@@ -8,7 +8,6 @@ use std::sync::Arc;
 use watchfire_host::{OriginChecks, Several};
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
-use watchfire_wire::CheckId;
 
 use super::file::{FileOrigin, FileOrigins};
 use crate::compressed::Compressed;
@@ -34,18 +33,18 @@ impl PackedOrigins {
     pub fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
         let (mut templates, mut tenants) = (Distinct::default(), Distinct::default());
         let mut combinations = Vec::new();
-        let mut out = Vec::new();
+        let (mut out, mut previous_line) = (Vec::new(), 0);
         for origin in &file.origins {
             write_bytes(&mut out, origin.name.as_bytes());
-            write_number(&mut out, origin.line);
+            // Consecutive lines differ in few bits, which compresses better than the number.
+            write_number(&mut out, origin.line ^ previous_line);
+            previous_line = origin.line;
             write_number(&mut out, tenants.index_of(&*origin.tenant, &origin.tenant));
             let flags = u8::from(origin.is_reference) * IS_REFERENCE
                 + u8::from(origin.lacks_tls_timeout) * LACKS_TLS_TIMEOUT;
             match &origin.checks {
-                OriginChecks::One(id) => {
-                    out.push(flags);
-                    out.extend(id.0);
-                }
+                // The ID does not compress, so it is recomputed from the check.
+                OriginChecks::One(_) => out.push(flags),
                 OriginChecks::Several(several) => {
                     out.push(flags | HAS_SEVERAL_CHECKS);
                     write_number(&mut out, combinations.len());
@@ -73,34 +72,36 @@ impl PackedOrigins {
     /// Returns the file that was packed.
     pub fn unpack(&self) -> FileOrigins {
         let records = self.records.decompress();
-        let mut input = records.as_slice();
-        let read = |_| self.read_origin(&mut input).expect("`new` wrote it");
+        let (mut input, mut line) = (records.as_slice(), 0);
+        let read = |_| {
+            self.read_origin(&mut input, &mut line)
+                .expect("`new` wrote it")
+        };
         FileOrigins {
             path: self.path.clone(),
             origins: (0..self.count).map(read).collect(),
         }
     }
 
-    fn read_origin(&self, input: &mut &[u8]) -> Option<FileOrigin> {
+    fn read_origin(&self, input: &mut &[u8], line: &mut usize) -> Option<FileOrigin> {
         let name = std::str::from_utf8(read_bytes(input)?).ok()?.into();
-        let line = read_number(input)?;
+        *line ^= read_number(input)?;
         let tenant = Arc::clone(self.tenants.get(read_number(input)?)?);
         let flags = *input.split_off_first()?;
-        let checks = if flags & HAS_SEVERAL_CHECKS == 0 {
-            let id = input.split_off(..size_of::<CheckId>())?;
-            OriginChecks::One(CheckId(id.try_into().ok()?))
-        } else {
-            OriginChecks::Several(Arc::clone(self.combinations.get(read_number(input)?)?))
+        let several = match flags & HAS_SEVERAL_CHECKS {
+            0 => None,
+            _ => Some(Arc::clone(self.combinations.get(read_number(input)?)?)),
         };
-        let mut specs = Vec::with_capacity(checks.ids().len());
-        for _ in checks.ids() {
+        let count = several.as_ref().map_or(1, |several| several.checks.len());
+        let mut specs = Vec::with_capacity(count);
+        for _ in 0..count {
             let template = self.templates.get(read_number(input)?)?;
             specs.push(template.with_difference(read_bytes(input)?)?);
         }
         Some(FileOrigin {
             name,
-            line,
-            checks,
+            line: *line,
+            checks: several.map_or_else(|| specs[0].id().into(), OriginChecks::Several),
             specs: specs.into(),
             is_reference: flags & IS_REFERENCE != 0,
             lacks_tls_timeout: flags & LACKS_TLS_TIMEOUT != 0,
