@@ -9,6 +9,7 @@ mod active;
 pub(crate) mod added;
 pub(crate) mod files;
 pub(crate) mod loader;
+mod name_set;
 mod patterns;
 mod rate_caps;
 mod readings;

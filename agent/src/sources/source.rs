@@ -7,7 +7,7 @@ use std::sync::Arc;
 use watchfire_api::Status;
 use watchfire_config::{AgentConfig, ConfigError, Skipped};
 
-use super::files::NameSet;
+use super::name_set::NameSet;
 
 /// A provider of origins files. Only [`list`](Self::list) may block.
 pub(crate) trait OriginSource: Send + Sync {

@@ -26,7 +26,7 @@ use self::candidate::Candidate;
 use self::content::Good;
 pub(crate) use self::content::HeldFile;
 use self::decide::Selection;
-pub(super) use self::stored::{NameSet, StoredFile};
+pub(super) use self::stored::StoredFile;
 use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
 use crate::state::last_good::LastGood;

@@ -1,11 +1,12 @@
 //! Stores the valid content of an origins file. The content is needed only during a reload, so it
 //! is compressed in between.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use watchfire_config::{Compressed, FileOrigins, Named, PackedOrigins};
 use watchfire_probe_core::check::CheckPacker;
+
+use crate::sources::name_set::NameSet;
 
 /// The text of a valid origins file and the origins that it defines.
 #[derive(Debug)]
@@ -89,31 +90,5 @@ impl StoredFile {
 
     fn form(&self) -> MutexGuard<'_, Form> {
         self.form.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The origin names of one file, as sorted 64-bit hashes with a random key.
-#[derive(Debug)]
-pub(crate) struct NameSet {
-    hasher: RandomState,
-    hashes: Box<[u64]>,
-}
-
-impl NameSet {
-    fn of(file: &FileOrigins) -> Self {
-        let hasher = RandomState::new();
-        let names = file.origins.iter().map(|origin| &*origin.name);
-        let mut hashes: Box<[u64]> = names.map(|name| hasher.hash_one(name)).collect();
-        hashes.sort_unstable();
-        Self { hasher, hashes }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.hashes.len()
-    }
-
-    pub(crate) fn contains(&self, name: &str) -> bool {
-        let hash = self.hasher.hash_one(name);
-        self.hashes.binary_search(&hash).is_ok()
     }
 }
