@@ -196,7 +196,7 @@ impl Nginx {
             "daemon off; worker_processes 1; pid nginx.pid; error_log error.log;\n\
              events {{ worker_connections 4096; }}\n\
              http {{ access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
-             ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}}}\n"
+             ssl_protocols TLSv1.3; ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}}}\n"
         );
         let mut process = ProxyProcess::nginx(folder, &config)?;
         process.await_addr(addrs[3])?;

@@ -285,12 +285,12 @@ pub(crate) const TICK_US: u64 = 1_000;
 /// One destination can receive this many connection attempts at once.
 pub const GATHERED: u64 = 16;
 
-/// Average number of probes that a busy probe thread starts per wake-up, if they are due within
-/// [`BUSY_GRID_US`].
-pub(crate) const BUSY_GATHERED: u64 = 96;
+/// Maximum average number of probes that a busy probe thread starts per wake-up. They are due
+/// within [`BUSY_GRID_US`].
+pub(crate) const BUSY_GATHERED: u64 = 256;
 
 /// Maximum granularity to which a busy probe thread rounds start times, in microseconds.
-pub(crate) const BUSY_GRID_US: u64 = 5_000;
+pub(crate) const BUSY_GRID_US: u64 = 20_000;
 
 /// Granularities to which probe start times may be rounded for batching, in microseconds. Start
 /// times are not rounded if even the finest granularity would give too large a batch.
@@ -331,8 +331,8 @@ pub const ALPN_NAMES: usize = 8;
 /// Maximum length of one ALPN protocol name, in bytes. A longer name is rejected.
 pub const ALPN_BYTES: usize = 255;
 
-/// Number of recent probe results that are kept for each check. At the limit, the oldest result is
-/// dropped.
+/// Number of recent probe results that are kept for each check, except as described for
+/// `TRACED_PASSES`. At the limit, the oldest result is dropped.
 pub const TRACED_PROBES: usize = 64;
 
 /// Number of checks per probe thread that always keep `TRACED_PROBES` results.

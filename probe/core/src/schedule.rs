@@ -71,7 +71,8 @@ impl Schedule {
     /// grid than there is. Phases may change by it, from one due time to the next.
     pub fn gather(&mut self, per_1000_s: u64) {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
-        // Even at thousands of probes per second, wake-ups are a large part of the cost.
+        // After a sleep, the kernel's network code runs with cold caches, which can cost as much
+        // as 25 probes.
         let together_us = time_of_us(GATHERED).max(time_of_us(BUSY_GATHERED).min(BUSY_GRID_US));
         let grid_us = (GRIDS_US.into_iter()).find(|&grid_us| grid_us <= together_us);
         self.grid_us = grid_us.unwrap_or(1);
@@ -308,10 +309,12 @@ mod tests {
         let none = Duration::from_micros(1_000_003);
         let odd = instants(&schedule, 300, none);
         assert!(odd.len() <= 21 && odd.iter().all(|due| due.0 % 50_000 == 27_777));
-        // Never so many that they are late for each other.
-        schedule.gather(1_600_000);
-        assert!(instants(&schedule, 1_600, SECOND).len() > 75);
-        schedule.gather(50_000_000);
+        // A busy thread uses the coarsest grid that keeps its batches within the limit.
+        for (per_s, wake_ups) in [(1_600, 50), (15_000, 100), (50_000, 200)] {
+            schedule.gather(per_s * 1_000);
+            assert_eq!(instants(&schedule, per_s, SECOND).len(), wake_ups);
+        }
+        schedule.gather(200_000_000);
         assert!(instants(&schedule, 1_600, SECOND).len() > 1_500);
         // Of few there is no more to be had, and none is moved far.
         schedule.gather(1);

@@ -23,12 +23,9 @@ fn one_probe_per_check_and_interval_evenly_spread() {
     for n in 0..2_000 {
         world.start(&http(n), None);
     }
-    world.run(SECOND * 10);
-    assert!(
-        (19_990..=20_010).contains(&world.starts.len()),
-        "{}",
-        world.starts.len()
-    );
+    // The batch at the end of the tenth second belongs to the eleventh interval.
+    world.run(SECOND * 10 - Duration::from_micros(1));
+    assert_eq!(world.starts.len(), 20_000);
     let began = world.starts[0].0;
     let mut buckets = [0_u32; 100];
     for start in &world.starts {
