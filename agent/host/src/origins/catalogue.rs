@@ -28,6 +28,9 @@ pub struct Catalogue {
     expansion: Expansion,
 }
 
+// Released programs may share a catalogue between threads.
+const _: fn(&Catalogue) -> &(dyn Send + Sync) = |catalogue| catalogue;
+
 impl Catalogue {
     /// The checks behind an origin's name.
     #[must_use]

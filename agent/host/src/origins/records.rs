@@ -218,6 +218,6 @@ mod tests {
 
     #[test]
     fn a_row_stays_small() {
-        assert!(size_of::<Option<Watched>>() <= 104);
+        assert!(size_of::<Option<Watched>>() <= 112);
     }
 }

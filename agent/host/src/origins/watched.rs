@@ -1,8 +1,7 @@
 //! The catalogue's record of one check. Every agent has one for each check of the POP, so fields
 //! that few checks use are stored in a separate allocation.
 
-use std::cell::OnceCell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use watchfire_core::io::Published;
 use watchfire_probe_core::check::{CheckSpec, PackedCheck};
@@ -21,7 +20,7 @@ pub(crate) struct Watched {
     /// The POP's verdict.
     pub(crate) published: Option<Published>,
     pub(super) tenant: Option<Arc<Arc<str>>>,
-    rare: OnceCell<Box<Rare>>,
+    rare: OnceLock<Box<Rare>>,
 }
 
 /// The origins that have no other check, in the order in which they were added.
@@ -38,7 +37,7 @@ struct Rare {
     refused: Option<Refusal>,
     /// When `refused` was set, in milliseconds since 1970.
     refused_ms: u64,
-    unpacked: OnceCell<Arc<CheckSpec>>,
+    unpacked: OnceLock<Arc<CheckSpec>>,
 }
 
 impl Watched {
@@ -49,7 +48,7 @@ impl Watched {
             names: Names::Other(None),
             published: None,
             tenant: None,
-            rare: OnceCell::new(),
+            rare: OnceLock::new(),
         }
     }
 
@@ -73,7 +72,7 @@ impl Watched {
 
     pub(super) fn set_spec(&mut self, spec: PackedCheck) {
         self.spec = spec;
-        self.change_rare(|rare| rare.unpacked = OnceCell::new());
+        self.change_rare(|rare| rare.unpacked = OnceLock::new());
     }
 
     /// Returns the origins that have no other check.
