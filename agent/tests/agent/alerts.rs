@@ -260,7 +260,10 @@ fn every_alert_fires_where_its_cause_is() {
     let busy = Trouble::new("busy", 1);
     busy.pop.agents[0].write_origins(&origin("slow", at, "hang"));
     let hung = Trouble::new("hung", 2);
+    let stretched = Trouble::new("stretched", 1);
+    crate::capacity::exceed_capacity(&stretched.pop.agents);
     let mut all = vec![
+        stretched.start(),
         sorrow(at),
         skew(at),
         keys(),

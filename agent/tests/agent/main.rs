@@ -13,6 +13,7 @@ mod alerts;
 mod api;
 mod bad_input;
 mod brake;
+mod capacity;
 mod carried;
 mod certificates;
 mod cli;

@@ -23,10 +23,10 @@ fn one_probe_per_check_and_interval_evenly_spread() {
     for n in 0..2_000 {
         world.start(&http(n), None);
     }
+    let began = world.now.0;
     // The batch at the end of the tenth second belongs to the eleventh interval.
     world.run(SECOND * 10 - Duration::from_micros(1));
     assert_eq!(world.starts.len(), 20_000);
-    let began = world.starts[0].0;
     let mut buckets = [0_u32; 100];
     for start in &world.starts {
         buckets[((start.0 - began) / 100_000).min(99) as usize] += 1;

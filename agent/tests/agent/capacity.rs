@@ -1,0 +1,64 @@
+//! Agents that have more checks than they can probe.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use watchfire_table::TableVerdict::Up;
+
+use crate::support::origin::{Does, Origin};
+use crate::support::{Agent, Pop};
+
+const CHECKS: usize = 200;
+const TIMEOUT: Duration = Duration::from_secs(90);
+const WARNING: &str = "is over capacity and stretches all probe intervals";
+
+/// Configures `agents` with about 670 probes per second, of which each can send at most 100.
+pub(crate) fn exceed_capacity(agents: &[Agent]) {
+    let server = Origin::new("127.0.0.1", |_| {
+        sleep(Duration::from_millis(20));
+        Does::Status(200)
+    });
+    let origin = |n| {
+        format!(
+            "[[origin]]\nname = \"o{n}\"\naddress = \"{}\"\npath = \"/{n}\"\n\
+             interval = \"300ms\"\ntimeout = \"10s\"\n",
+            server.addr
+        )
+    };
+    let origins: String = (0..CHECKS).map(origin).collect();
+    for agent in agents {
+        agent.edit("[probe]", "[probe]\nin_flight_max = 2");
+        agent.write_origins(&origins);
+    }
+}
+
+#[test]
+fn agents_over_capacity_warn_once_and_keep_all_verdicts() {
+    let mut pop = Pop::new(2);
+    exceed_capacity(&pop.agents);
+    for agent in &mut pop.agents {
+        agent.start();
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    for agent in &pop.agents {
+        while !agent.log().contains(WARNING) {
+            assert!(Instant::now() < deadline, "{}", agent.log());
+            sleep(Duration::from_millis(200));
+        }
+    }
+    pop.wait_for(Up, CHECKS, TIMEOUT);
+    for agent in &pop.agents {
+        assert_eq!(agent.log().matches(WARNING).count(), 1);
+        let text = String::from_utf8(agent.ask(&["status"]).stdout).unwrap();
+        assert!(text.contains("OVER CAPACITY"), "{text}");
+        let json = agent.ask(&["status", "--json"]).stdout;
+        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        assert!(
+            status["interval_stretch_percent"].as_u64() > Some(200),
+            "{status}"
+        );
+        for counter in ["checks_unmeasurable", "checks_given_away", "weak_slots"] {
+            assert_eq!(status["counters"][counter], 0, "{counter}");
+        }
+    }
+}
