@@ -3,7 +3,7 @@
 //! of the last turns what the origin had answered.
 //!
 //! Each check has a ring buffer of ten bytes per probe, at the index that the engine gave to the
-//! check. Beyond [`FULLY_TRACED_CHECKS`], a ring holds [`TRACED_PASSES`] probes until one of them
+//! check. Beyond `FULLY_TRACED_CHECKS`, a ring holds `TRACED_PASSES` probes until one of them
 //! does not pass. A stopped check is remembered until another check takes its index.
 
 mod cell;
