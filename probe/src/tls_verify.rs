@@ -9,8 +9,11 @@ use openssl::stack::StackRef;
 use openssl::x509::{X509, X509Ref, X509StoreContextRef};
 use watchfire_probe_core::stream::tls::verify_chain;
 
+/// The type of OpenSSL's verification callback. See [`verify`] for its safety requirements.
 type Callback = unsafe extern "C" fn(context: *mut c_void, argument: *mut c_void) -> c_int;
 
+// SAFETY: These declarations match <openssl/ssl.h> and <openssl/x509_vfy.h>, with `c_void` in
+// place of the opaque structures. The `openssl` crate links both libraries.
 unsafe extern "C" {
     fn SSL_CTX_set_cert_verify_callback(
         ssl: *mut c_void,

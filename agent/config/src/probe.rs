@@ -42,8 +42,10 @@ pub(super) struct RawProbe {
     pin_cores: Option<Vec<usize>>,
     /// The maximum number of concurrent connections on each probe thread, including idle keep-alive
     /// connections. The process's limit on open files can reduce this number. At the limit, probes
-    /// wait for a free concurrency slot. A probe that waits for half of its interval is skipped
-    /// with the reason `in_flight_full`, which does not count as a failure.
+    /// wait for a free concurrency slot. If all tenants are short of slots, the agent stretches all
+    /// intervals. A probe that waits for half of its interval is skipped with the reason
+    /// `in_flight_full`, which does not count as a failure. After a skipped probe, the next probe
+    /// of that check waits for up to eight intervals.
     ///
     /// - Type: integer
     /// - Range: `1` to `19000`

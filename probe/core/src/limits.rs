@@ -204,7 +204,7 @@ pub const TAPE_BYTES: usize = 4 * 1_024;
 
 /// Maximum number of concurrency slots of one probe thread, shared by probes in flight and idle
 /// keep-alive connections. A probe that gets no slot within half of its current interval is
-/// reported as not measured.
+/// reported as not measured, unless `SLOT_WAIT_INTERVALS` applies.
 pub const SLOTS: u32 = 20_000;
 
 /// Maximum time that a check waits for a concurrency slot if its previous probe was not measured,
@@ -282,7 +282,7 @@ pub(crate) const WHEEL_TICKS: usize = 1 << 14;
 pub(crate) const TICK_US: u64 = 1_000;
 
 /// Average number of probes that a lightly loaded probe thread starts together to save wake-ups.
-/// One destination can receive this many connection attempts at once.
+/// A busy thread starts larger batches; see `BUSY_GATHERED`.
 pub const GATHERED: u64 = 16;
 
 /// Maximum average number of probes that a busy probe thread starts per wake-up. They are due
@@ -342,8 +342,8 @@ pub(crate) const FULLY_TRACED_CHECKS: u32 = 1_024;
 /// its first probe that does not pass, such a check keeps `TRACED_PROBES` results.
 pub(crate) const TRACED_PASSES: usize = 8;
 
-/// Maximum number of checks per agent whose recent probe results are kept (700 bytes each). Further
-/// checks have no probe history.
+/// Maximum number of checks per agent whose recent probe results are kept (up to 700 bytes each).
+/// Further checks have no probe history.
 pub const TRACED_CHECKS: u32 = 24_576;
 
 /// Maximum number of responses that an agent keeps because they changed a verdict. At the limit,

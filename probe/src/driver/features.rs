@@ -74,7 +74,7 @@ pub struct Fallback {
     pub feature: &'static str,
     /// Why the feature is unavailable.
     pub cause: String,
-    /// What the probe threads do instead.
+    /// A description of the fallback.
     pub effect: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! What ownership knows about an overload of the probe threads.
+//! The interval stretch factor of the probe threads, as an input to ownership.
 
 use core::time::Duration;
 

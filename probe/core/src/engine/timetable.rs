@@ -51,7 +51,7 @@ pub(super) struct Fired {
     at: Time,
 }
 
-/// What to do with an entry of the backlog.
+/// The scheduling decision for an entry of the backlog.
 pub(super) enum Due {
     /// Start the probe. It may wait for a slot until this time.
     Until(Time),
