@@ -1,12 +1,10 @@
 //! What another program's configuration becomes.
 
 use serde::Serialize;
+use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
 
 use super::keys::KeyValues;
 use super::remark::{ConvertError, Remark};
-
-/// Origins that one configuration may become: as many as an agent takes.
-const ORIGINS: usize = 500_000;
 
 /// A program whose configuration is understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -17,6 +15,8 @@ pub enum Program {
     Envoy,
     /// Varnish: backends and probes, in VCL.
     Varnish,
+    /// nginx, NGINX Plus or Tengine: `upstream` blocks, from nginx.conf or `nginx -T`.
+    Nginx,
 }
 
 impl Program {
@@ -26,6 +26,7 @@ impl Program {
             Self::Haproxy => "HAProxy",
             Self::Envoy => "Envoy",
             Self::Varnish => "Varnish",
+            Self::Nginx => "nginx",
         }
     }
 }
@@ -37,6 +38,8 @@ pub struct Converted {
     pub origins: Vec<ConvertedOrigin>,
     /// In the order of their lines.
     pub remarks: Vec<Remark>,
+    /// The size of all names and values. An inherited value counts once for each origin.
+    pub(super) expanded_bytes: usize,
 }
 
 /// One server of the other program.
@@ -46,6 +49,7 @@ pub struct ConvertedOrigin {
     pub name: String,
     /// Where it stands in the other configuration.
     pub line: usize,
+    /// The origin's keys, except for its name.
     pub keys: KeyValues,
     /// Its checks, if there are several; `keys` has what they have in common.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -53,6 +57,13 @@ pub struct ConvertedOrigin {
     /// Why it is written as comments, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub off: Option<String>,
+}
+
+impl ConvertedOrigin {
+    /// Returns the keys of the origin, and then the keys of each check.
+    pub(super) fn key_sets(&self) -> impl Iterator<Item = &KeyValues> {
+        std::iter::once(&self.keys).chain(&self.checks)
+    }
 }
 
 impl Converted {
@@ -71,7 +82,7 @@ impl Converted {
     ///
     /// # Errors
     ///
-    /// There are more than an agent takes.
+    /// The origins exceed the number or the total size that an agent loads from one file.
     pub(super) fn add(&mut self, origin: ConvertedOrigin) -> Result<(), ConvertError> {
         if self.origins.len() >= ORIGINS {
             return Err(ConvertError::new(
@@ -79,6 +90,19 @@ impl Converted {
                 format!("the configuration has more than {ORIGINS} servers"),
                 "convert the configuration in parts; one agent cannot check more origins \
                  than that",
+            ));
+        }
+        let values: usize = origin.key_sets().map(KeyValues::bytes).sum();
+        self.expanded_bytes += origin.name.len() + values;
+        if self.expanded_bytes > EXPANDED_BYTES {
+            return Err(ConvertError::new(
+                origin.line,
+                format!(
+                    "the checks contain more than {} MiB of data after defaults are applied",
+                    EXPANDED_BYTES >> 20
+                ),
+                "split the configuration, and convert each part; an inherited value counts once \
+                 for each server",
             ));
         }
         self.origins.push(origin);

@@ -12,10 +12,60 @@ use watchfire_probe_core::limits::{
 
 use super::remark::Remark;
 
-/// Keys and values, in the order in which they are written. Copies share them: one line
-/// may stand for thousands of servers.
+/// The size in bytes above which a value that several origins share is written only once.
+const LARGE_BYTES: usize = 256;
+
+/// The keys of an origin and their values, in the order in which they are written.
+///
+/// Clones share their values, even after other keys change, because thousands of servers can
+/// inherit one value.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KeyValues(Rc<Vec<(&'static str, Toml)>>);
+pub struct KeyValues(Rc<Vec<(&'static str, Rc<Value>)>>);
+
+#[derive(Debug)]
+struct Value {
+    toml: Toml,
+    /// The total length of its strings.
+    bytes: usize,
+    /// Whether it contains U+FFFD, which replaces input that is not UTF-8.
+    is_undecodable: bool,
+}
+
+/// Identifies a value that clones of a [`KeyValues`] share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ValueId(*const Value);
+
+impl Value {
+    fn new(toml: Toml) -> Self {
+        fn visit(toml: &Toml, string: &mut impl FnMut(&str)) {
+            match toml {
+                Toml::String(text) => string(text),
+                Toml::Array(list) => list.iter().for_each(|it| visit(it, string)),
+                Toml::Table(table) => table.iter().for_each(|(name, it)| {
+                    string(name);
+                    visit(it, string);
+                }),
+                _ => {}
+            }
+        }
+        let (mut bytes, mut is_undecodable) = (0, false);
+        visit(&toml, &mut |text| {
+            bytes += text.len();
+            is_undecodable |= text.contains(char::REPLACEMENT_CHARACTER);
+        });
+        Self {
+            toml,
+            bytes,
+            is_undecodable,
+        }
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other) || self.toml == other.toml
+    }
+}
 
 impl Serialize for KeyValues {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -42,9 +92,19 @@ pub(super) fn add_header(headers: &mut Table, name: String, value: String) {
 }
 
 impl KeyValues {
-    /// Writes a key; what it was before is forgotten.
+    /// Sets `key`, and replaces its previous value.
     pub(super) fn set(&mut self, key: &'static str, value: impl Into<Toml>) {
-        let value = value.into();
+        self.insert(key, Rc::new(Value::new(value.into())));
+    }
+
+    /// Sets all keys of `other`, without copying their values.
+    pub(super) fn extend(&mut self, other: &Self) {
+        for (key, value) in other.0.iter() {
+            self.insert(key, Rc::clone(value));
+        }
+    }
+
+    fn insert(&mut self, key: &'static str, value: Rc<Value>) {
         let keys = Rc::make_mut(&mut self.0);
         match keys.iter_mut().find(|(name, _)| *name == key) {
             Some((_, known)) => *known = value,
@@ -58,7 +118,36 @@ impl KeyValues {
 
     pub(super) fn get(&self, key: &str) -> Option<&Toml> {
         let found = self.0.iter().find(|(name, _)| *name == key);
-        found.map(|(_, value)| value)
+        found.map(|(_, value)| &value.toml)
+    }
+
+    /// Returns the total length of the strings in all values.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().map(|(_, value)| value.bytes).sum()
+    }
+
+    /// Returns the keys whose values are larger than [`LARGE_BYTES`].
+    pub(super) fn large(&self) -> impl Iterator<Item = (&'static str, ValueId)> {
+        let large = self.0.iter().filter(|(_, value)| value.bytes > LARGE_BYTES);
+        large.map(|(key, value)| (*key, ValueId(Rc::as_ptr(value))))
+    }
+
+    /// Returns the first key whose value came from input that is not UTF-8.
+    pub(super) fn undecodable(&self) -> Option<&'static str> {
+        let found = self.0.iter().find(|(_, value)| value.is_undecodable);
+        found.map(|(key, _)| *key)
+    }
+
+    /// Returns the keys that `other` lacks or sets to a different value.
+    pub(super) fn without(&self, other: &Self) -> Self {
+        let own = self.0.iter().filter(|entry| !other.0.contains(entry));
+        Self(Rc::new(own.cloned().collect()))
+    }
+
+    /// Returns the keys for which `keep` returns `true`.
+    pub(super) fn filtered(&self, keep: impl Fn(&str) -> bool) -> Self {
+        let kept = self.0.iter().filter(|(key, _)| keep(key));
+        Self(Rc::new(kept.cloned().collect()))
     }
 
     /// The program sends no server name: nor does a check in TLS whose name is an address.
@@ -74,13 +163,13 @@ impl KeyValues {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&'static str, &Toml)> {
-        self.0.iter().map(|(name, value)| (*name, value))
+        self.0.iter().map(|(name, value)| (*name, &value.toml))
     }
 
     /// Keeps those that another set has with the same value.
     pub(super) fn retain_common(&mut self, other: &Self) {
         if self != other {
-            Rc::make_mut(&mut self.0).retain(|(name, value)| other.get(name) == Some(value));
+            Rc::make_mut(&mut self.0).retain(|entry| other.0.contains(entry));
         }
     }
 

@@ -1,10 +1,37 @@
-//! What is said of another program's configuration: of a line that is not carried, and of
-//! one that breaks it.
+//! Remarks and errors about lines of another program's configuration.
 
 use serde::Serialize;
 
-/// Something that is not carried, or not as it stood there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// Maximum length of a message, in characters. The middle of a longer message is left out, because
+/// a message can quote input of any length.
+const MESSAGE_CHARS: usize = 600;
+
+/// Returns `text` as one line of bounded length that contains no terminal control characters.
+pub(super) fn printable(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in shortened(text.to_owned()).chars() {
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+fn shortened(text: String) -> String {
+    let head = text.char_indices().nth(MESSAGE_CHARS / 2);
+    let tail = text.char_indices().nth_back(MESSAGE_CHARS / 2);
+    match head.zip(tail) {
+        Some(((head, _), (tail, _))) if head < tail => {
+            format!("{}[...]{}", &text[..head], &text[tail..])
+        }
+        _ => text,
+    }
+}
+
+/// A setting that was not converted, or not exactly.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Remark {
     /// In the other configuration, counted from 1.
     pub line: usize,
@@ -18,7 +45,7 @@ impl Remark {
     pub(super) fn new(line: usize, what: impl Into<String>, help: impl Into<String>) -> Self {
         Self {
             line,
-            what: what.into(),
+            what: shortened(what.into()),
             help: help.into(),
         }
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use proptest::prelude::*;
+use watchfire_config::OriginDefaults;
 
 use super::*;
 
@@ -132,7 +133,7 @@ proptest! {
                 names(&super::file(&converted, *program, path));
                 prop_assert!(converted.remarks.iter().all(|remark| remark.line <= lines));
             }
-            Err(error) => prop_assert!(error.line.is_some_and(|line| (1..=lines).contains(&line))),
+            Err(error) => prop_assert!(error.line.is_none_or(|line| (1..=lines).contains(&line))),
         }
     }
 }

@@ -1,16 +1,24 @@
-//! An origins file, as text.
+//! Writes an origins file.
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
 use super::converted::{Converted, ConvertedOrigin, Program};
-use super::keys::KeyValues;
+use super::keys::{KeyValues, ValueId};
+use super::remark::printable;
 use super::value::value;
 
-/// The whole file. What all origins have in common stands once, in `[defaults]`.
+/// Returns the origins file for `converted`, which was read from the file `from` of `program`.
+///
+/// The keys that all origins have in common are written once, in `[defaults]`. Large values that
+/// several origins inherit are written once, in a named check.
 pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
     let name = from.file_name().unwrap_or(from.as_os_str());
-    let name = name.to_string_lossy().replace(char::is_control, "?");
+    let name = match name.to_str() {
+        Some("-") => "stdin".to_owned(),
+        _ => printable(&name.to_string_lossy()),
+    };
     let mut text = format!(
         "# Health checks converted from {name} ({}) by `watchfire config convert`.\n\
          # The comment on each origin gives its line number in that file.\n",
@@ -19,22 +27,18 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
     let common = common(&converted.origins);
     if common.iter().next().is_some() {
         text.push_str("\n[defaults]\n");
-        keys(&common, &KeyValues::default(), &mut text);
+        append_keys(&common, &mut text);
     }
+    let named = NamedChecks::append(&converted.origins, &common, &mut text);
     for origin in &converted.origins {
         text.push('\n');
-        let block = self::origin(origin, &common);
+        let block = table(origin, &common, &named);
         let Some(why) = &origin.off else {
             let (head, rest) = block.split_once('\n').unwrap_or((&block, ""));
             let _ = write!(text, "{head}  # {name}:{}\n{rest}", origin.line);
             continue;
         };
-        let _ = writeln!(
-            text,
-            "# {name}:{}: {}",
-            origin.line,
-            why.replace(char::is_control, " ")
-        );
+        let _ = writeln!(text, "# {name}:{}: {}", origin.line, printable(why));
         for line in block.lines() {
             let _ = writeln!(text, "# {line}");
         }
@@ -42,31 +46,71 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
     text
 }
 
-/// One origin's table, without what `[defaults]` says.
-pub(super) fn origin(origin: &ConvertedOrigin, common: &KeyValues) -> String {
-    let mut text = format!(
-        "[[origin]]\nname = {}\n",
-        value(&origin.name.clone().into())
-    );
-    keys(&origin.keys, common, &mut text);
-    for check in &origin.checks {
-        text.push_str("\n[[origin.check]]\n");
-        keys(check, &origin.keys, &mut text);
+/// Returns the table of `origin` with all of its keys.
+pub(super) fn origin_alone(origin: &ConvertedOrigin) -> String {
+    table(origin, &KeyValues::default(), &NamedChecks::default())
+}
+
+fn table(origin: &ConvertedOrigin, common: &KeyValues, named: &NamedChecks) -> String {
+    let name = value(&origin.name.clone().into());
+    let mut text = format!("[[origin]]\nname = {name}\n");
+    for (index, keys) in own_keys(origin, common).enumerate() {
+        if index > 0 {
+            text.push_str("\n[[origin.check]]\n");
+        }
+        let large: Vec<_> = keys.large().collect();
+        let Some(number) = named.0.get(&large) else {
+            append_keys(&keys, &mut text);
+            continue;
+        };
+        let is_small = |key: &str| large.iter().all(|(name, _)| *name != key);
+        append_keys(&keys.filtered(is_small), &mut text);
+        let _ = writeln!(text, "use = \"shared-{number}\"");
     }
     text
 }
 
-/// Writes keys, but for those that are said already.
-fn keys(keys: &KeyValues, said_already: &KeyValues, text: &mut String) {
-    for (key, said) in keys.iter() {
-        if said_already.get(key) != Some(said) {
-            let _ = writeln!(text, "{key} = {}", value(said));
+/// Returns the keys that `origin` does not inherit, and then those of each of its checks.
+fn own_keys<'a>(
+    origin: &'a ConvertedOrigin,
+    common: &KeyValues,
+) -> impl Iterator<Item = KeyValues> + use<'a> {
+    let checks = origin.checks.iter().map(|it| it.without(&origin.keys));
+    std::iter::once(origin.keys.without(common)).chain(checks)
+}
+
+/// The number of the named check for each set of large values that occurs more than once.
+#[derive(Default)]
+struct NamedChecks(HashMap<Vec<(&'static str, ValueId)>, usize>);
+
+impl NamedChecks {
+    fn append(origins: &[ConvertedOrigin], common: &KeyValues, text: &mut String) -> Self {
+        let mut uses: HashMap<_, usize> = HashMap::new();
+        let mut named = Self::default();
+        for keys in origins.iter().flat_map(|it| own_keys(it, common)) {
+            let large: Vec<_> = keys.large().collect();
+            let count = uses.entry(large.clone()).or_default();
+            *count += 1;
+            if *count == 2 && !large.is_empty() {
+                let number = named.0.len() + 1;
+                let _ = writeln!(text, "\n[check.shared-{number}]");
+                let is_large = |key: &str| large.iter().any(|(name, _)| *name == key);
+                append_keys(&keys.filtered(is_large), text);
+                named.0.insert(large, number);
+            }
         }
+        named
     }
 }
 
-/// What every origin says, if there are several. What is commented out counts too: it
-/// is to be right when the signs are taken away.
+fn append_keys(keys: &KeyValues, text: &mut String) {
+    for (key, toml) in keys.iter() {
+        let _ = writeln!(text, "{key} = {}", value(toml));
+    }
+}
+
+/// Returns the keys that all origins share, if there are several. An origin that is commented out
+/// counts too, so that it is correct once it is uncommented.
 fn common(origins: &[ConvertedOrigin]) -> KeyValues {
     let [first, rest @ ..] = origins else {
         return KeyValues::default();

@@ -1,12 +1,10 @@
 //! `watchfire config convert`: converts another program's health checks to an origins file.
 
 use std::collections::HashMap;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use watchfire_config::Source;
-use watchfire_convert::{Program, Remark};
+use watchfire_convert::{ConvertedOrigin, Program, Remark};
 
 use super::answer::{Failure, Format, print_json};
 
@@ -17,7 +15,7 @@ use super::answer::{Failure, Format, print_json};
                         Exit status:\n  \
                         0  all health checks were converted without warnings\n  \
                         1  the origins file was written, but there are warnings to review\n  \
-                        2  the input could not be read or parsed, and nothing was written")]
+                        2  the input is unreadable or invalid or has no checks, and nothing was written")]
 pub(super) struct Options {
     /// Program that the configuration file belongs to
     program: Program,
@@ -27,25 +25,26 @@ pub(super) struct Options {
     format: Format,
 }
 
+/// The output of `--json`.
+#[derive(serde::Serialize)]
+struct Output<'a> {
+    origins: &'a [ConvertedOrigin],
+    remarks: &'a [Remark],
+    toml: &'a str,
+}
+
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    let mut text = read(&options.file)?;
-    if !text.ends_with('\n') {
-        text.push('\n');
-    }
-    let source = Source::from_text(&options.file, text)?;
-    let converted = watchfire_convert::convert(options.program, &source)?;
+    let converted = watchfire_convert::convert_path(options.program, &options.file)?;
+    let toml = watchfire_convert::file(&converted, options.program, &options.file);
     if options.format.json {
-        print_json(&serde_json::json!({
-            "origins": converted.origins,
-            "remarks": converted.remarks,
-            "toml": watchfire_convert::file(&converted, options.program, &options.file),
-        }))?;
+        print_json(&Output {
+            origins: &converted.origins,
+            remarks: &converted.remarks,
+            toml: &toml,
+        })?;
     } else {
-        say_remarks(options, &converted.remarks);
-        say!(
-            "{}",
-            watchfire_convert::file(&converted, options.program, &options.file).trim_end()
-        );
+        print_remarks(&options.file, &converted.remarks);
+        say!("{}", toml.trim_end());
     }
     if converted.remarks.is_empty() {
         Ok(())
@@ -54,30 +53,8 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// The text of a file, or of what a pipe brings.
-fn read(file: &Path) -> Result<String, Failure> {
-    let is_pipe = |file: &Path| {
-        use std::os::unix::fs::FileTypeExt as _;
-        let kind = std::fs::metadata(file).map(|it| it.file_type());
-        kind.is_ok_and(|kind| kind.is_fifo() || kind.is_char_device())
-    };
-    if file != Path::new("-") && !is_pipe(file) {
-        return Ok(Source::read_text(file)?);
-    }
-    let mut text = String::new();
-    let from: &mut dyn Read = match file.to_str() {
-        Some("-") => &mut std::io::stdin(),
-        _ => &mut std::fs::File::open(file)?,
-    };
-    from.take(CONVERTED_BYTES).read_to_string(&mut text)?;
-    Ok(text)
-}
-
-/// More than a pipe brings of a configuration is no configuration.
-const CONVERTED_BYTES: u64 = 64 << 20;
-
-/// Says each remark once, with the lines that it is about.
-fn say_remarks(options: &Options, remarks: &[Remark]) {
+/// Prints each distinct remark once to standard error, with the lines of `file` that it concerns.
+pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
     let mut said: Vec<(&Remark, Vec<String>)> = Vec::new();
     let mut places = HashMap::new();
     for remark in remarks {
@@ -97,7 +74,7 @@ fn say_remarks(options: &Options, remarks: &[Remark]) {
         } else {
             String::new()
         };
-        let (file, lines) = (options.file.display(), lines.join(","));
+        let (file, lines) = (file.display(), lines.join(","));
         say_to_stderr!(
             "{file}:{lines}{more}: {}\n  help: {}",
             remark.what,
@@ -106,5 +83,5 @@ fn say_remarks(options: &Options, remarks: &[Remark]) {
     }
 }
 
-/// Lines that are named of one remark; the rest are counted, and `--json` has them all.
+/// Maximum number of lines that are listed for one remark. `--json` lists all of them.
 const LINES_SHOWN: usize = 20;

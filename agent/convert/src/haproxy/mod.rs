@@ -230,10 +230,8 @@ impl Section<'_> {
             Spoken::Steps(keys) => (["send-expect", "send-expect-tls"], Some(keys)),
         };
         keys.set("kind", kind[usize::from(tls)]);
-        for (key, value) in spoken.iter().flat_map(|keys| keys.iter()) {
-            if !(h2 && key == "version") {
-                keys.set(key, value.clone());
-            }
+        if let Some(spoken) = spoken {
+            keys.extend(&spoken.filtered(|key| !(h2 && key == "version")));
         }
         if tls || matches!(leg.talk, Spoken::Handshake) {
             self.write_tls(settings, leg, &mut keys);

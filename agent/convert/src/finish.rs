@@ -1,0 +1,202 @@
+//! The steps that follow every converter: unique names, absolute paths and validation.
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use watchfire_config::limits::FILE_BYTES;
+use watchfire_config::{ConfigError, OriginDefaults, Source};
+
+use crate::converted::{Converted, ConvertedOrigin, Program};
+use crate::keys::{KeyValues, ValueId};
+use crate::remark::{Remark, printable};
+use crate::write;
+
+/// The keys whose value is the path of a file.
+const PATH_KEYS: [&str; 4] = [
+    "ca_file",
+    "client_certificate",
+    "client_key",
+    "headers_file",
+];
+
+/// Maximum number of remarks that the error for an empty result lists. The rest are counted.
+const REMARKS_LISTED: usize = 20;
+
+/// Completes the result of the converter for `program`, which has read the file at `path`.
+pub(super) fn finish(
+    mut converted: Converted,
+    program: Program,
+    path: &Path,
+) -> Result<Converted, ConfigError> {
+    rename_duplicates(&mut converted);
+    make_paths_absolute(&mut converted, path);
+    comment_out_undecodable(&mut converted);
+    validate(&mut converted, program, path)?;
+    let mut seen = HashSet::new();
+    converted.remarks.retain(|it| seen.insert(it.clone()));
+    converted.remarks.sort_by_key(|remark| remark.line);
+    for remark in &mut converted.remarks {
+        remark.what = printable(&remark.what);
+        remark.help = printable(&remark.help);
+    }
+    if converted.origins.is_empty() {
+        return Err(nothing_converted(&converted.remarks, program, path));
+    }
+    Ok(converted)
+}
+
+fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> ConfigError {
+    let mut what = format!("found no {} health check to convert", program.name());
+    let Some((first, rest)) = remarks.split_first() else {
+        let hint = format!(
+            "check that this is the {} configuration that defines the servers and their checks",
+            program.name()
+        );
+        return ConfigError::of_file(path, what, hint);
+    };
+    what = format!("{what}: {}", first.what);
+    let mut hint = vec![first.help.clone()];
+    let listed = rest.iter().take(REMARKS_LISTED);
+    hint.extend(listed.map(|it| format!("  line {}: {}", it.line, it.what)));
+    if rest.len() > REMARKS_LISTED {
+        hint.push(format!("  and {} more", rest.len() - REMARKS_LISTED));
+    }
+    ConfigError {
+        line: Some(first.line),
+        ..ConfigError::of_file(path, what, hint.join("\n"))
+    }
+}
+
+/// Appends a number to each name that an earlier origin already has.
+fn rename_duplicates(converted: &mut Converted) {
+    // The value is the highest number that was tried for the name, or 0 before its first use.
+    let names = converted.origins.iter().map(|it| (it.name.clone(), 0));
+    let mut numbers: HashMap<String, usize> = names.collect();
+    for origin in &mut converted.origins {
+        let mut number = numbers[&origin.name] + 1;
+        if number == 1 {
+            numbers.insert(origin.name.clone(), number);
+            continue;
+        }
+        while numbers.contains_key(&format!("{}-{number}", origin.name)) {
+            number += 1;
+        }
+        let renamed = format!("{}-{number}", origin.name);
+        converted.remarks.push(Remark::new(
+            origin.line,
+            format!(
+                "the name \"{}\" is already in use, so this origin is named \"{renamed}\"",
+                origin.name
+            ),
+            "give the two origins distinct names, and make the proxy look up those names",
+        ));
+        numbers.insert(renamed.clone(), 1);
+        numbers.insert(std::mem::replace(&mut origin.name, renamed), number);
+    }
+}
+
+/// Makes relative paths absolute, so that the origins file works in any directory.
+///
+/// A path is resolved from the directory of `input`. It is resolved from the working directory
+/// if the input is a pipe, or if the file exists only there.
+fn make_paths_absolute(converted: &mut Converted, input: &Path) {
+    let is_file = input != Path::new("-") && !input.starts_with("/dev");
+    let directory = input.parent().filter(|_| is_file).unwrap_or(Path::new(""));
+    let resolve = |relative: &str| -> PathBuf {
+        let mut path = directory.join(relative);
+        if !path.exists() && Path::new(relative).exists() {
+            path = relative.into();
+        }
+        std::path::absolute(&path).unwrap_or(path)
+    };
+    let mut resolved: HashMap<String, String> = HashMap::new();
+    for origin in &mut converted.origins {
+        for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
+            for key in PATH_KEYS {
+                let path = keys.get(key).and_then(toml::Value::as_str);
+                let Some(path) = path.filter(|path| !path.starts_with('/')) else {
+                    continue;
+                };
+                let absolute = resolved
+                    .entry(path.to_owned())
+                    .or_insert_with(|| resolve(path).to_string_lossy().into_owned());
+                keys.set(key, absolute.clone());
+            }
+        }
+    }
+}
+
+/// Comments out the origins in which decoding replaced bytes that were not UTF-8.
+fn comment_out_undecodable(converted: &mut Converted) {
+    for origin in converted.origins.iter_mut().filter(|it| it.off.is_none()) {
+        let key = match origin.name.contains(char::REPLACEMENT_CHARACTER) {
+            true => Some("name"),
+            false => origin.key_sets().find_map(KeyValues::undecodable),
+        };
+        if let Some(key) = key {
+            let what = format!("the value of {key} is not valid UTF-8");
+            let help = "save the configuration as UTF-8, or correct the value";
+            converted.remarks.push(comment_out(origin, &what, help));
+        }
+    }
+}
+
+fn comment_out(origin: &mut ConvertedOrigin, what: &str, help: &str) -> Remark {
+    let what = printable(what);
+    let remark = Remark::new(
+        origin.line,
+        format!("{what}; the origin is commented out"),
+        format!("{help}, then uncomment the origin"),
+    );
+    origin.off = Some(what);
+    remark
+}
+
+/// Comments out the origins that the agent would reject, because one invalid origin invalidates
+/// the whole file.
+fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<(), ConfigError> {
+    let parse = |text: String| {
+        let source = Source::from_text(&path.with_file_name("origins.toml"), text)?;
+        let parsed = watchfire_config::parse(&source, &OriginDefaults::default());
+        let errors = parsed.err().unwrap_or_default();
+        errors.into_iter().next().map_or(Ok(()), Err)
+    };
+    let parse_file = |converted: &Converted| {
+        let text = write::file(converted, program, path);
+        match text.len() as u64 > FILE_BYTES {
+            true => Err(format!("it is larger than {} MiB", FILE_BYTES >> 20)),
+            false => parse(text).map_err(|error: ConfigError| error.what),
+        }
+    };
+    if parse_file(converted).is_ok() {
+        return Ok(());
+    }
+    // An oversized value that many origins inherit is parsed only once.
+    let mut invalid: HashMap<ValueId, ConfigError> = HashMap::new();
+    for origin in converted.origins.iter_mut().filter(|it| it.off.is_none()) {
+        let large: Vec<_> = origin.key_sets().flat_map(KeyValues::large).collect();
+        let known = large.iter().find_map(|(_, id)| invalid.get(id)).cloned();
+        let error = known.or_else(|| {
+            let text = write::origin_alone(origin);
+            let error = parse(text.clone()).err()?;
+            let line = error.line.and_then(|line| text.lines().nth(line - 1));
+            let key = line.and_then(|line| Some(line.split_once(" = ")?.0));
+            let mut values = large.iter().filter(|(name, _)| Some(*name) == key);
+            if let (Some((_, id)), None, []) = (values.next(), values.next(), &*origin.checks) {
+                invalid.insert(*id, error.clone());
+            }
+            Some(error)
+        });
+        if let Some(error) = error {
+            let remark = comment_out(origin, &error.what, &error.hint);
+            converted.remarks.push(remark);
+        }
+    }
+    parse_file(converted).map_err(|what| {
+        ConfigError::of_file(
+            path,
+            format!("the agent would reject the converted file: {what}"),
+            "split the configuration, and convert each part",
+        )
+    })
+}
