@@ -10,14 +10,15 @@ use watchfire_core::ownership::BrakeConfig;
 use watchfire_host::Refusal;
 use watchfire_probe::{self as probe, Ability, CheckSpec};
 use watchfire_probe_core::policy::Policy;
-use watchfire_wire::limits::NODE_NAME_BYTES;
 
 use super::admin::{AdminTcp, RawAdmin};
 use super::brake::{RawBrake, brake};
 use super::events::{EventsConfig, RawEvents, events};
 use super::gossip::{GossipConfig, RawGossip, gossip};
+use super::node::{RawNode, check_host_name, host_name};
 use super::origins::{OriginDefaults, refusal};
 use super::probe::{RawProbe, policy, probe_options};
+use super::proxy_source::{ProxySource, RawProxySource, proxy_sources};
 use super::quota::{Quotas, RawQuotas, quotas};
 use super::remote::{RawRemote, Remote, remote};
 use super::resolver::{RawResolver, ResolverConfig, resolver};
@@ -29,6 +30,9 @@ use crate::metrics::{Chosen, RawMetrics, chosen};
 /// that was emptied by accident takes all or most; a roll-out takes some.
 const REMOVALS_MAX_PERCENT: u8 = 50;
 
+/// The directory of the default `origins.files` pattern, relative to `agent.toml`.
+const ORIGINS_DIR: &str = "origins.d";
+
 /// What one agent runs on.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
@@ -36,6 +40,11 @@ pub struct AgentConfig {
     pub file: PathBuf,
     /// The node's name, unique in the POP.
     pub name: String,
+    /// Whether `name` is the host name, because the file does not set `node.name`.
+    pub is_host_name: bool,
+    /// The errors from detecting the node name and the gossip address on this host. They prevent a
+    /// start, but a client that needs only a path from the file can ignore them.
+    pub host_errors: Vec<ConfigError>,
     /// Weight in rendezvous hashing; 0 owns nothing.
     pub capacity: u16,
     /// Where the epoch is kept between starts.
@@ -72,6 +81,8 @@ pub struct AgentConfig {
     pub origins: Vec<String>,
     /// A control plane that is asked for more of them.
     pub remote: Option<Remote>,
+    /// The running proxies whose servers are followed as origins.
+    pub proxy_sources: Vec<ProxySource>,
     /// What tenants may have.
     pub quotas: Quotas,
     /// Whether changed origins files are read without being told.
@@ -87,7 +98,8 @@ pub struct AgentConfig {
 struct Raw {
     /// The `[node]` section identifies this agent within the POP.
     ///
-    /// - Default: required
+    /// - Default: none
+    #[serde(default)]
     node: RawNode,
     /// The `[gossip]` section configures how this agent communicates with the other members of the
     /// POP.
@@ -120,10 +132,9 @@ struct Raw {
     #[serde(default)]
     tenants: RawQuotas,
     /// The `[table]` section configures the shared-memory file from which proxies read verdicts.
-    /// The section may be empty.
     ///
-    /// - Default: required
-    table: RawTable,
+    /// - Default: none
+    table: Option<RawTable>,
     /// The `[admin]` section configures the admin API, which subcommands such as `watchfire status`
     /// use to reach the running agent.
     ///
@@ -143,11 +154,10 @@ struct Raw {
     /// - Default: none
     #[serde(default)]
     events: RawEvents,
-    /// The `[origins]` section specifies where the agent loads origins from. It must contain
-    /// `files`, an `[origins.remote]` section, or both.
+    /// The `[origins]` section specifies where the agent loads origins from.
     ///
-    /// - Default: required
-    origins: RawOrigins,
+    /// - Default: none
+    origins: Option<RawOrigins>,
     /// The `[defaults]` section sets default values of [origin keys](origin-keys.md) for all
     /// origins. A value in an origins file takes precedence over a value in this section.
     ///
@@ -156,33 +166,25 @@ struct Raw {
     defaults: OriginDefaults,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawNode {
-    /// The name that identifies this agent in logs, status output and events. Each agent in the POP
-    /// must have a different name.
-    ///
-    /// - Type: string
-    /// - Range: 1 to 64 ASCII letters, digits, hyphens, underscores or dots
-    /// - Default: required
-    /// - Example: `"cache-2"`
-    name: Spanned<String>,
-    /// The relative weight of this agent when checks are distributed between members. An agent with
-    /// twice the capacity owns about twice as many checks. An agent with capacity 0 owns no checks,
-    /// but it still receives verdicts and writes its table.
-    ///
-    /// - Type: integer
-    /// - Range: `0` to `65535`
-    /// - Default: `100`
-    /// - Example: `50`
-    capacity: Option<u16>,
-    /// The directory in which the agent persists data across restarts, such as overrides, the
-    /// addresses of other members and the last valid content of each origins file.
-    ///
-    /// - Type: path
-    /// - Default: `"/var/lib/watchfire"`
-    /// - Example: `"/srv/watchfire"`
-    state_dir: Option<PathBuf>,
+impl Raw {
+    /// Returns whether the file has `node.name`, `gossip.bind`, `[table]` and `[origins]`. Every file
+    /// for the first release has all four, and in such a file an omitted `table.group` or
+    /// `origins.files` must keep meaning "none".
+    const fn is_explicit(&self) -> bool {
+        self.node.name.is_some()
+            && self.gossip.bind.is_some()
+            && self.table.is_some()
+            && self.origins.is_some()
+    }
+
+    /// Returns the node name. A reload keeps the host name with which the agent started.
+    fn node_name(&self, running: Option<&AgentConfig>) -> String {
+        match (&self.node.name, running) {
+            (Some(name), _) => name.get_ref().clone(),
+            (None, Some(running)) if running.is_host_name => running.name.clone(),
+            (None, _) => host_name(),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -198,22 +200,29 @@ struct RawListen {
     listen: Spanned<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawOrigins {
     /// The paths or glob patterns of the origins files to load. A pattern with a wildcard skips
     /// hidden files, directories, FIFOs, sockets, and the backup files of editors and package
-    /// managers.
+    /// managers. The default applies if the directory `origins.d` exists. It does not apply to an
+    /// [explicit file](#explicit-files) that has an `[origins.remote]` section.
     ///
     /// - Type: list of strings
-    /// - Default: none
-    /// - Example: `["origins.d/*.toml"]`
+    /// - Default: `["origins.d/*.toml"]`
+    /// - Example: `["origins.d/*.toml", "/srv/tenants/*.toml"]`
     files: Option<Vec<String>>,
     /// The `[origins.remote]` section makes the agent fetch origins from an HTTP control plane, in
     /// addition to the origins in `origins.files`.
     ///
     /// - Default: none
     remote: Option<RawRemote>,
+    /// Each `[[origins.proxy]]` section makes the agent check the servers of a running HAProxy or
+    /// Envoy, and follow changes of that list.
+    ///
+    /// - Default: none
+    #[serde(default)]
+    proxy: Vec<RawProxySource>,
     /// If `watch` is true, the agent automatically reloads changed origins files, the gossip key
     /// file and the trusted certificates. If `watch` is false, changes to these files take effect
     /// at the next `watchfire reload`.
@@ -235,16 +244,16 @@ struct RawOrigins {
 }
 
 impl RawOrigins {
-    /// They come from somewhere.
-    fn check(&self, file: &Path) -> Result<(), ConfigError> {
-        if self.files.is_some() || self.remote.is_some() {
-            return Ok(());
+    /// Returns the patterns of the origins files. `is_explicit` is [`Raw::is_explicit`].
+    fn patterns(&self, base: &Path, is_explicit: bool) -> Vec<String> {
+        let is_remote_only = is_explicit && self.remote.is_some();
+        match &self.files {
+            Some(files) => files.clone(),
+            None if is_remote_only || matches!(base.join(ORIGINS_DIR).try_exists(), Ok(false)) => {
+                Vec::new()
+            }
+            None => vec![format!("{ORIGINS_DIR}/*.toml")],
         }
-        Err(ConfigError::of_file(
-            file,
-            "the [origins] section specifies no source of origins",
-            "set files = [\"origins.d/*.toml\"] in [origins], or set url in [origins.remote]",
-        ))
     }
 
     /// So many percent may leave at once.
@@ -269,51 +278,67 @@ impl AgentConfig {
     ///
     /// The file cannot be read or parsed, or values make no sense: all of those.
     pub fn load(path: &Path) -> Result<Self, ConfigErrors> {
+        Self::read(path, None)
+    }
+
+    /// Reads the file again for a running agent. Unless the file changes them, the result has the
+    /// node name and the gossip address that the agent detected at its start.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`load`](Self::load), and the result's `host_errors`.
+    pub fn reload(&self) -> Result<Self, ConfigErrors> {
+        let config = Self::read(&self.file, Some(self))?;
+        if config.host_errors.is_empty() {
+            Ok(config)
+        } else {
+            Err(ConfigErrors(config.host_errors))
+        }
+    }
+
+    fn read(path: &Path, running: Option<&Self>) -> Result<Self, ConfigErrors> {
         let source = Source::read(path)?;
         let raw: Raw = source.parse()?;
+        let (name, is_explicit) = (raw.node_name(running), raw.is_explicit());
+        let origins = raw.origins.unwrap_or_default();
         let base = path.parent().unwrap_or(Path::new("."));
         let mut errors = Errors::default();
         errors.keep(raw.defaults.check(&source));
-        let name = errors.keep(node_name(&source, &raw.node.name));
-        let gossip = errors.keep(gossip(&source, base, &raw.gossip));
-        let shown = raw.node.name.get_ref();
-        let probe = errors.keep(probe_options(&source, base, &raw.probe, shown));
+        errors.keep(raw.node.check(&source));
+        let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
+        let gossip = gossip(&source, base, &raw.gossip, running, &mut host_errors);
+        let gossip = errors.keep(gossip);
+        let probe = errors.keep(probe_options(&source, base, &raw.probe, &name));
         let policy = errors.keep(policy(&source, &raw.probe, gossip.as_ref()));
-        let table = errors.keep(table(&source, base, &raw.table));
+        let table = errors.keep(table(&source, base, raw.table, is_explicit));
         let brake = errors.keep(brake(&source, &raw.brake));
         let resolver = errors.keep(resolver(&source, base, &raw.resolver));
-        let quotas = errors
-            .keep(quotas(&source, &raw.tenants))
-            .unwrap_or_default();
+        let quotas = errors.keep(quotas(&source, &raw.tenants));
         let mut listen = |raw: Option<&Spanned<String>>| errors.keep(address(&source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
         let admin = raw.admin.unwrap_or_default();
         let admin_tcp = errors.keep(admin.tcp(&source, base)).flatten();
         let events = errors.keep(events(&source, base, &raw.events));
-        let metrics_origins = match &raw.metrics {
-            None => Some(Chosen::default()),
-            Some(raw) => errors.keep(chosen(&source, &raw.origins)),
-        };
-        let removals_max_percent = errors.keep(raw.origins.removals(&source));
-        let remote = raw.origins.remote.as_ref().and_then(|raw| {
+        let metrics = raw.metrics.as_ref();
+        let metrics_origins = metrics.and_then(|raw| errors.keep(chosen(&source, &raw.origins)));
+        let removals_max_percent = errors.keep(origins.removals(&source));
+        let remote = origins.remote.as_ref().and_then(|raw| {
             let roots = probe.as_ref().and_then(|(it, _)| it.tls_roots.clone());
             errors.keep(remote(&source, base, raw, roots))
         });
-        errors.keep(raw.origins.check(path));
-        let Errors(errors) = errors;
-        let (Some(name), Some(gossip), Some(probe), Some(policy), Some(table), Some(brake)) =
-            (name, gossip, probe, policy, table, brake)
+        let proxy_sources = errors.keep(proxy_sources(&source, base, &origins.proxy));
+        let parts = gossip
+            .zip(probe)
+            .zip(policy.zip(table))
+            .zip(brake.zip(resolver));
+        let Some((((gossip, probe), (policy, table)), (brake, resolver))) =
+            parts.filter(|_| errors.0.is_empty())
         else {
-            return Err(ConfigErrors(errors));
+            return Err(ConfigErrors(errors.0));
         };
-        let (Some(removals), Some(metrics_origins), Some(resolver)) =
-            (removals_max_percent, metrics_origins, resolver)
-        else {
-            return Err(ConfigErrors(errors));
-        };
-        if !errors.is_empty() {
-            return Err(ConfigErrors(errors));
+        if raw.node.name.is_none() {
+            host_errors.extend(check_host_name(&source, &name, gossip.joins_others()).err());
         }
         let (probe, join_patience) = probe;
         let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
@@ -334,15 +359,18 @@ impl AgentConfig {
             admin_group,
             admin_tcp,
             metrics_listen,
-            metrics_origins,
+            metrics_origins: metrics_origins.unwrap_or_default(),
             events: events.unwrap_or_default(),
             agent_check_listen,
-            removals_max_percent: removals,
-            quotas,
-            origins: raw.origins.files.unwrap_or_default(),
+            removals_max_percent: removals_max_percent.unwrap_or_default(),
+            quotas: quotas.unwrap_or_default(),
+            origins: origins.patterns(base, is_explicit),
             remote,
-            watch_origins: raw.origins.watch.unwrap_or(true),
+            proxy_sources: proxy_sources.unwrap_or_default(),
+            watch_origins: origins.watch.unwrap_or(true),
             defaults: raw.defaults.of_agent(source.path()),
+            is_host_name: raw.node.name.is_none(),
+            host_errors,
             name,
         })
     }
@@ -361,19 +389,4 @@ impl Errors {
     fn keep<T>(&mut self, read: Result<T, ConfigError>) -> Option<T> {
         read.map_err(|error| self.0.push(error)).ok()
     }
-}
-
-fn node_name(source: &Source, name: &Spanned<String>) -> Result<String, ConfigError> {
-    let text = name.get_ref();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if text.is_empty() || text.len() > NODE_NAME_BYTES || !text.chars().all(plain) {
-        return Err(source.error(
-            name.span(),
-            format!("node.name = \"{text}\" is not a valid node name"),
-            format!(
-                "use 1 to {NODE_NAME_BYTES} ASCII letters, digits, hyphens, underscores or dots"
-            ),
-        ));
-    }
-    Ok(text.clone())
 }

@@ -1,6 +1,10 @@
 //! `[gossip]`: how this agent and the other members talk.
 
-use std::net::SocketAddr;
+mod detect;
+mod interfaces;
+mod join;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,8 +12,15 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_wire::limits::{DATAGRAM_BYTES, DATAGRAM_READ_BYTES};
 
+pub use self::detect::{Detection, Selector};
+pub use self::interfaces::LocalAddress;
+use self::join::Join;
+pub use self::join::{JOIN_NAMES, JoinName};
 use super::duration::Span;
-use super::source::{ConfigError, Source, address};
+use super::source::{ConfigError, Source, address, within};
+
+/// The default value of `gossip.port`.
+const DEFAULT_PORT: u16 = 7946;
 
 /// Smallest datagram budget that still carries every message, bytes.
 const DATAGRAM_BYTES_LEAST: usize = 576;
@@ -23,6 +34,10 @@ pub struct GossipConfig {
     pub advertise: SocketAddr,
     /// Members to join through; kept for ever.
     pub join: Vec<SocketAddr>,
+    /// The DNS names in `gossip.join`, which the running agent resolves.
+    pub join_names: Vec<JoinName>,
+    /// The settings that selected the address, if the file does not specify it.
+    pub detection: Option<Detection>,
     /// The POP's keys.
     pub key_file: Option<PathBuf>,
     /// SWIM's protocol period.
@@ -31,31 +46,83 @@ pub struct GossipConfig {
     pub datagram_bytes: usize,
 }
 
+impl GossipConfig {
+    /// Returns whether `gossip.join` has an entry other than this agent's own address.
+    pub fn joins_others(&self) -> bool {
+        !self.join_names.is_empty() || self.join.iter().any(|seed| *seed != self.advertise)
+    }
+
+    /// Returns whether the gossip socket supports the IP version of `addr`.
+    pub fn reaches(&self, addr: SocketAddr) -> bool {
+        reaches(self.bind, addr)
+    }
+
+    /// Returns the value of `gossip.interface`.
+    pub fn interface(&self) -> Option<&Selector> {
+        self.detection.as_ref()?.selector.as_ref()
+    }
+
+    /// Returns the detected address, or `None` if the file specifies the address.
+    pub fn detected_ip(&self) -> Option<IpAddr> {
+        let is_wildcard = self.bind.ip().is_unspecified();
+        let detected = if is_wildcard {
+            self.advertise
+        } else {
+            self.bind
+        };
+        self.detection.as_ref().map(|_| detected.ip())
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawGossip {
+    /// The network interface whose address the agent uses for gossip, given by its name or by a
+    /// CIDR network that contains the address. Set this key if the server has addresses in several
+    /// networks. Without it, the agent uses the server's only address, ignoring loopback
+    /// interfaces, container bridges, virtual IP addresses, and link-local and temporary addresses.
+    /// IPv4 has priority over IPv6, and an IP address in `gossip.join` gives priority to its
+    /// network. If several addresses remain, the agent lists them and does not start.
+    ///
+    /// - Type: interface name or CIDR network
+    /// - Default: none
+    /// - Example: `"10.0.0.0/24"`
+    interface: Option<Spanned<String>>,
+    /// The UDP and TCP port on which the agent receives gossip. This key cannot be combined with
+    /// `gossip.bind`, which includes a port.
+    ///
+    /// - Type: integer
+    /// - Range: `1` to `65535`
+    /// - Default: `7946`
+    /// - Example: `7947`
+    port: Option<Spanned<u16>>,
     /// The local address on which the agent receives gossip, over both UDP and TCP. The port must
-    /// not be 0. A wildcard address such as `0.0.0.0` requires `gossip.advertise`.
+    /// not be 0. If the address is a wildcard such as `0.0.0.0` and `gossip.advertise` is not set,
+    /// the agent advertises the address that `gossip.interface` describes.
     ///
     /// - Type: IP address and port
-    /// - Default: required
+    /// - Default: the detected address and `gossip.port`
     /// - Example: `"127.0.0.1:7947"`
-    bind: Spanned<String>,
-    /// The address that other members use to reach this agent. Set this key if `gossip.bind` is a
-    /// wildcard address or is not reachable from the other servers.
+    pub(super) bind: Option<Spanned<String>>,
+    /// The address that other members use to reach this agent. Set this key if the local address is
+    /// not reachable from the other servers, for example behind NAT.
     ///
     /// - Type: IP address and port
     /// - Default: the value of `gossip.bind`
     /// - Resolves to: `"127.0.0.1:7946"`
     /// - Example: `"192.0.2.1:7946"`
     advertise: Option<Spanned<String>>,
-    /// The gossip addresses of the members that this agent contacts to join the POP. The agent
-    /// learns about all other members through gossip. The addresses must have the same IP version
-    /// as `gossip.bind`, unless the agent binds to `[::]`.
+    /// The members that this agent contacts to join the POP. The agent learns about all other
+    /// members through gossip, and it ignores its own address. An entry without a port uses this
+    /// agent's gossip port. A DNS name may have the addresses of many members. The agent resolves
+    /// each name every 10 seconds, using the hosts file and the search list. If a name does not
+    /// resolve, the agent logs a warning and keeps the previous addresses. An IP address must have
+    /// the same IP version as the agent's own address, unless the agent binds to `[::]`.
     ///
-    /// - Type: list of IP addresses with ports
+    /// - Type: list of DNS names or IP addresses, with optional ports
+    /// - Range: at most 64 names
     /// - Default: `[]`
-    /// - Example: `["192.0.2.2:7946", "192.0.2.3:7946"]`
+    /// - Example: `["watchfire.pop1.example.net", "192.0.2.3:7946"]`
     #[serde(default)]
     join: Vec<Spanned<String>>,
     /// The file with the keys that encrypt and authenticate gossip. Create the file with
@@ -95,32 +162,39 @@ pub(super) struct RawGossip {
     datagram_bytes: Option<Spanned<usize>>,
 }
 
-/// Membership and replication, as the file wants them.
+/// Validates the section, and detects the address if the file does not specify it. `running` is the
+/// configuration of the running agent, whose detected address a reload keeps.
+///
+/// If the detection fails, the error is appended to `host_errors` and the address is a wildcard.
 pub(super) fn gossip(
     source: &Source,
     base: &Path,
     raw: &RawGossip,
+    running: Option<&GossipConfig>,
+    host_errors: &mut Vec<ConfigError>,
 ) -> Result<GossipConfig, ConfigError> {
-    let bind = member_address(source, &raw.bind)?;
-    if bind.port() == 0 {
-        return Err(source.error(
-            raw.bind.span(),
-            "gossip.bind uses port 0, which selects a random port that other members cannot know",
-            "specify a fixed port, such as 7946",
-        ));
+    let bind = raw.parse_bind(source)?;
+    let advertise = raw.parse_advertise(source)?;
+    let port = match &raw.port {
+        Some(port) => within(source, port, 1, u16::MAX, "port")?,
+        None => bind.map_or(DEFAULT_PORT, |bind| bind.port()),
+    };
+    let join = Join::parse(source, &raw.join, port)?;
+    let detection = raw.parse_detection(source, bind, advertise, &join)?;
+    let detected = detection.as_ref().and_then(|detection| {
+        let running = running.filter(|running| running.detection.as_ref() == Some(detection));
+        let kept = running.and_then(GossipConfig::detected_ip);
+        let detected = kept.map_or_else(|| raw.detect(source, detection), Ok);
+        detected.map_err(|error| host_errors.push(error)).ok()
+    });
+    let local = SocketAddr::new(detected.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port);
+    let bind = bind.unwrap_or(local);
+    let is_wildcard = bind.ip().is_unspecified();
+    let advertise = advertise.unwrap_or(if is_wildcard { local } else { bind });
+    if detected.is_some() || detection.is_none() {
+        raw.check_ip_versions(source, bind, advertise, &join)?;
     }
-    if raw.key_file.is_none() && !raw.insecure && !bind.ip().is_loopback() {
-        return Err(source.error(
-            raw.bind.span(),
-            format!(
-                "gossip on {bind} needs a key; without a key, any host that can reach this \
-             address could forge verdicts"
-            ),
-            "create a key with `watchfire key new FILE` and set key_file = \"FILE\", or set \
-             insecure = true to run without a key",
-        ));
-    }
-    let advertise = advertised(source, raw, bind)?;
+    raw.check_key(source, bind)?;
     let datagram_bytes = match &raw.datagram_bytes {
         None => DATAGRAM_BYTES,
         Some(bytes) if (DATAGRAM_BYTES_LEAST..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
@@ -148,56 +222,153 @@ pub(super) fn gossip(
     Ok(GossipConfig {
         bind,
         advertise,
-        join: raw
-            .join
-            .iter()
-            .map(|text| join_address(source, bind, text))
-            .collect::<Result<_, _>>()?,
+        join: join
+            .addresses
+            .into_iter()
+            .map(Spanned::into_inner)
+            .collect(),
+        join_names: join.names,
+        detection,
         key_file: raw.key_file.as_ref().map(|path| base.join(path)),
         period,
         datagram_bytes,
     })
 }
 
-/// Where other members are to send to.
-fn advertised(
-    source: &Source,
-    raw: &RawGossip,
-    bind: SocketAddr,
-) -> Result<SocketAddr, ConfigError> {
-    let advertise = match &raw.advertise {
-        Some(text) => match member_address(source, text)? {
-            addr if addr.ip().is_unspecified() || addr.port() == 0 => {
-                return Err(source.error(
-                    text.span(),
-                    format!(
-                        "gossip.advertise = {addr} is not an address that other members can \
-                     send to"
-                    ),
-                    "set advertise to this server's IP address and gossip port",
-                ));
-            }
-            addr if !reaches(bind, addr) => {
-                return Err(source.error(
-                    text.span(),
-                    format!("{addr} has a different IP version than gossip.bind ({bind})"),
-                    "use the same IP version for gossip.advertise and gossip.bind",
-                ));
-            }
-            addr => addr,
-        },
-        None if bind.ip().is_unspecified() => {
+impl RawGossip {
+    fn parse_bind(&self, source: &Source) -> Result<Option<SocketAddr>, ConfigError> {
+        let Some(text) = &self.bind else {
+            return Ok(None);
+        };
+        let bind = member_address(source, text)?;
+        if bind.port() == 0 {
             return Err(source.error(
-                raw.bind.span(),
-                format!(
-                    "gossip.bind = {bind} is a wildcard address, which other members cannot send to"
-                ),
-                "bind to a specific address, or set advertise = \"ADDRESS:PORT\"",
+                text.span(),
+                "gossip.bind uses port 0, which selects a random port that other members cannot \
+                 know",
+                "specify a fixed port, such as 7946",
             ));
         }
-        None => bind,
-    };
-    Ok(advertise)
+        if let Some(port) = &self.port {
+            return Err(source.error(
+                port.span(),
+                "gossip.port conflicts with gossip.bind, which includes a port",
+                "remove one of the two keys",
+            ));
+        }
+        Ok(Some(bind))
+    }
+
+    fn parse_advertise(&self, source: &Source) -> Result<Option<SocketAddr>, ConfigError> {
+        let Some(text) = &self.advertise else {
+            return Ok(None);
+        };
+        let addr = member_address(source, text)?;
+        if addr.ip().is_unspecified() || addr.port() == 0 {
+            return Err(source.error(
+                text.span(),
+                format!(
+                    "gossip.advertise = {addr} is not an address that other members can send to"
+                ),
+                "set advertise to this server's IP address and gossip port",
+            ));
+        }
+        Ok(Some(addr))
+    }
+
+    /// Returns `None` if `bind` and `advertise` leave no address to detect.
+    fn parse_detection(
+        &self,
+        source: &Source,
+        bind: Option<SocketAddr>,
+        advertise: Option<SocketAddr>,
+        join: &Join,
+    ) -> Result<Option<Detection>, ConfigError> {
+        let is_specified =
+            bind.is_some_and(|bind| !bind.ip().is_unspecified() || advertise.is_some());
+        let selector = match &self.interface {
+            None if is_specified => return Ok(None),
+            None => None,
+            Some(text) if is_specified => {
+                return Err(source.error(
+                    text.span(),
+                    "gossip.interface conflicts with gossip.bind, which specifies the address",
+                    "remove one of the two keys",
+                ));
+            }
+            Some(text) => Some(
+                Selector::parse(text.get_ref())
+                    .map_err(|(what, hint)| source.error(text.span(), what, hint))?,
+            ),
+        };
+        Ok(Some(Detection {
+            selector,
+            peers: join.addresses.iter().map(|it| it.get_ref().ip()).collect(),
+            advertised: advertise.map(|addr| addr.ip()),
+        }))
+    }
+
+    fn detect(&self, source: &Source, detection: &Detection) -> Result<IpAddr, ConfigError> {
+        let addresses = LocalAddress::list().map_err(|error| {
+            (
+                format!("failed to list the addresses of this host: {error}"),
+                "allow the agent to open netlink sockets, or set gossip.bind".to_owned(),
+            )
+        });
+        let selected = addresses.and_then(|addresses| detection.select(&addresses));
+        selected.map_err(|(what, hint)| match &self.interface {
+            Some(text) => source.error(text.span(), what, hint),
+            None => ConfigError::of_file(source.path(), what, hint),
+        })
+    }
+
+    fn check_ip_versions(
+        &self,
+        source: &Source,
+        bind: SocketAddr,
+        advertise: SocketAddr,
+        join: &Join,
+    ) -> Result<(), ConfigError> {
+        let describe = |addr: SocketAddr| {
+            format!("{addr} has a different IP version than gossip.bind ({bind})")
+        };
+        let advertised_by = self.advertise.as_ref().or(self.bind.as_ref());
+        if let Some(text) = advertised_by.filter(|_| !reaches(bind, advertise)) {
+            return Err(source.error(
+                text.span(),
+                describe(advertise),
+                "use the same IP version for gossip.advertise and gossip.bind",
+            ));
+        }
+        let mut seeds = join.addresses.iter();
+        match seeds.find(|seed| !reaches(bind, *seed.get_ref())) {
+            None => Ok(()),
+            Some(seed) => Err(source.error(
+                seed.span(),
+                describe(*seed.get_ref()),
+                "use the same IP version in gossip.join and gossip.bind, or bind to [::] to \
+                 support both versions",
+            )),
+        }
+    }
+
+    fn check_key(&self, source: &Source, bind: SocketAddr) -> Result<(), ConfigError> {
+        if self.key_file.is_some() || self.insecure || bind.ip().is_loopback() {
+            return Ok(());
+        }
+        let what = |subject: &str| {
+            format!(
+                "{subject} needs a key; without a key, any host that can reach this address \
+                 could forge verdicts"
+            )
+        };
+        let hint = "create a key with `watchfire key new FILE` and set key_file = \"FILE\", or \
+                    set insecure = true to run without a key";
+        Err(match &self.bind {
+            Some(text) => source.error(text.span(), what(&format!("gossip on {bind}")), hint),
+            None => ConfigError::of_file(source.path(), what("gossip on a network address"), hint),
+        })
+    }
 }
 
 /// Whether a socket on `bind` can send to `addr`: each to its own family, and
@@ -205,23 +376,6 @@ fn advertised(
 fn reaches(bind: SocketAddr, addr: SocketAddr) -> bool {
     let both = bind.is_ipv6() && bind.ip().is_unspecified();
     both || addr.is_ipv4() == bind.is_ipv4()
-}
-
-fn join_address(
-    source: &Source,
-    bind: SocketAddr,
-    text: &Spanned<String>,
-) -> Result<SocketAddr, ConfigError> {
-    let addr = member_address(source, text)?;
-    if reaches(bind, addr) {
-        return Ok(addr);
-    }
-    Err(source.error(
-        text.span(),
-        format!("{addr} has a different IP version than gossip.bind ({bind})"),
-        "use the same IP version in gossip.join and gossip.bind, or bind to [::] to support both \
-         versions",
-    ))
 }
 
 /// A member's address in the one form that the POP knows: IPv4 in IPv6's form

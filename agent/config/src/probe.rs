@@ -134,9 +134,9 @@ pub(super) struct RawProbe {
     user_agent: Option<Spanned<String>>,
     /// The networks that the agent may probe even though they are denied by default or by
     /// `probe.deny`. By default, the agent denies loopback, link-local, cloud metadata, multicast
-    /// and broadcast addresses, and the addresses in the `[gossip]` section. If an address matches
-    /// both lists, the longest prefix applies. The agent never probes its own gossip port number on
-    /// any address.
+    /// and broadcast addresses, its own gossip address and the IP addresses that `gossip.join`
+    /// lists. If an address matches both lists, the longest prefix applies. The agent never probes
+    /// its own gossip port number on any address.
     ///
     /// - Type: list of IP addresses or CIDR networks
     /// - Range: at most 256 entries

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{Gid, Group, geteuid, getgroups};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -47,11 +48,13 @@ pub(super) struct RawTable {
     /// - Example: `"0644"`
     mode: Option<Spanned<String>>,
     /// The group that owns the table file. Add the proxy's user to this group so that the proxy can
-    /// read the table. If the key is not set, the file belongs to the agent's primary group.
+    /// read the table. The default is `watchfire-readers`, which the packages create, if the
+    /// agent runs as root or as a member of that group. Otherwise, and in an
+    /// [explicit file](#explicit-files), the default is the agent's primary group.
     ///
     /// - Type: string
-    /// - Default: none
-    /// - Example: `"watchfire-readers"`
+    /// - Default: `watchfire-readers` or the agent's primary group
+    /// - Example: `"haproxy"`
     group: Option<String>,
 }
 
@@ -74,12 +77,22 @@ fn default_table() -> PathBuf {
     TABLE.into()
 }
 
-/// The table, as the file wants it.
+/// Returns the packages' group for readers of the table, if this process can assign files to it.
+fn readers_group() -> Option<String> {
+    let group = Group::from_name("watchfire-readers").ok()??;
+    let is_member =
+        Gid::effective() == group.gid || getgroups().is_ok_and(|own| own.contains(&group.gid));
+    (is_member || geteuid().is_root()).then_some(group.name)
+}
+
+/// Validates the section. Unless `is_explicit` is true, the group defaults to [`readers_group`].
 pub(super) fn table(
     source: &Source,
     base: &Path,
-    raw: &RawTable,
+    raw: Option<RawTable>,
+    is_explicit: bool,
 ) -> Result<TableConfig, ConfigError> {
+    let raw = raw.unwrap_or_default();
     let capacity = match &raw.capacity {
         None => 65_536,
         Some(capacity) => within(source, capacity, 16, 4_194_304, "capacity")?,
@@ -103,6 +116,9 @@ pub(super) fn table(
         path: base.join(&raw.path),
         capacity,
         mode,
-        group: raw.group.clone(),
+        group: match raw.group {
+            None if !is_explicit => readers_group(),
+            group => group,
+        },
     })
 }

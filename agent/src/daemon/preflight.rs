@@ -23,7 +23,7 @@ const SOCKET_PATH_BYTES: usize = 107;
 /// All that keeps this agent from running here.
 pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
     let error = |what: String, hint: String| ConfigError::of_file(&agent.file, what, hint);
-    let mut errors = Vec::new();
+    let mut errors = agent.host_errors.clone();
     let mut complain = |found: Option<(String, String)>| {
         errors.extend(found.map(|(what, hint)| error(what, hint)));
     };

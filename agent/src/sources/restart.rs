@@ -36,36 +36,23 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         events,
         agent_check_listen,
         file: _,
+        is_host_name: _,
+        host_errors: _,
         capacity: _,
         policy: _,
         origins: _,
         remote: _,
+        proxy_sources,
         quotas: _,
         watch_origins: _,
         removals_max_percent: _,
         defaults: _,
     } = new;
-    let GossipConfig {
-        bind,
-        advertise,
-        join,
-        period,
-        datagram_bytes,
-        key_file: _,
-    } = gossip;
     let mut probe = probe.clone();
     probe.tls_roots.clone_from(&old.probe.tls_roots);
     let changed = [
         ("node.name", old.name != *name),
         ("node.state_dir", old.state_dir != *state_dir),
-        ("gossip.bind", old.gossip.bind != *bind),
-        ("gossip.advertise", old.gossip.advertise != *advertise),
-        ("gossip.join", old.gossip.join != *join),
-        ("gossip.period", old.gossip.period != *period),
-        (
-            "gossip.datagram_bytes",
-            old.gossip.datagram_bytes != *datagram_bytes,
-        ),
         ("probe", old.probe != probe),
         ("probe.join_patience", old.join_patience != *join_patience),
         ("resolver", old.resolver != *resolver),
@@ -76,12 +63,43 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         ("admin.listen", old.admin_tcp != *admin_tcp),
         ("metrics.listen", old.metrics_listen != *metrics_listen),
         ("metrics.origins", old.metrics_origins != *metrics_origins),
+        ("origins.proxy", old.proxy_sources != *proxy_sources),
         ("events", old.events != *events),
         (
             "agent_check.listen",
             old.agent_check_listen != *agent_check_listen,
         ),
     ];
+    let (node, rest) = changed.split_at(2);
+    let changed = [node, &gossip_changes(&old.gossip, gossip), rest].concat();
     let changed = changed.into_iter().filter(|(_, changed)| *changed);
     changed.map(|(key, _)| key).collect()
+}
+
+/// Returns each key of `[gossip]` that needs a restart, and whether it has changed.
+fn gossip_changes(old: &GossipConfig, new: &GossipConfig) -> [(&'static str, bool); 6] {
+    let GossipConfig {
+        bind,
+        advertise,
+        join,
+        join_names,
+        period,
+        datagram_bytes,
+        detection: _,
+        key_file: _,
+    } = new;
+    [
+        ("gossip.interface", old.interface() != new.interface()),
+        ("gossip.bind", old.bind != *bind),
+        ("gossip.advertise", old.advertise != *advertise),
+        (
+            "gossip.join",
+            old.join != *join || old.join_names != *join_names,
+        ),
+        ("gossip.period", old.period != *period),
+        (
+            "gossip.datagram_bytes",
+            old.datagram_bytes != *datagram_bytes,
+        ),
+    ]
 }

@@ -15,7 +15,7 @@ mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.
 const SECTIONS: [(&str, &str, &str); 15] = [
-    ("node", "agent.rs", "RawNode"),
+    ("node", "node.rs", "RawNode"),
     ("gossip", "gossip.rs", "RawGossip"),
     ("origins", "agent.rs", "RawOrigins"),
     ("origins.remote", "remote.rs", "RawRemote"),
@@ -36,6 +36,7 @@ const SECTIONS: [(&str, &str, &str); 15] = [
 const BASE: &str = r#"
 node.name = "cache-1"
 gossip.bind = "127.0.0.1:7946"
+gossip.key_file = "base.key"
 table = {}
 metrics.listen = "127.0.0.1:9946"
 agent_check.listen = "127.0.0.1:5777"
@@ -117,7 +118,13 @@ fn load(
             set(&mut table, companion, Some(&text.into()));
         }
     }
+    // These keys conflict with `gossip.bind`, and the default of `origins.files` needs its absence.
+    if ["gossip.interface", "gossip.port", "origins.files"].contains(&path) {
+        set(&mut table, "gossip.bind", None);
+        set(&mut table, "gossip.interface", Some(&"127.0.0.1".into()));
+    }
     set(&mut table, path, value);
+    fs::create_dir_all(directory.join("origins.d")).unwrap();
     let file = directory.join("agent.toml");
     fs::write(&file, table.to_string()).unwrap();
     AgentConfig::load(&file).map_err(|error| error.to_string())

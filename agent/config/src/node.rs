@@ -1,0 +1,114 @@
+//! The `[node]` section of `agent.toml`.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+use toml::Spanned;
+use watchfire_wire::limits::NODE_NAME_BYTES;
+
+use super::source::{ConfigError, Source};
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawNode {
+    /// The name that identifies this agent in logs, status output and events. Each agent in the POP
+    /// must have a different name. The default is the output of `uname -n`, including any domain.
+    /// If that output is `localhost` and `gossip.join` is set, the agent does not start. The files
+    /// in `node.state_dir` are named after the node, so a renamed host starts without its
+    /// persisted state.
+    ///
+    /// - Type: string
+    /// - Range: 1 to 64 ASCII letters, digits, hyphens, underscores or dots
+    /// - Default: the host name
+    /// - Example: `"cache-2"`
+    pub(super) name: Option<Spanned<String>>,
+    /// The relative weight of this agent when checks are distributed between members. An agent with
+    /// twice the capacity owns about twice as many checks. An agent with capacity 0 owns no checks,
+    /// but it still receives verdicts and writes its table.
+    ///
+    /// - Type: integer
+    /// - Range: `0` to `65535`
+    /// - Default: `100`
+    /// - Example: `50`
+    pub(super) capacity: Option<u16>,
+    /// The directory in which the agent persists data across restarts, such as overrides, the
+    /// addresses of other members and the last valid content of each origins file.
+    ///
+    /// - Type: path
+    /// - Default: `"/var/lib/watchfire"`
+    /// - Example: `"/srv/watchfire"`
+    pub(super) state_dir: Option<PathBuf>,
+}
+
+impl RawNode {
+    /// Validates `node.name`, if it is set.
+    pub(super) fn check(&self, source: &Source) -> Result<(), ConfigError> {
+        match &self.name {
+            Some(name) if !is_valid(name.get_ref()) => Err(source.error(
+                name.span(),
+                format!(
+                    "node.name = \"{}\" is not a valid node name",
+                    name.get_ref()
+                ),
+                format!(
+                    "use 1 to {NODE_NAME_BYTES} ASCII letters, digits, hyphens, underscores or dots"
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn is_valid(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    (1..=NODE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed)
+}
+
+/// Returns the kernel's host name. Linux limits it to 64 bytes, like a node name.
+pub(super) fn host_name() -> String {
+    let system = nix::sys::utsname::uname();
+    system.map_or_else(
+        |_| String::new(),
+        |system| system.nodename().to_string_lossy().into_owned(),
+    )
+}
+
+/// Verifies that the host name `name` can serve as the node name. If `joins_others` is true, it
+/// must not be a placeholder that other servers may have too.
+pub(super) fn check_host_name(
+    source: &Source,
+    name: &str,
+    joins_others: bool,
+) -> Result<(), ConfigError> {
+    let first_label = name.split('.').next().unwrap_or_default();
+    let cause = if !is_valid(name) {
+        "contains characters other than ASCII letters, digits, hyphens, underscores and dots"
+    } else if joins_others && first_label.eq_ignore_ascii_case("localhost") {
+        "is not unique in the POP"
+    } else {
+        return Ok(());
+    };
+    Err(ConfigError::of_file(
+        source.path(),
+        format!("failed to use the host name as the node name: \"{name}\" {cause}"),
+        "set a host name with `hostnamectl set-hostname NAME`, or set name = \"NAME\" in [node]",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholder_host_names_are_rejected() {
+        let source = Source::from_text("agent.toml".as_ref(), String::new()).unwrap();
+        let accepts = |name: &str, joins| check_host_name(&source, name, joins).is_ok();
+        for name in ["cache-1", "Cache-1.pop1.example.net", &"a".repeat(64)] {
+            assert!(accepts(name, true), "{name}");
+        }
+        for name in ["localhost", "localhost.localdomain", "(none)", ""] {
+            assert!(!accepts(name, true), "{name}");
+        }
+        assert!(accepts("localhost", false));
+    }
+}
