@@ -1,0 +1,45 @@
+//! A converted check, before it is applied to the servers of an upstream.
+
+use std::time::Duration;
+
+use toml::{Table, Value as Toml};
+
+use super::report::Report;
+use crate::keys::{KeyValues, Timing};
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Check {
+    pub(super) keys: KeyValues,
+    /// The port to probe instead of the server's port.
+    pub(super) port: Option<u16>,
+    /// Whether the check uses TLS without SNI.
+    pub(super) omits_sni: bool,
+    /// The reason why the check would give wrong verdicts.
+    pub(super) defect: Option<String>,
+}
+
+impl Check {
+    pub(super) fn set_timing(
+        &mut self,
+        (interval, timeout): (Duration, Duration),
+        (rise, fall): (u64, u64),
+        line: usize,
+        report: &mut Report,
+    ) {
+        let timing = Timing {
+            interval,
+            timeout,
+            fast: None,
+            down: None,
+        };
+        let mut remarks = Vec::new();
+        self.keys.set_pace(&timing, line, &mut remarks);
+        self.keys.set_counts(rise, fall, line, &mut remarks);
+        report.extend(remarks);
+    }
+}
+
+/// Returns one element of the key `steps`.
+pub(super) fn text_step(verb: &str, text: impl Into<Toml>) -> Toml {
+    Toml::Table(Table::from_iter([(verb.to_owned(), text.into())]))
+}

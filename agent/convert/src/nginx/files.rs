@@ -1,0 +1,407 @@
+//! Builds the tree of directives from a file and the files that it includes.
+//!
+//! The lines of all files share one numbering, so that a position is a single number. The input
+//! keeps its own numbers, and each file that is read from disk continues after the previous one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use watchfire_probe_core::pattern::Pattern;
+
+use super::report::Report;
+use super::syntax::{Directive, Lexer, Statement, syntax_error};
+use crate::remark::ConvertError;
+
+/// The deepest nesting of blocks and included files, taken together.
+const DEPTH_MAX: usize = 64;
+/// The most paths that `include` directives may open or compare with a pattern.
+const INCLUDE_PATHS_MAX: usize = 1_000_000;
+/// The most bytes in included files. A file counts each time that it is included.
+const INCLUDED_BYTES_MAX: usize = 64 << 20;
+
+const DUMP_HEADER: &str = "# configuration file ";
+
+/// Files that come with nginx and contain nothing that affects a check.
+const STOCK_FILES: [&str; 8] = [
+    "mime.types",
+    "fastcgi.conf",
+    "fastcgi_params",
+    "scgi_params",
+    "uwsgi_params",
+    "koi-utf",
+    "koi-win",
+    "win-utf",
+];
+
+/// Blocks that contain data instead of directives.
+const DATA_BLOCKS: [&str; 5] = ["map", "geo", "types", "split_clients", "charset_map"];
+
+struct File {
+    path: PathBuf,
+    text: Rc<str>,
+    first_line: usize,
+    /// The line of the input that includes this file, if the file is not part of the input.
+    included_at: Option<usize>,
+    is_parsed: bool,
+}
+
+/// The input and the files that it includes, in the order of their line numbers.
+pub(super) struct Files {
+    files: Vec<File>,
+    /// The index of each file of an `nginx -T` dump. It is empty for any other input.
+    dumped: BTreeMap<String, usize>,
+    from_disk: HashMap<PathBuf, usize>,
+    /// The directory that relative paths start from.
+    pub(super) prefix: PathBuf,
+    next_line: usize,
+    include_paths: usize,
+    loaded_bytes: usize,
+    included_bytes: usize,
+}
+
+impl Files {
+    pub(super) fn new(text: &str, path: &Path) -> Result<Self, ConvertError> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let is_dump = (text.lines())
+            .find(|line| !line.trim().is_empty() && !is_log_line(line))
+            .and_then(parse_dump_header)
+            // A configuration that was restored from a dump may still have its header.
+            .is_some_and(|first| !is_same_file(Path::new(first), path));
+        let mut sections = vec![(path.to_owned(), 1, String::new())];
+        let mut dumped = BTreeMap::new();
+        for (line, number) in text.split_inclusive('\n').zip(1..) {
+            let follows_header = sections.len() > 1 && sections[sections.len() - 1].1 == number;
+            let header = parse_dump_header(line)
+                .filter(|name| is_dump && !follows_header && !dumped.contains_key(*name));
+            if let Some(name) = header {
+                dumped.insert(name.to_owned(), sections.len());
+                sections.push((name.into(), number + 1, String::new()));
+            } else if line.starts_with("nginx: ") && line.trim_end().ends_with("test failed") {
+                return Err(ConvertError::new(
+                    number,
+                    "`nginx -T` failed, so the input contains no configuration",
+                    "correct the error that `nginx -t` prints; it usually needs to run as root",
+                ));
+            } else if let Some((_, _, text)) = sections.last_mut() {
+                text.push_str(if is_log_line(line) { "\n" } else { line });
+            }
+        }
+        let files = sections.into_iter().map(|(path, first_line, text)| File {
+            path,
+            text: text.into(),
+            first_line,
+            included_at: None,
+            is_parsed: false,
+        });
+        let files: Vec<File> = files.collect();
+        let main = &files[usize::from(is_dump)].path;
+        Ok(Self {
+            prefix: main.parent().unwrap_or(main).to_owned(),
+            files,
+            dumped,
+            from_disk: HashMap::new(),
+            next_line: text.lines().count() + 2,
+            include_paths: 0,
+            loaded_bytes: 0,
+            included_bytes: 0,
+        })
+    }
+
+    /// Returns the line of the input that leads to `line`. If `line` is in a dumped or included
+    /// file, also returns its position there as `FILE:LINE`.
+    pub(super) fn locate(&self, line: usize) -> (usize, Option<String>) {
+        let index = self.files.partition_point(|file| file.first_line <= line);
+        if index <= 1 {
+            return (line, None);
+        }
+        let file = &self.files[index - 1];
+        let position = format!("{}:{}", file.path.display(), line - file.first_line + 1);
+        let position = position.replace(char::is_control, "?");
+        (file.included_at.unwrap_or(line), Some(position))
+    }
+
+    /// Parses the main file. An `include` remains in the tree only if it could not be followed.
+    pub(super) fn parse(&mut self, report: &mut Report) -> Result<Vec<Directive>, ConvertError> {
+        let mut directives = Vec::new();
+        let main = usize::from(!self.dumped.is_empty());
+        self.parse_file(main, Nesting::default(), &mut directives, report)?;
+        for file in self.files.iter().skip(1).filter(|file| !file.is_parsed) {
+            report.warn(
+                file.first_line,
+                "no include directive refers to this file, so it is not converted",
+                "convert the unchanged output of `nginx -T`",
+            );
+        }
+        Ok(directives)
+    }
+
+    fn parse_file(
+        &mut self,
+        index: usize,
+        nesting: Nesting,
+        into: &mut Vec<Directive>,
+        report: &mut Report,
+    ) -> Result<(), ConvertError> {
+        let file = &mut self.files[index];
+        file.is_parsed = true;
+        let text = Rc::clone(&file.text);
+        let mut lexer = Lexer::new(&text, file.first_line);
+        self.parse_block(&mut lexer, None, nesting, into, report)
+    }
+
+    /// Parses up to the end of the block that starts at `opened_at`, or else of the file.
+    fn parse_block(
+        &mut self,
+        lexer: &mut Lexer<'_>,
+        opened_at: Option<usize>,
+        nesting: Nesting,
+        into: &mut Vec<Directive>,
+        report: &mut Report,
+    ) -> Result<(), ConvertError> {
+        loop {
+            let directive = match (lexer.next_statement()?, opened_at) {
+                (Statement::End, None) | (Statement::Close, Some(_)) => return Ok(()),
+                (Statement::End, Some(line)) => {
+                    return Err(syntax_error(line, "the block is not closed"));
+                }
+                (Statement::Close, None) => {
+                    return Err(syntax_error(lexer.line, "unexpected \"}\""));
+                }
+                (Statement::Simple(directive), _) => {
+                    if directive.name == "include"
+                        && self.include(&directive, nesting, into, report)?
+                    {
+                        continue;
+                    }
+                    directive
+                }
+                (Statement::Open(directive), _) if is_script_block(&directive.name) => {
+                    let code = String::from_utf8_lossy(lexer.read_lua_block(directive.line)?);
+                    if code.contains("resty.") && code.contains("healthcheck") {
+                        report.warn(
+                            directive.line,
+                            "health checks that are written in Lua are not converted",
+                            "set the request and the thresholds of those checks on the origins",
+                        );
+                    }
+                    directive
+                }
+                (Statement::Open(mut directive), _) => {
+                    let mut inner = nesting.enter(directive.line)?;
+                    inner.is_data |= DATA_BLOCKS.contains(&directive.name.as_str());
+                    let mut block = Vec::new();
+                    self.parse_block(lexer, Some(directive.line), inner, &mut block, report)?;
+                    directive.block = Some(block);
+                    directive
+                }
+            };
+            if !nesting.is_data {
+                into.push(directive);
+            }
+        }
+    }
+
+    /// Parses the files that `directive` names. Returns `false` if one of them is missing.
+    fn include(
+        &mut self,
+        directive: &Directive,
+        nesting: Nesting,
+        into: &mut Vec<Directive>,
+        report: &mut Report,
+    ) -> Result<bool, ConvertError> {
+        let (name, line) = (directive.arg(0), directive.line);
+        if nesting.is_data && self.dumped.is_empty() {
+            return Ok(true);
+        }
+        let found = match self.dumped.is_empty() {
+            true => self.find_on_disk(name, line),
+            false => self.find_in_dump(name),
+        };
+        let limit_error = |what: String| {
+            let hint = "convert the files that contain the upstream blocks separately";
+            Err(ConvertError::new(line, what, hint))
+        };
+        if self.include_paths > INCLUDE_PATHS_MAX {
+            return limit_error(format!(
+                "the include directives cover more than {INCLUDE_PATHS_MAX} paths"
+            ));
+        }
+        let mut is_complete = true;
+        for file in found {
+            match file {
+                Ok(index) => {
+                    self.included_bytes += self.files[index].text.len();
+                    if self.included_bytes > INCLUDED_BYTES_MAX {
+                        return limit_error(format!(
+                            "the included files contain more than {INCLUDED_BYTES_MAX} bytes"
+                        ));
+                    }
+                    self.parse_file(index, nesting.enter(line)?, into, report)?;
+                }
+                Err(_) if nesting.is_data || is_irrelevant(name) => {}
+                Err(cause) => {
+                    is_complete = false;
+                    report.warn(
+                        line,
+                        format!("failed to include {cause}; its content is not converted"),
+                        "run `nginx -T` on the proxy, and convert its complete output",
+                    );
+                }
+            }
+        }
+        Ok(is_complete)
+    }
+
+    fn find_in_dump(&mut self, name: &str) -> Vec<Result<usize, String>> {
+        let path = self.prefix.join(name).to_string_lossy().into_owned();
+        self.include_paths += 1;
+        let (Some(wildcard), Ok(pattern)) = (path.find(WILDCARDS), parse_glob(&path)) else {
+            let index = self.dumped.get(&path).copied();
+            return vec![index.ok_or_else(|| format!("{path:?}: the input does not contain it"))];
+        };
+        let start = &path[..wildcard];
+        (self.dumped.range(start.to_owned()..))
+            .take_while(|(path, _)| path.starts_with(start))
+            .inspect(|_| self.include_paths += 1)
+            .filter(|(path, _)| pattern.is_match(path.as_bytes()))
+            .map(|(_, index)| Ok(*index))
+            .collect()
+    }
+
+    fn find_on_disk(&mut self, name: &str, line: usize) -> Vec<Result<usize, String>> {
+        // The pattern is expanded one component at a time, so that every directory entry counts
+        // towards the limit and an unreadable directory is reported.
+        let mut paths = vec![self.prefix.clone()];
+        let mut found = Vec::new();
+        let mut follows_wildcard = false;
+        for component in Path::new(name).components() {
+            let text = component.as_os_str().to_string_lossy();
+            let Some(pattern) = parse_glob(&text).ok().filter(|_| text.contains(WILDCARDS)) else {
+                paths.iter_mut().for_each(|path| path.push(component));
+                self.include_paths += paths.len();
+                paths.retain(|path| !follows_wildcard || path.exists());
+                continue;
+            };
+            for directory in std::mem::take(&mut paths) {
+                let entries = match std::fs::read_dir(directory.join(".")) {
+                    Ok(entries) => entries,
+                    Err(_) if follows_wildcard && !directory.is_dir() => continue,
+                    Err(error) => {
+                        found.push(Err(format!("{:?}: {error}", directory.join(component))));
+                        continue;
+                    }
+                };
+                for entry in entries.flatten() {
+                    self.include_paths += 1;
+                    if self.include_paths > INCLUDE_PATHS_MAX {
+                        return Vec::new();
+                    }
+                    if pattern.is_match(entry.file_name().as_encoded_bytes())
+                        && (text.starts_with('.')
+                            || !entry.file_name().as_encoded_bytes().starts_with(b"."))
+                    {
+                        paths.push(directory.join(entry.file_name()));
+                    }
+                }
+            }
+            follows_wildcard = true;
+        }
+        paths.sort();
+        for path in paths {
+            let index = self.load(&path, line);
+            found.push(index.map_err(|error| format!("{path:?}: {error}")));
+        }
+        found
+    }
+
+    /// Reads the file at `path`, unless it is already loaded, and returns its index.
+    fn load(&mut self, path: &Path, included_at: usize) -> std::io::Result<usize> {
+        if let Some(index) = self.from_disk.get(path) {
+            return Ok(*index);
+        }
+        // Opening a FIFO would block.
+        if !std::fs::metadata(path)?.is_file() {
+            return Err(std::io::Error::other("it is not a regular file"));
+        }
+        let mut bytes = Vec::new();
+        let budget = (INCLUDED_BYTES_MAX + 1).saturating_sub(self.loaded_bytes);
+        (std::fs::File::open(path)?.take(budget as u64)).read_to_end(&mut bytes)?;
+        self.loaded_bytes += bytes.len();
+        let text: Rc<str> = String::from_utf8_lossy(&bytes).into();
+        let first_line = self.next_line;
+        self.next_line += text.lines().count() + 1;
+        self.from_disk.insert(path.to_owned(), self.files.len());
+        self.files.push(File {
+            path: path.to_owned(),
+            text,
+            first_line,
+            included_at: Some(self.locate(included_at).0),
+            is_parsed: false,
+        });
+        Ok(self.files.len() - 1)
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Nesting {
+    depth: usize,
+    /// Whether the position is inside one of [`DATA_BLOCKS`].
+    is_data: bool,
+}
+
+impl Nesting {
+    fn enter(mut self, line: usize) -> Result<Self, ConvertError> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(ConvertError::new(
+                line,
+                format!("blocks and included files are nested more than {DEPTH_MAX} levels deep"),
+                "make sure that no file includes itself",
+            ));
+        }
+        Ok(self)
+    }
+}
+
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// Translates a pattern of glob(3) to a regular expression.
+fn parse_glob(text: &str) -> Result<Pattern, ()> {
+    let regex = (text
+        .replace('.', r"\.")
+        .replace('+', r"\+")
+        .replace("[!", "[^"))
+    .replace('?', "[^/]")
+    .replace('*', "[^/]*");
+    Pattern::new("include", &format!("^{regex}$")).map_err(drop)
+}
+
+/// Returns whether the included file `name` is known to have no effect on any check.
+fn is_irrelevant(name: &str) -> bool {
+    let mut parts = name.rsplit('/');
+    STOCK_FILES.contains(&parts.next().unwrap_or(name))
+        || matches!(parts.next(), Some("modules" | "modules-enabled"))
+}
+
+/// Returns whether a block contains code, as `content_by_lua_block` does.
+fn is_script_block(name: &str) -> bool {
+    name.contains("_by_") && name.ends_with("_block")
+}
+
+fn parse_dump_header(line: &str) -> Option<&str> {
+    line.strip_prefix(DUMP_HEADER)?.trim_end().strip_suffix(':')
+}
+
+/// Returns whether `line` is a message that `nginx -T` writes to standard error.
+fn is_log_line(line: &str) -> bool {
+    const TIMESTAMP: &[u8] = b"0000/00/00 00:00:00 [";
+    let zeroed = (line.bytes().take(TIMESTAMP.len()))
+        .map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
+    line.starts_with("nginx: ") || zeroed.eq(TIMESTAMP.iter().copied())
+}
+
+fn is_same_file(left: &Path, right: &Path) -> bool {
+    (left.canonicalize()).is_ok_and(|left| right.canonicalize().is_ok_and(|right| left == right))
+}

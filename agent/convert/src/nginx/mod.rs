@@ -1,0 +1,95 @@
+//! Converts the `upstream` blocks of nginx, NGINX Plus and Tengine.
+//!
+//! Each server becomes an origin named `UPSTREAM/SERVER`, which Watchfire's nginx module looks up
+//! by default. Its checks come from `health_check` or `check` directives. An upstream without
+//! either gets a TCP check.
+
+mod check;
+mod files;
+mod matches;
+mod plus;
+mod report;
+mod section;
+mod syntax;
+mod tengine;
+#[cfg(test)]
+mod tests;
+mod tracking;
+mod upstream;
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use self::files::Files;
+use self::report::Report;
+use self::section::Section;
+use self::syntax::Directive;
+use crate::converted::Converted;
+use crate::remark::ConvertError;
+
+/// Converts `text`, which is the file at `path` or the output of `nginx -T`.
+pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
+    let mut files = Files::new(text, path)?;
+    let mut report = Report::default();
+    let result = (files.parse(&mut report))
+        .and_then(|directives| convert(&directives, &files.prefix, &mut report));
+    let locate = |line, what: String| match files.locate(line) {
+        (line, Some(position)) => (line, format!("{position}: {what}")),
+        (line, None) => (line, what),
+    };
+    let mut converted = result.map_err(|error| {
+        let (line, what) = locate(error.line, error.what);
+        ConvertError::new(line, what, error.hint)
+    })?;
+    for (line, what, help) in report.into_remarks() {
+        let (line, what) = locate(line, what);
+        converted.remark(line, what, help);
+    }
+    for origin in &mut converted.origins {
+        origin.line = files.locate(origin.line).0;
+    }
+    Ok(converted)
+}
+
+fn convert(
+    directives: &[Directive],
+    prefix: &Path,
+    report: &mut Report,
+) -> Result<Converted, ConvertError> {
+    // A file from conf.d has the content of an `http` or `stream` block at its top level.
+    let mut sections = vec![(directives, is_stream_fragment(directives))];
+    for block in directives {
+        if matches!(&*block.name, "http" | "stream") {
+            sections.push((block.children(), block.name == "stream"));
+        }
+    }
+    let mut converted = Converted::default();
+    let mut index_by_name = HashMap::new();
+    for (directives, is_stream) in sections {
+        for mut upstream in Section::read(directives, is_stream, prefix, report)? {
+            if upstream.checks.is_empty() && !upstream.servers.is_empty() {
+                upstream.checks.push(upstream.fallback_check(report));
+            }
+            for server in &upstream.servers {
+                let origin = upstream.origin(server, report);
+                // `http` and `stream` can each have an upstream of this name.
+                let next = converted.origins.len();
+                let index = *index_by_name.entry(origin.name.clone()).or_insert(next);
+                let is_duplicate = converted.origins.get(index).is_some_and(|it| {
+                    (&it.keys, &it.checks, &it.off) == (&origin.keys, &origin.checks, &origin.off)
+                });
+                if !is_duplicate {
+                    converted.add(origin)?;
+                }
+            }
+        }
+    }
+    Ok(converted)
+}
+
+/// Returns whether `directives` are the content of a `stream` block, where `proxy_pass` is
+/// directly inside `server`.
+fn is_stream_fragment(directives: &[Directive]) -> bool {
+    (directives.iter().filter(|block| block.name == "server"))
+        .any(|server| server.children().iter().any(|it| it.name == "proxy_pass"))
+}

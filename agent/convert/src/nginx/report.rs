@@ -1,0 +1,121 @@
+//! Collects the remarks of a conversion.
+
+use std::collections::BTreeSet;
+
+use super::syntax::{Directive, Word};
+use crate::remark::Remark;
+
+#[derive(Default)]
+pub(super) struct Report {
+    /// A set, because many checks can inherit one directive.
+    remarks: BTreeSet<(usize, String, String)>,
+    /// The first reason why the check that is being converted would give wrong verdicts.
+    pub(super) defect: Option<String>,
+}
+
+impl Report {
+    /// Reports a difference that leaves the verdicts intact.
+    pub(super) fn warn(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
+        self.remarks.insert((line, what.into(), help.into()));
+    }
+
+    /// Reports a difference that can change a verdict, so that the origins are commented out.
+    pub(super) fn reject(&mut self, line: usize, what: impl Into<String>, help: &str) {
+        let what = what.into();
+        self.warn(
+            line,
+            format!("{what}; the affected origins are commented out"),
+            format!("{help}, then uncomment the origins"),
+        );
+        self.defect.get_or_insert(what);
+    }
+
+    /// Rejects a directive that the converter does not know.
+    pub(super) fn reject_unknown(&mut self, directive: &Directive) {
+        let what = format!("the directive {:?} is not converted", directive.name);
+        self.reject(directive.line, what, SET_KEYS);
+    }
+
+    /// Reports a directive that the converter does not know, and that is not part of a check.
+    pub(super) fn warn_unknown(&mut self, directive: &Directive) {
+        self.warn(
+            directive.line,
+            format!("the directive {:?} is not converted", directive.name),
+            "no action is needed unless the directive affects health checks",
+        );
+    }
+
+    /// Reports an unknown argument of a directive that does not define a check.
+    pub(super) fn warn_argument(&mut self, directive: &Directive, word: &Word) {
+        self.warn(
+            word.line,
+            format!(
+                "the parameter {:?} of {} is not converted",
+                word.text, directive.name
+            ),
+            "no action is needed unless the parameter affects health checks",
+        );
+    }
+
+    /// Rejects an argument of `directive` that is unknown or has an invalid value.
+    pub(super) fn reject_argument(&mut self, directive: &Directive, word: &Word) {
+        let what = format!(
+            "the parameter {:?} of {} is not converted",
+            word.text, directive.name
+        );
+        self.reject(word.line, what, SET_KEYS);
+    }
+
+    /// Returns the arguments of `directive`. Rejects it unless it has exactly `N` of them.
+    pub(super) fn arguments<'a, const N: usize>(
+        &mut self,
+        directive: &'a Directive,
+    ) -> Option<[&'a str; N]> {
+        for word in directive.args.iter().skip(N) {
+            self.reject_argument(directive, word);
+        }
+        if directive.args.len() < N {
+            let what = format!("{} has too few arguments", directive.name);
+            self.reject(directive.line, what, SET_KEYS);
+            return None;
+        }
+        self.require_utf8(directive);
+        Some(std::array::from_fn(|index| directive.arg(index)))
+    }
+
+    /// Parses the only argument of `directive`, and rejects an invalid one.
+    pub(super) fn value<'a, T>(
+        &mut self,
+        directive: &'a Directive,
+        parse: impl FnOnce(&'a str) -> Option<T>,
+    ) -> Option<T> {
+        let [text] = self.arguments(directive)?;
+        let value = parse(text);
+        if value.is_none() {
+            self.reject_argument(directive, &directive.args[0]);
+        }
+        value
+    }
+
+    /// Rejects `directive` if decoding the file has replaced bytes in its arguments.
+    pub(super) fn require_utf8(&mut self, directive: &Directive) {
+        for word in &directive.args {
+            if word.text.contains(char::REPLACEMENT_CHARACTER) {
+                let what = format!("an argument of {} is not valid UTF-8", directive.name);
+                self.reject(word.line, what, "correct the value in the origins");
+            }
+        }
+    }
+
+    pub(super) fn extend(&mut self, remarks: Vec<Remark>) {
+        for remark in remarks {
+            self.warn(remark.line, remark.what, remark.help);
+        }
+    }
+
+    pub(super) fn into_remarks(self) -> impl Iterator<Item = (usize, String, String)> {
+        self.remarks.into_iter()
+    }
+}
+
+pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";

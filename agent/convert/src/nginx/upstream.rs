@@ -1,0 +1,280 @@
+//! Converts the servers of an `upstream` block to origins.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, Ipv6Addr};
+
+use super::check::Check;
+use super::report::Report;
+use super::syntax::{Directive, parse_port};
+use super::tengine;
+use super::tracking::{Parameters, Scope};
+use crate::converted::ConvertedOrigin;
+use crate::keys::{KeyValues, join};
+
+/// Directives that only control how requests are distributed, or how connections are cached.
+const BALANCING_DIRECTIVES: &str = "consistent_hash dynamic_resolve fair hash ip_hash keepalive \
+    keepalive_requests keepalive_time keepalive_timeout least_conn least_time ntlm queue random \
+    resolver_timeout session_sticky sticky vnswrr watchfire zone";
+
+/// Parameters of `server` that only control balancing and passive failure detection.
+const BALANCING_PARAMETERS: &str =
+    "fail_timeout id max_conns max_fails route sid slow_start weight";
+
+pub(super) struct Upstream<'a> {
+    pub(super) name: &'a str,
+    pub(super) servers: Vec<Server<'a>>,
+    pub(super) checks: Vec<Check>,
+    /// The reason why no origin of this upstream would get correct verdicts.
+    pub(super) defect: Option<String>,
+    pub(super) has_tcp_listener: bool,
+    /// The line of a `listen ... udp` whose traffic can reach this upstream.
+    pub(super) udp_listener: Option<usize>,
+    /// The address that nginx connects from.
+    pub(super) source_address: Option<IpAddr>,
+}
+
+pub(super) struct Server<'a> {
+    origin_name: String,
+    pub(super) line: usize,
+    target: Target<'a>,
+    /// The reason why the origin is commented out.
+    off: Option<String>,
+}
+
+enum Target<'a> {
+    Host(&'a str, u16),
+    Srv(String),
+}
+
+impl<'a> Upstream<'a> {
+    pub(super) fn read(block: &'a Directive, is_stream: bool, report: &mut Report) -> Self {
+        let scope = Scope::new(block.children(), None);
+        let name = block.arg(0);
+        let renamed: HashMap<&str, &str> = (scope.own("watchfire_origin").iter())
+            .map(|directive| (directive.arg(0), directive.arg(1)))
+            .collect();
+        let mut servers = Vec::new();
+        for directive in scope.own("server") {
+            // This is the name that the nginx module looks up.
+            let origin_name = match renamed.get(directive.arg(0)) {
+                Some(origin_name) => (*origin_name).to_owned(),
+                None => format!("{name:.256}/{}", directive.arg(0)),
+            };
+            servers.extend(Server::read(directive, origin_name, is_stream, report));
+        }
+        // Listing a server twice only raises its weight.
+        let mut seen = HashSet::new();
+        servers.sort_by_key(|server| server.off.is_some());
+        servers.retain(|server| seen.insert((server.origin_name.clone(), server.address(None))));
+        servers.sort_by_key(|server| server.line);
+        if scope.own("server").is_empty() {
+            report.warn(
+                block.line,
+                format!("the upstream {name:?} has no server directive, so it has no origins"),
+                "add origins for the servers that nginx obtains at run time",
+            );
+        }
+        let checks = Vec::from_iter(tengine::read(&scope, report));
+        for directive in scope.unconsumed() {
+            let name = directive.name.as_str();
+            let is_check = name.contains("check") || name.contains("probe");
+            match name {
+                _ if BALANCING_DIRECTIVES.split(' ').any(|known| known == name) => {}
+                "resolver" => report.warn(
+                    directive.line,
+                    "the upstream's resolver is not converted",
+                    "make sure that the agent's [resolver] returns the same addresses",
+                ),
+                _ if name.starts_with("balancer_by_lua") => report.reject(
+                    directive.line,
+                    "Lua code selects the servers of this upstream",
+                    "set the addresses that the code selects",
+                ),
+                "include" if !checks.is_empty() => report.reject_unknown(directive),
+                "include" => {}
+                _ if is_check => report.reject_unknown(directive),
+                _ => report.warn_unknown(directive),
+            }
+        }
+        Self {
+            name,
+            servers,
+            checks,
+            defect: report.defect.take(),
+            has_tcp_listener: false,
+            udp_listener: None,
+            source_address: None,
+        }
+    }
+
+    /// Returns the check for an upstream that has none in nginx. The protocol and the paths of
+    /// its servers are unknown, so only a connection attempt cannot fail on a healthy server.
+    pub(super) fn fallback_check(&self, report: &mut Report) -> Check {
+        let mut check = Check::default();
+        if let Some(line) = self.udp_listener.filter(|_| !self.has_tcp_listener) {
+            check.keys.set("kind", "udp");
+            report.reject(
+                line,
+                format!(
+                    "the upstream {:?} receives UDP and has no health check",
+                    self.name
+                ),
+                "set steps to a request that the servers answer, or set kind = \"dns\" and query",
+            );
+            check.defect = report.defect.take();
+        } else {
+            check.keys.set("kind", "tcp");
+            // This is long enough for a distant origin and one retransmitted SYN.
+            check.keys.set("timeout", "2s");
+        }
+        if let Some(address) = self.source_address {
+            check.keys.set("source_address", address.to_string());
+        }
+        check
+    }
+
+    pub(super) fn origin(&self, server: &Server<'_>, report: &mut Report) -> ConvertedOrigin {
+        let mut checks: Vec<KeyValues> = (self.checks.iter())
+            .map(|check| server.apply(check, report))
+            .collect();
+        let mut keys = checks.first().cloned().unwrap_or_default();
+        if checks.len() == 1 {
+            checks.clear();
+        }
+        for check in &checks {
+            keys.retain_common(check);
+        }
+        if keys.get("address").is_none() {
+            keys.set("address", server.address(None));
+        }
+        let off = (report.defect.take().or_else(|| server.off.clone()))
+            .or_else(|| self.defect.clone())
+            .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
+        ConvertedOrigin {
+            name: server.origin_name.clone(),
+            line: server.line,
+            keys,
+            checks,
+            off,
+        }
+    }
+}
+
+impl<'a> Server<'a> {
+    fn read(
+        directive: &'a Directive,
+        origin_name: String,
+        is_stream: bool,
+        report: &mut Report,
+    ) -> Option<Self> {
+        let (text, line) = (directive.arg(0), directive.line);
+        let mut parameters = Parameters::new(directive, 1);
+        for name in BALANCING_PARAMETERS.split(' ') {
+            parameters.value(name, Some);
+        }
+        for name in ["backup", "drain", "resolve"] {
+            parameters.flag(name);
+        }
+        let is_down = parameters.flag("down");
+        let service = parameters.value("service", Some);
+        for word in parameters.unconsumed() {
+            report.warn_argument(directive, word);
+        }
+        let default_port = (!is_stream || service.is_some()).then_some(80);
+        let (host, port) = match parse_address(text, default_port) {
+            Ok(address) => address,
+            Err(cause) => {
+                report.warn(
+                    line,
+                    format!("the server {text:?} is not converted, because {cause}"),
+                    "add an origin with an address and port that every server in the POP can reach",
+                );
+                return None;
+            }
+        };
+        let target = match service {
+            Some(service) if service.contains('.') => Target::Srv(format!("{service}.{host}")),
+            Some(service) => Target::Srv(format!("_{service}._tcp.{host}")),
+            None => Target::Host(host, port),
+        };
+        Some(Self {
+            origin_name,
+            line,
+            target,
+            off: is_down.then(|| "the server is marked down in nginx".to_owned()),
+        })
+    }
+
+    fn address(&self, check_port: Option<u16>) -> String {
+        match &self.target {
+            Target::Host(host, port) => join(host, check_port.unwrap_or(*port)),
+            Target::Srv(name) => format!("srv:{name}"),
+        }
+    }
+
+    /// Returns the keys of `check` for this server.
+    fn apply(&self, check: &Check, report: &mut Report) -> KeyValues {
+        let mut keys = KeyValues::default();
+        keys.set("address", self.address(check.port));
+        match self.target {
+            Target::Host(host, _) if host.parse::<IpAddr>().is_ok() => {}
+            Target::Host(_, port) => {
+                // nginx treats each address of a name as a server of its own.
+                keys.set("addresses", "each");
+                if check.port.is_some_and(|other| other != port) {
+                    report.warn(
+                        self.line,
+                        "the check has its own port, so the nginx module excludes the addresses \
+                         of this host name only when all of them are Down",
+                        "if the name has several addresses, list them as separate servers",
+                    );
+                }
+            }
+            Target::Srv(_) => {
+                keys.set("addresses", "each");
+                if check.port.is_some() {
+                    report.reject(
+                        self.line,
+                        "the check's own port is not converted for a server with service=",
+                        "set address to a host name and that port",
+                    );
+                }
+            }
+        }
+        keys.extend(&check.keys);
+        if let (true, Target::Host(host, _)) = (check.omits_sni, &self.target) {
+            // A probe sends no SNI for an IP address. For a host name, that name is the closest.
+            keys.set("server_name", *host);
+        }
+        keys
+    }
+}
+
+/// Splits the address of a `server` directive into a host and a port.
+fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &'static str> {
+    const INVALID: &str = "its address is invalid";
+    if text
+        .get(..5)
+        .is_some_and(|it| it.eq_ignore_ascii_case("unix:"))
+    {
+        return Err("other servers cannot reach a Unix socket");
+    }
+    let (host, port) = match text.strip_prefix('[') {
+        Some(rest) => (rest.split_once(']'))
+            .filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok())
+            .ok_or(INVALID)?,
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    let port = match port {
+        "" => default_port.ok_or("it has no port")?,
+        _ => port.strip_prefix(':').and_then(parse_port).ok_or(INVALID)?,
+    };
+    let is_host = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
+    if host.is_empty() || !host.chars().all(is_host) {
+        return Err(INVALID);
+    }
+    if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+        return Err("a wildcard address does not identify a host");
+    }
+    Ok((host, port))
+}
