@@ -8,20 +8,20 @@ use watchfire_table::TableVerdict::Up;
 use crate::support::origin::{Does, Origin};
 use crate::support::{Agent, Pop};
 
-const CHECKS: usize = 200;
+const CHECKS: usize = 40;
 const TIMEOUT: Duration = Duration::from_secs(90);
 const WARNING: &str = "is over capacity and stretches all probe intervals";
 
-/// Configures `agents` with about 670 probes per second, of which each can send at most 100.
+/// Configures `agents` with 40 probes per second, of which each can send at most 6.
 pub(crate) fn exceed_capacity(agents: &[Agent]) {
     let server = Origin::new("127.0.0.1", |_| {
-        sleep(Duration::from_millis(20));
+        sleep(Duration::from_millis(330));
         Does::Status(200)
     });
     let origin = |n| {
         format!(
             "[[origin]]\nname = \"o{n}\"\naddress = \"{}\"\npath = \"/{n}\"\n\
-             interval = \"300ms\"\ntimeout = \"10s\"\n",
+             interval = \"1s\"\ntimeout = \"10s\"\n",
             server.addr
         )
     };

@@ -13,7 +13,7 @@ use super::boundary::NONE;
 use super::dispatcher::Dispatcher;
 use super::entry::CheckFlags;
 use super::timetable::Due;
-use crate::limits::{STARTS_PER_TURN, TLS_START_WEIGHT};
+use crate::limits::{BACKLOG_MAX, STARTS_PER_TURN, TLS_START_WEIGHT};
 
 impl Dispatcher {
     /// Starts the checks that have waited for a slot, and then a batch of the backlog.
@@ -21,7 +21,11 @@ impl Dispatcher {
         let mut fired = core::mem::take(&mut self.fired);
         self.slot_waits.expire(now, |index| fired.push(index));
         for index in fired.drain(..) {
-            self.give_up(index, now);
+            if self.is_holding_backlog(index) {
+                self.slot_waits.arm(index, now + BACKLOG_MAX);
+            } else {
+                self.give_up(index, now);
+            }
         }
         self.fired = fired;
         while let Some(index) = self.slots.places.next(self.slots.left()) {
@@ -42,6 +46,15 @@ impl Dispatcher {
 
     fn lacks_slots(&self) -> bool {
         self.slots.places.is_exhausted(self.slots.left())
+    }
+
+    /// Returns whether the backlog is waiting behind this check for a free slot. Such a wait stops
+    /// the schedule clock, so it delays the probe instead of skipping it.
+    fn is_holding_backlog(&self, index: u32) -> bool {
+        let flags = self.entries[index].flags;
+        self.lacks_slots()
+            && self.timetable.backlog().next().is_some()
+            && !flags.any(CheckFlags::SLOW | CheckFlags::ONCE)
     }
 
     /// Loads what the next batch needs into the CPU cache. With many checks, each start would

@@ -108,6 +108,24 @@ fn a_second_opinion_does_not_wait_behind_the_backlog() {
     assert!(kinds.any(|kind| matches!(kind, ReportKind::Opinion { ask: 7, .. })));
 }
 
+#[test]
+fn a_shortage_of_slots_loses_no_probe_if_responses_take_longer_than_the_interval() {
+    let mut world = World::new(2);
+    world.delay = Duration::from_millis(400);
+    for n in 0..40 {
+        let (interval, timeout) = (Duration::from_millis(300), 10 * SECOND);
+        let spec = CheckDraft {
+            interval,
+            timeout,
+            ..tcp(n)
+        };
+        world.start(&spec, None);
+    }
+    world.run(60 * SECOND);
+    assert!(world.starts.len() >= 140, "{}", world.starts.len());
+    assert_eq!(world.engine.stats().not_measured(), 0);
+}
+
 /// Three misses in a row would make the agent give a check up.
 #[test]
 fn checks_that_time_out_share_too_few_slots_without_repeated_misses() {
