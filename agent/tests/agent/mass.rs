@@ -50,8 +50,10 @@ impl Said {
             } else if let Some((_, causes)) = line.split_once("causes=\"") {
                 let causes = causes.trim_end_matches('"').split(", ");
                 let down = causes.filter_map(|it| it.strip_prefix("down bad_status "));
-                said.told += down.map(|it| it.parse::<usize>().unwrap()).sum::<usize>();
-                said.lines += 1;
+                let count: usize = down.map(|it| it.parse::<usize>().unwrap()).sum();
+                said.told += count;
+                // The log also summarizes the transitions to Up at the start.
+                said.lines += usize::from(count > 0);
             }
         }
         said
