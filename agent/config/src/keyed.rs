@@ -9,11 +9,15 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use toml::{Spanned, Value};
 
+use crate::url_key::{self, URL};
+
 /// Keys and values in the order of the file. Its reader refuses a key that stands
 /// twice.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct KeyTable {
     entries: Vec<(Spanned<String>, Spanned<Value>)>,
+    /// The keys that a valid `url` stands for, each with the position of the URL.
+    implied: Vec<(&'static str, Spanned<Value>)>,
     /// The [`bit`] of each key: most that are asked for are not there.
     bits: u64,
 }
@@ -28,17 +32,19 @@ impl KeyTable {
     pub(super) const fn new() -> Self {
         Self {
             entries: Vec::new(),
+            implied: Vec::new(),
             bits: 0,
         }
     }
 
-    /// The value of a key.
+    /// Returns the value of `key`, which is either written or implied by `url`.
     pub(super) fn get(&self, key: &str) -> Option<&Spanned<Value>> {
         if self.bits & bit(key) == 0 {
             return None;
         }
         let entry = self.entries.iter().find(|(name, _)| name.get_ref() == key);
-        entry.map(|(_, value)| value)
+        let implied = || self.implied.iter().find(|(name, _)| *name == key);
+        entry.map(|it| &it.1).or_else(|| implied().map(|it| &it.1))
     }
 
     /// Whether it has a key.
@@ -49,6 +55,14 @@ impl KeyTable {
     /// Adds a key that it does not have.
     pub(super) fn push(&mut self, key: Spanned<String>, value: Spanned<Value>) {
         self.bits |= bit(key.get_ref());
+        if key.get_ref() == URL {
+            // `Layers::validate_urls` reports an invalid URL.
+            for (key, text) in url_key::expand(value.get_ref()).unwrap_or_default() {
+                self.bits |= bit(key);
+                let implied = Spanned::new(value.span(), Value::String(text));
+                self.implied.push((key, implied));
+            }
+        }
         self.entries.push((key, value));
     }
 

@@ -22,6 +22,7 @@ use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 pub(super) use super::keyed::{KeyTable, Taken};
 use super::named_files::{HEADERS_FILE, file_of};
 use super::source::{ConfigError, Source};
+use super::url_key::{self, URL};
 
 /// The keys that every kind of check has, beside name and address.
 const COMMON: &[&str] = &[
@@ -38,6 +39,9 @@ const COMMON: &[&str] = &[
     "initial",
     "tenant",
 ];
+
+/// The keys that specify what is probed. `[defaults]` cannot set them.
+const TARGET: [&str; 2] = ["address", URL];
 
 /// What an origin is given where it says nothing itself: every key of an
 /// `[[origin]]` but its name and address.
@@ -129,7 +133,7 @@ impl NamedChecks {
         let keys = self.0.values().flat_map(KeyTable::keys);
         match keys.into_iter().find(|key| {
             let key = key.get_ref().as_str();
-            !is_known(key) && key != "address" || key == "tenant"
+            !is_known(key) && !TARGET.contains(&key) || key == "tenant"
         }) {
             Some(key) => Err(unknown(source, key.span(), key.get_ref())),
             None => Ok(()),
@@ -307,6 +311,20 @@ impl<'a> Layers<'a> {
             Whose::File | Whose::Agent => None,
         });
         misspelt.unwrap_or_else(|| self.error_here(&format!("missing field `{key}`"), hint))
+    }
+
+    /// Validates the `url` of each layer that has one.
+    pub(super) fn validate_urls(&mut self) -> Result<(), ConfigError> {
+        self.taken.take(URL);
+        for (_, table) in &self.tables {
+            let Some(url) = table.get(URL) else { continue };
+            let written = table.keys().map(|key| key.get_ref().as_str());
+            url_key::validate(url.get_ref(), written).map_err(|error| {
+                let what = format!("origin \"{}\": {}", self.name(), error.what);
+                self.source.error(url.span(), what, error.hint)
+            })?;
+        }
+        Ok(())
     }
 
     /// An error about the check as a whole.
@@ -535,7 +553,7 @@ pub fn value(toml: &Toml) -> KeyValue {
 }
 
 /// The kinds that take a key, by name.
-fn kinds_with(key: &str) -> Vec<&'static str> {
+pub(super) fn kinds_with(key: &str) -> Vec<&'static str> {
     let in_tls = TlsSpec::KEYS.contains(&key)
         || TlsSpec::MORE_KEYS.contains(&key)
         || key == ProxyHeader::KEY;
@@ -558,9 +576,8 @@ fn is_known(key: &str) -> bool {
 }
 
 /// Returns every key that an `[[origin]]` can have, in sorted order.
-#[cfg(all(test, feature = "nats"))]
 pub(super) fn all_keys() -> Vec<&'static str> {
-    let mut keys = vec!["address", "check", ProxyHeader::KEY];
+    let mut keys = vec!["address", URL, "check", ProxyHeader::KEY];
     keys.extend(
         [
             COMMON,
@@ -579,7 +596,7 @@ pub(super) fn all_keys() -> Vec<&'static str> {
 
 /// The first key that no origin and no check can have.
 fn misspelt(source: &Source, table: &KeyTable) -> Option<ConfigError> {
-    let is_one = |key: &str| is_known(key) || key == "address" || OF_ORIGIN.contains(&key);
+    let is_one = |key: &str| is_known(key) || TARGET.contains(&key) || OF_ORIGIN.contains(&key);
     let mut keys = table.keys();
     let key = keys.find(|key| !is_one(key.get_ref()))?;
     Some(unknown(source, key.span(), key.get_ref()))

@@ -35,9 +35,11 @@ mod metrics;
 mod named_files;
 #[cfg(feature = "nats")]
 mod nats;
+mod node;
 mod origins;
 pub mod pattern;
 mod probe;
+pub mod proxy_source;
 mod quota;
 #[cfg(all(test, feature = "nats"))]
 mod reference;
@@ -48,12 +50,13 @@ mod source;
 mod stamp;
 mod table;
 pub mod untyped;
+mod url_key;
 
 pub use agent::AgentConfig;
 pub use compressed::Compressed;
 pub use cost::Cost;
 pub use events::{Destination, EventsConfig, WebhookConfig};
-pub use gossip::GossipConfig;
+pub use gossip::*;
 pub use http_url::{HttpUrl, HttpUrlError};
 pub use keys::value as key_value;
 pub use metrics::Chosen;
@@ -61,11 +64,12 @@ pub use named_files::{headers_of, secret_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
-    FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, expand, merge, parse,
+    FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, expand, generated, is_origins_file,
+    merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};
-pub use remote::Remote;
+pub use remote::*;
 pub use resolver::ResolverConfig;
 pub use skipped::{Skipped, line as skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source};

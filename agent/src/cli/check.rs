@@ -71,7 +71,7 @@ pub(super) struct Options {
     #[arg(long)]
     host: Option<String>,
     /// HTTP request method
-    #[arg(long, value_enum, default_value_t = MethodName::Get)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = MethodName::Get)]
     method: MethodName,
     #[command(flatten)]
     keys: KindKeys,

@@ -113,7 +113,7 @@ impl Target {
             .parse()
             .map_err(|error| format!("invalid target \"{text}\": {error}\n  help: {hint}"))?;
         let named = uri.scheme_str().unwrap_or_default();
-        let Some(&kind) = KIND_KEYS.iter().find(|kind| **kind == named) else {
+        let Some(&kind) = KIND_KEYS.iter().find(|it| it.eq_ignore_ascii_case(named)) else {
             return Err(format!(
                 "unknown check kind \"{named}\"; the valid kinds are {}\n  help: {hint}",
                 KIND_KEYS.join(", ")

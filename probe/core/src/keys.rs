@@ -84,6 +84,31 @@ pub fn text(keys: &mut dyn Keys, key: &'static str) -> Result<Option<String>, Ke
     }
 }
 
+/// Returns the value of a key that lists HTTP status codes, as comma-separated text. The value can
+/// be a string, a number, or a list of these.
+pub(crate) fn status_list(
+    keys: &mut dyn Keys,
+    key: &'static str,
+) -> Result<Option<String>, KeyError> {
+    let entry = |value| match value {
+        KeyValue::Text(text) => Ok(text),
+        KeyValue::Number(code) => Ok(code.to_string()),
+        other => Err(KeyError::of_type(
+            key,
+            &other,
+            "a status code, a string such as \"200-299\", or a list of these",
+        )),
+    };
+    let join = |value| match value {
+        KeyValue::List(list) => {
+            let entries: Result<Vec<_>, _> = list.into_iter().map(entry).collect();
+            Ok(entries?.join(", "))
+        }
+        single => entry(single),
+    };
+    keys.take(key).map(join).transpose()
+}
+
 /// The flag of a key.
 ///
 /// # Errors
@@ -120,7 +145,7 @@ pub fn number(
     }
 }
 
-/// One of the words that a key may have, as what it stands for.
+/// Returns the meaning of the key's value, which must be one of `words` in any letter case.
 ///
 /// # Errors
 ///
@@ -133,7 +158,7 @@ pub fn word<T: Copy>(
     let Some(text) = text(keys, key)? else {
         return Ok(None);
     };
-    if let Some((_, meaning)) = words.iter().find(|(word, _)| *word == text) {
+    if let Some((_, meaning)) = words.iter().find(|it| it.0.eq_ignore_ascii_case(&text)) {
         return Ok(Some(*meaning));
     }
     let listed: Vec<String> = words

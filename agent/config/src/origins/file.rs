@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use toml::Spanned;
 use watchfire_host::OriginChecks;
 use watchfire_host::per_address::{SUFFIX_BYTES, is_template, split_entry_name};
@@ -89,8 +90,8 @@ impl FileOrigin {
 #[serde(deny_unknown_fields)]
 struct File {
     /// The `[defaults]` table sets default values for all origins in the same file. It accepts
-    /// every origin key except `name`, `address`, `use`, `combine` and `check`. A check ignores a
-    /// default that does not apply to its kind.
+    /// every origin key except `name`, `address`, `url`, `use`, `combine` and `check`. A check
+    /// ignores a default that does not apply to its kind.
     ///
     /// - Form: `[defaults]`
     #[serde(default)]
@@ -125,6 +126,16 @@ struct Piece {
     origin: Vec<Spanned<RawOrigin>>,
     #[serde(default)]
     reference: Vec<Spanned<RawOrigin>>,
+}
+
+/// Returns whether `source` is an origins file rather than an `agent.toml`: it defines origins or
+/// checks, and has no other top-level key than an origins file can have.
+pub fn is_origins_file(source: &Source) -> bool {
+    let Ok(tables) = source.parse::<HashMap<String, IgnoredAny>>() else {
+        return false;
+    };
+    let mut keys = tables.keys().filter(|key| *key != "defaults").peekable();
+    keys.peek().is_some() && keys.all(|key| ["origin", "reference", "check"].contains(&&**key))
 }
 
 /// Reads one file's text. It stands for itself: no other file is looked at.

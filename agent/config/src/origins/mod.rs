@@ -8,6 +8,8 @@ mod accounts;
 mod checks;
 mod expand;
 mod file;
+#[allow(dead_code, unreachable_pub)]
+pub mod generated;
 mod packed;
 mod spec;
 #[cfg(test)]
@@ -21,7 +23,7 @@ use std::sync::Arc;
 
 pub use expand::expand;
 use file::twice;
-pub use file::{FileOrigin, FileOrigins, parse};
+pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
 pub use packed::PackedOrigins;
 use warnings::ConfigWarning;
 use watchfire_host::per_address::{ENTRIES, split_entry_name};

@@ -25,8 +25,9 @@ pub(super) fn read(
     taken: &mut Taken,
     is_last: bool,
 ) -> Result<CheckSpec, ConfigError> {
+    layers.validate_urls()?;
     if layers.nearest(&["address"]).is_none() {
-        let hint = "set address on the origin, or on each of its checks";
+        let hint = "set address or url on the origin, or on each of its checks";
         return Err(layers.missing("address", hint));
     }
     let read = read_keys(layers);
@@ -77,7 +78,8 @@ fn nothing_is_lost(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyE
 }
 
 fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
-    let kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
+    let mut kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
+    kind.make_ascii_lowercase();
     let knows_ports = usual_port(&kind) != Some(0);
     let Where { name, target, zone } = Where::read(layers, knows_ports)?;
     let mut named = Named {
@@ -155,6 +157,13 @@ struct Where {
 impl Where {
     fn read(layers: &mut Layers<'_>, knows_ports: bool) -> Result<Self, KeyError> {
         let mut text = keys::text(layers, "address")?.unwrap_or_default();
+        if text.contains("://") {
+            return Err(KeyError::new(
+                "address",
+                "address is a URL, but must be a host and a port",
+                "rename the key to url, which sets kind, address and path together",
+            ));
+        }
         if !knows_ports {
             text = with_no_port(&text);
         }

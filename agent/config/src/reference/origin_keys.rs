@@ -84,7 +84,7 @@ fn parse(
 fn accepting_kinds(directory: &Path, entry: &Entry) -> Vec<&'static str> {
     let key = entry.key.as_str();
     // The example values of these keys suit only some kinds.
-    if ["kind", "address", "check"].contains(&key) {
+    if ["kind", "address", "url", "check"].contains(&key) {
         return KIND_KEYS.into();
     }
     let accepts = |kind: &&str| {
@@ -113,7 +113,7 @@ fn documented_defaults_and_ranges_match_the_parser() {
     for entry in entries() {
         let key = entry.key.as_str();
         let kinds = match key {
-            "kind" | "address" | "check" => vec!["http"],
+            "kind" | "address" | "url" | "check" => vec!["http"],
             _ => accepting_kinds(directory, &entry),
         };
         assert!(!kinds.is_empty(), "no kind accepts {key}");
@@ -121,7 +121,10 @@ fn documented_defaults_and_ranges_match_the_parser() {
             let parse_origin = |value: Option<&Value>| {
                 // A value of `kind` needs the required keys of that kind.
                 let own = value.and_then(Value::as_str).filter(|_| key == "kind");
-                let origin = minimal_origin(own.unwrap_or(kind), key);
+                let mut origin = minimal_origin(own.unwrap_or(kind), key);
+                if key == "url" && value.is_some() {
+                    origin.retain(|key, _| key == "name");
+                }
                 parse(directory, ("origin", origin), key, value)
             };
             entry.verify(parse_origin);

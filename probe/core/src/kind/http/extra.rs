@@ -66,7 +66,7 @@ impl Signs {
         headers: &'static str,
     ) -> Result<Self, KeyError> {
         Ok(Self {
-            status: match keys::text(keys, status)? {
+            status: match keys::status_list(keys, status)? {
                 None => None,
                 Some(text) => Some(statuses(status, &text)?),
             },

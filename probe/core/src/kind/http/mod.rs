@@ -52,7 +52,7 @@ impl CheckKind for Spec {
 
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         let methods = Method::ALL.map(|method| (method.as_str(), method));
-        let expect = keys::text(keys, "expect")?;
+        let expect = keys::status_list(keys, "expect")?;
         Ok(Self {
             method: keys::word(keys, "method", &methods)?.unwrap_or_default(),
             path: keys::text(keys, "path")?.unwrap_or_else(|| "/".to_owned()),
