@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
 use watchfire_probe_core::pattern::Pattern;
@@ -22,6 +22,7 @@ const INCLUDE_PATHS_MAX: usize = 1_000_000;
 const INCLUDED_BYTES_MAX: usize = 64 << 20;
 
 const DUMP_HEADER: &str = "# configuration file ";
+const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 /// Files that come with nginx and contain nothing that affects a check.
 const STOCK_FILES: [&str; 8] = [
@@ -73,10 +74,10 @@ impl Files {
         let mut dumped = BTreeMap::new();
         for (line, number) in text.split_inclusive('\n').zip(1..) {
             let follows_header = sections.len() > 1 && sections[sections.len() - 1].1 == number;
-            let header = parse_dump_header(line)
-                .filter(|name| is_dump && !follows_header && !dumped.contains_key(*name));
+            let header = (parse_dump_header(line).map(|name| normalize(Path::new(name))))
+                .filter(|name| is_dump && !follows_header && !dumped.contains_key(name));
             if let Some(name) = header {
-                dumped.insert(name.to_owned(), sections.len());
+                dumped.insert(name.clone(), sections.len());
                 sections.push((name.into(), number + 1, String::new()));
             } else if line.starts_with("nginx: ") && line.trim_end().ends_with("test failed") {
                 return Err(ConvertError::new(
@@ -175,6 +176,10 @@ impl Files {
                     {
                         continue;
                     }
+                    // NGINX Plus reads the `server` directives of a state file as it reads an include.
+                    if directive.name == "state" && nesting.is_upstream {
+                        self.include(&directive, nesting, into, report)?;
+                    }
                     directive
                 }
                 (Statement::Open(directive), _) if is_script_block(&directive.name) => {
@@ -191,6 +196,7 @@ impl Files {
                 (Statement::Open(mut directive), _) => {
                     let mut inner = nesting.enter(directive.line)?;
                     inner.is_data |= DATA_BLOCKS.contains(&directive.name.as_str());
+                    inner.is_upstream = directive.name == "upstream";
                     let mut block = Vec::new();
                     self.parse_block(lexer, Some(directive.line), inner, &mut block, report)?;
                     directive.block = Some(block);
@@ -233,7 +239,7 @@ impl Files {
             match file {
                 Ok(index) => {
                     self.included_bytes += self.files[index].text.len();
-                    if self.included_bytes > INCLUDED_BYTES_MAX {
+                    if self.included_bytes.max(self.loaded_bytes) > INCLUDED_BYTES_MAX {
                         return limit_error(format!(
                             "the included files contain more than {INCLUDED_BYTES_MAX} bytes"
                         ));
@@ -255,7 +261,7 @@ impl Files {
     }
 
     fn find_in_dump(&mut self, name: &str) -> Vec<Result<usize, String>> {
-        let path = self.prefix.join(name).to_string_lossy().into_owned();
+        let path = normalize(&self.prefix.join(name));
         self.include_paths += 1;
         let (Some(wildcard), Ok(pattern)) = (path.find(WILDCARDS), parse_glob(&path)) else {
             let index = self.dumped.get(&path).copied();
@@ -349,6 +355,7 @@ struct Nesting {
     depth: usize,
     /// Whether the position is inside one of [`DATA_BLOCKS`].
     is_data: bool,
+    is_upstream: bool,
 }
 
 impl Nesting {
@@ -364,8 +371,6 @@ impl Nesting {
         Ok(self)
     }
 }
-
-const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 /// Translates a pattern of glob(3) to a regular expression.
 fn parse_glob(text: &str) -> Result<Pattern, ()> {
@@ -388,6 +393,14 @@ fn is_irrelevant(name: &str) -> bool {
 /// Returns whether a block contains code, as `content_by_lua_block` does.
 fn is_script_block(name: &str) -> bool {
     name.contains("_by_") && name.ends_with("_block")
+}
+
+/// Removes repeated separators and `.` components.
+fn normalize(path: &Path) -> String {
+    let components = path.components().filter(|it| *it != Component::CurDir);
+    PathBuf::from_iter(components)
+        .to_string_lossy()
+        .into_owned()
 }
 
 fn parse_dump_header(line: &str) -> Option<&str> {

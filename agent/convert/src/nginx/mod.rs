@@ -64,9 +64,11 @@ fn convert(
         }
     }
     let mut converted = Converted::default();
+    let mut has_upstream = false;
     let mut index_by_name = HashMap::new();
     for (directives, is_stream) in sections {
         for mut upstream in Section::read(directives, is_stream, prefix, report)? {
+            has_upstream = true;
             if upstream.checks.is_empty() && !upstream.servers.is_empty() {
                 upstream.checks.push(upstream.fallback_check(report));
             }
@@ -84,7 +86,29 @@ fn convert(
             }
         }
     }
+    if !has_upstream {
+        report_passes(directives, report);
+    }
     Ok(converted)
+}
+
+/// Explains why a configuration that proxies requests without `upstream` blocks has no origins.
+fn report_passes(directives: &[Directive], report: &mut Report) {
+    for directive in directives {
+        if directive.name.ends_with("_pass") {
+            report.warn(
+                directive.line,
+                format!(
+                    "{} {:?} does not refer to an upstream block",
+                    directive.name,
+                    directive.arg(0)
+                ),
+                "move the address into an upstream block, because Watchfire's nginx module applies \
+                 only to those",
+            );
+        }
+        report_passes(directive.children(), report);
+    }
 }
 
 /// Returns whether `directives` are the content of a `stream` block, where `proxy_pass` is

@@ -9,8 +9,8 @@ use watchfire_probe_core::limits::TIMEOUT_MAX;
 
 use super::check::{Check, text_step};
 use super::matches::Match;
-use super::report::{Report, SET_KEYS};
-use super::syntax::{Directive, parse_flag, parse_number, parse_port, parse_time};
+use super::report::{ARGUMENTS_MAX, Report, SET_KEYS};
+use super::syntax::{Directive, WORD_BYTES_MAX, parse_flag, parse_number, parse_port, parse_time};
 use super::tracking::{Parameters, Scope};
 use crate::keys::add_header;
 
@@ -120,7 +120,8 @@ impl<'a> HealthCheckReader<'a, '_> {
 
     /// Sets the keys of a check in a location, and returns its timeout.
     fn read_http(&mut self, parameters: &mut Parameters<'a>) -> Duration {
-        let is_grpc = parameters.flag("type=grpc");
+        let is_grpc = self.tests.is_none() && parameters.flag("type=grpc");
+        let keepalive_time = parameters.value("keepalive_time", parse_time);
         let version = self.value("http_version", |text| {
             ["1.0", "1.1", "2"].contains(&text).then_some(text)
         });
@@ -150,7 +151,7 @@ impl<'a> HealthCheckReader<'a, '_> {
             keys.set("path", parameters.value("uri", Some).unwrap_or("/"));
             if plain == "http" {
                 keys.set("version", version.unwrap_or("1.1"));
-                if parameters.value("keepalive_time", parse_time) > Some(Duration::ZERO) {
+                if keepalive_time > Some(Duration::ZERO) {
                     keys.set("connection", "reuse");
                 }
             }
@@ -194,11 +195,11 @@ impl<'a> HealthCheckReader<'a, '_> {
             match (lowercase.as_str(), self.expand(template)) {
                 // The probe sets the headers that frame its request.
                 ("connection" | "content-length" | "transfer-encoding", _) => {}
-                ("host", Ok(host)) if host.is_empty() && !may_omit_host => self.report.reject(
-                    directive.line,
-                    format!("the Host header {template:?} is empty in a health check"),
-                    "set host to the name that the origin serves",
-                ),
+                ("host", Ok(host)) if host.is_empty() && !may_omit_host => self.report.warn(
+directive.line,
+format!("the Host header {template:?} is empty in a health check, so the converted check \
+                         sends the upstream's name"),
+"if the origin requires a specific host, set host", ),
                 ("host", Ok(host)) => self.check.keys.set("host", host),
                 (_, Ok(value)) if value.is_empty() => {}
                 (_, Ok(value)) => add_header(&mut headers, name.to_owned(), value),
@@ -311,13 +312,13 @@ impl<'a> HealthCheckReader<'a, '_> {
             }
         }
         if let Some(directive) = self.directive("ssl_protocols") {
-            for word in &directive.args {
+            let versions = &directive.args[..directive.args.len().min(ARGUMENTS_MAX)];
+            for word in versions {
                 if !word.text.starts_with("TLSv") && !word.text.starts_with("SSLv") {
                     self.report.warn_argument(directive, word);
                 }
             }
-            let allows =
-                |name| (directive.args.iter()).any(|it| it.text.eq_ignore_ascii_case(name));
+            let allows = |name| versions.iter().any(|it| it.text.eq_ignore_ascii_case(name));
             match (allows("TLSv1.2"), allows("TLSv1.3")) {
                 (true, _) => {}
                 (false, true) => self.check.keys.set("tls_min_version", "1.3"),
@@ -385,7 +386,7 @@ impl<'a> HealthCheckReader<'a, '_> {
                 name if CLIENT_VARIABLES.iter().any(|it| name.starts_with(it)) => "",
                 _ => return Err(name),
             };
-            if text.len() > EXPANDED_BYTES_MAX {
+            if text.len() > WORD_BYTES_MAX {
                 return Err(name);
             }
             text.extend([value, rest]);
@@ -393,9 +394,6 @@ impl<'a> HealthCheckReader<'a, '_> {
         Ok(text)
     }
 }
-
-/// The length at which the replacement of variables stops.
-const EXPANDED_BYTES_MAX: usize = 16 << 10;
 
 /// Returns whether a header only describes the client's request, so that a probe can omit it.
 fn is_informational(lowercase_name: &str) -> bool {
@@ -413,7 +411,7 @@ fn is_informational(lowercase_name: &str) -> bool {
 
 /// Returns the fixed address of a directive such as `proxy_bind`.
 pub(super) fn read_bind(directive: &Directive, report: &mut Report) -> Option<IpAddr> {
-    for word in directive.args.iter().skip(1) {
+    for word in directive.args.iter().take(ARGUMENTS_MAX).skip(1) {
         if word.text != "transparent" {
             report.warn_argument(directive, word);
         }

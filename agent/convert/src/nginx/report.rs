@@ -5,12 +5,19 @@ use std::collections::BTreeSet;
 use super::syntax::{Directive, Word};
 use crate::remark::Remark;
 
+/// The most arguments that are examined in a directive that many checks can inherit.
+pub(super) const ARGUMENTS_MAX: usize = 16;
+
+pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";
+
 #[derive(Default)]
 pub(super) struct Report {
     /// A set, because many checks can inherit one directive.
     remarks: BTreeSet<(usize, String, String)>,
     /// The first reason why the check that is being converted would give wrong verdicts.
     pub(super) defect: Option<String>,
+    /// The size of the arguments that were read. An inherited one counts once for each check.
+    pub(super) argument_bytes: usize,
 }
 
 impl Report {
@@ -71,15 +78,18 @@ impl Report {
         &mut self,
         directive: &'a Directive,
     ) -> Option<[&'a str; N]> {
-        for word in directive.args.iter().skip(N) {
-            self.reject_argument(directive, word);
+        for (index, word) in directive.args.iter().take(ARGUMENTS_MAX).enumerate() {
+            self.argument_bytes += word.text.len();
+            if index >= N {
+                self.reject_argument(directive, word);
+            }
         }
         if directive.args.len() < N {
             let what = format!("{} has too few arguments", directive.name);
             self.reject(directive.line, what, SET_KEYS);
             return None;
         }
-        self.require_utf8(directive);
+
         Some(std::array::from_fn(|index| directive.arg(index)))
     }
 
@@ -97,16 +107,6 @@ impl Report {
         value
     }
 
-    /// Rejects `directive` if decoding the file has replaced bytes in its arguments.
-    pub(super) fn require_utf8(&mut self, directive: &Directive) {
-        for word in &directive.args {
-            if word.text.contains(char::REPLACEMENT_CHARACTER) {
-                let what = format!("an argument of {} is not valid UTF-8", directive.name);
-                self.reject(word.line, what, "correct the value in the origins");
-            }
-        }
-    }
-
     pub(super) fn extend(&mut self, remarks: Vec<Remark>) {
         for remark in remarks {
             self.warn(remark.line, remark.what, remark.help);
@@ -117,5 +117,3 @@ impl Report {
         self.remarks.into_iter()
     }
 }
-
-pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";

@@ -11,13 +11,13 @@ use super::plus::{HealthCheckReader, Pass, read_bind};
 use super::report::Report;
 use super::syntax::Directive;
 use super::tracking::{Parameters, Scope};
-use super::upstream::Upstream;
+use super::upstream::{Upstream, report_resolver};
 use crate::remark::ConvertError;
 
 /// Directives beside `health_check` that apply only to clients. A `*` matches any ending.
 const CLIENT_DIRECTIVES: &str = "access_log add_header add_trailer alias allow auth_* break \
     charset chunked_transfer_encoding client_* default_type deny error_log error_page expires \
-    gzip* if include index internal keepalive_* limit_* listen location log_* preread_* \
+    gzip* if include index internal js_* keepalive_* limit_* listen location log_* preread_* \
     real_ip_* resolver* return rewrite root satisfy send_timeout sendfile server_name set \
     set_real_ip_from ssl_* status_zone sub_filter* tcp_no* try_files";
 
@@ -42,8 +42,6 @@ pub(super) struct Section<'a, 'b> {
     dynamic_udp_listener: Option<usize>,
     prefix: &'a Path,
     report: &'b mut Report,
-    /// The total size of the values of all checks, which can inherit large directives.
-    check_bytes: usize,
 }
 
 impl<'a, 'b> Section<'a, 'b> {
@@ -63,7 +61,6 @@ impl<'a, 'b> Section<'a, 'b> {
             dynamic_udp_listener: None,
             prefix,
             report,
-            check_bytes: 0,
         };
         for block in directives.iter().filter(|it| it.block.is_some()) {
             if block.name == "upstream" {
@@ -76,6 +73,11 @@ impl<'a, 'b> Section<'a, 'b> {
             }
         }
         section.visit(directives, None)?;
+        if section.upstreams.iter().any(|it| it.needs_outer_resolver) {
+            for directive in directives.iter().filter(|it| it.name == "resolver") {
+                report_resolver(directive, section.report);
+            }
+        }
         for upstream in &mut section.upstreams {
             upstream.udp_listener = upstream.udp_listener.or(section.dynamic_udp_listener);
         }
@@ -110,8 +112,8 @@ impl<'a, 'b> Section<'a, 'b> {
                 continue;
             };
             let check = self.read_check(directive, &scope, pass);
-            self.check_bytes += check.keys.bytes();
-            if self.check_bytes > EXPANDED_BYTES {
+            self.report.argument_bytes += check.keys.bytes();
+            if self.report.argument_bytes > EXPANDED_BYTES {
                 return Err(ConvertError::new(
                     directive.line,
                     format!("the checks contain more than {EXPANDED_BYTES} bytes of data"),

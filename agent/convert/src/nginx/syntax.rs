@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::remark::ConvertError;
 
 /// The longest argument. nginx's own limit is 4 KiB, before invalid UTF-8 is replaced.
-const WORD_BYTES_MAX: usize = 16 << 10;
+pub(super) const WORD_BYTES_MAX: usize = 16 << 10;
 
 /// A directive's name or argument, without quotes and escapes.
 #[derive(Debug)]

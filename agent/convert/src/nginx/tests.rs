@@ -123,6 +123,23 @@ fn the_fallback_check_cannot_fail_on_a_healthy_server() {
 }
 
 #[test]
+fn other_sources_of_addresses_are_reported() {
+    let resolved = convert("upstream u { server a resolve; }\nresolver 192.0.2.53;");
+    assert!(resolved.says(2, "resolver"));
+    assert_exact(
+        &convert("upstream u { server a; } resolver 192.0.2.53;"),
+        "",
+    );
+    let state = convert(
+        "# configuration file ./n.conf:\nupstream u { state s; }\n\n\
+         # configuration file .//s:\nserver a;",
+    );
+    assert!(names(&state) == ["u/a"] && state.says(2, "state file"));
+    let direct = try_convert("server {\nlocation / { proxy_pass http://a:81; } }").unwrap_err();
+    assert!(direct.line == Some(2) && direct.hint.contains("upstream block"));
+}
+
+#[test]
 fn unrelated_syntax_does_not_fail_the_file() {
     let converted = convert(
         r#"http { # upstream x { server "

@@ -131,7 +131,6 @@ impl<'a> Parameters<'a> {
 
     /// Rejects every parameter that was not consumed.
     pub(super) fn finish(self, report: &mut Report) {
-        report.require_utf8(self.directive);
         for word in self.unconsumed {
             report.reject_argument(self.directive, word);
         }

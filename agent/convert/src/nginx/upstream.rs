@@ -26,6 +26,8 @@ pub(super) struct Upstream<'a> {
     pub(super) checks: Vec<Check>,
     /// The reason why no origin of this upstream would get correct verdicts.
     pub(super) defect: Option<String>,
+    /// Whether a server is resolved by the `resolver` of the enclosing block.
+    pub(super) needs_outer_resolver: bool,
     pub(super) has_tcp_listener: bool,
     /// The line of a `listen ... udp` whose traffic can reach this upstream.
     pub(super) udp_listener: Option<usize>,
@@ -74,17 +76,19 @@ impl<'a> Upstream<'a> {
                 "add origins for the servers that nginx obtains at run time",
             );
         }
+        let resolves = (scope.own("server").iter().flat_map(|server| &server.args))
+            .any(|word| word.text == "resolve");
+        let resolvers = scope.own("resolver");
+        for directive in resolvers {
+            report_resolver(directive, report);
+        }
         let checks = Vec::from_iter(tengine::read(&scope, report));
         for directive in scope.unconsumed() {
             let name = directive.name.as_str();
             let is_check = name.contains("check") || name.contains("probe");
             match name {
                 _ if BALANCING_DIRECTIVES.split(' ').any(|known| known == name) => {}
-                "resolver" => report.warn(
-                    directive.line,
-                    "the upstream's resolver is not converted",
-                    "make sure that the agent's [resolver] returns the same addresses",
-                ),
+                "state" => report.warn(directive.line, "the servers in the state file change at run time, but the origins do not follow them", "convert the configuration again when the servers change",),
                 _ if name.starts_with("balancer_by_lua") => report.reject(
                     directive.line,
                     "Lua code selects the servers of this upstream",
@@ -101,6 +105,7 @@ impl<'a> Upstream<'a> {
             servers,
             checks,
             defect: report.defect.take(),
+            needs_outer_resolver: resolves && resolvers.is_empty(),
             has_tcp_listener: false,
             udp_listener: None,
             source_address: None,
@@ -250,6 +255,14 @@ impl<'a> Server<'a> {
     }
 }
 
+pub(super) fn report_resolver(directive: &Directive, report: &mut Report) {
+    report.warn(
+        directive.line,
+        "the resolver is not converted, because the agent has one resolver for all origins",
+        "if the system's DNS servers return other addresses, set resolver.nameservers in agent.toml",
+    );
+}
+
 /// Splits the address of a `server` directive into a host and a port.
 fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &'static str> {
     const INVALID: &str = "its address is invalid";
@@ -265,10 +278,6 @@ fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &
             .ok_or(INVALID)?,
         None => text.split_at(text.find(':').unwrap_or(text.len())),
     };
-    let port = match port {
-        "" => default_port.ok_or("it has no port")?,
-        _ => port.strip_prefix(':').and_then(parse_port).ok_or(INVALID)?,
-    };
     let is_host = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     if host.is_empty() || !host.chars().all(is_host) {
         return Err(INVALID);
@@ -276,5 +285,9 @@ fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &
     if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
         return Err("a wildcard address does not identify a host");
     }
+    let port = match port {
+        "" => default_port.ok_or("it has no port")?,
+        _ => port.strip_prefix(':').and_then(parse_port).ok_or(INVALID)?,
+    };
     Ok((host, port))
 }
