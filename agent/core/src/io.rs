@@ -54,6 +54,8 @@ pub enum Input<'a> {
     ProberHealthy(bool),
     /// The configured weight in rendezvous hashing changed.
     Capacity(u16),
+    /// These addresses replace the seeds through which the node joins the POP.
+    Seeds(Vec<SocketAddr>),
     /// Other keys from now on.
     Keys(Sealing),
     /// Hand over all checks and take no new ones, or take part again.

@@ -1,10 +1,15 @@
 //! The options that select the running agent that a subcommand contacts.
 
-use std::path::PathBuf;
+pub(super) mod runtime_dir;
+
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use clap::Args;
 use watchfire_config::AgentConfig;
 
+use self::runtime_dir::SOCKET_FILE;
 use super::answer::{Failure, Format};
 
 /// Where an agent is asked unless told otherwise.
@@ -50,7 +55,44 @@ impl AgentAddress {
         }
         match &self.config {
             Some(file) => Ok(AgentConfig::load(file)?.admin_socket),
-            None => Ok(ADMIN_SOCKET.into()),
+            None => Ok(default_socket()),
         }
     }
+}
+
+/// Returns the admin socket of the agent that subcommands use if no flag selects one.
+pub(super) fn default_socket() -> PathBuf {
+    temporary_agent().map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE))
+}
+
+/// Returns whether this user can connect to an agent at the default path.
+pub(super) fn is_system_agent_reachable() -> bool {
+    UnixStream::connect(ADMIN_SOCKET).is_ok()
+}
+
+/// Returns the directory of this user's temporary agent, if subcommands without flags should use it.
+///
+/// A reachable system agent has priority, so that a temporary agent never receives the commands of
+/// a script that manages the server. If both agents exist, the choice is printed once.
+pub(super) fn temporary_agent() -> Option<&'static Path> {
+    static SELECTED: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let select = || {
+        let directory = runtime_dir::find_running()?;
+        if is_system_agent_reachable() {
+            say_to_stderr!(
+                "note: using the system agent; to use the agent of `watchfire run URL`, pass \
+                 --config {}",
+                directory.join(runtime_dir::CONFIG_FILE).display()
+            );
+            return None;
+        }
+        if Path::new(ADMIN_SOCKET).parent().is_some_and(Path::exists) {
+            say_to_stderr!(
+                "note: using the agent of `watchfire run URL`, because this user cannot connect to \
+                 {ADMIN_SOCKET}"
+            );
+        }
+        Some(directory)
+    };
+    SELECTED.get_or_init(select).as_deref()
 }

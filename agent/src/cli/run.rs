@@ -1,25 +1,41 @@
 //! `watchfire run`: runs the agent in the foreground.
 
-use std::path::PathBuf;
+mod temporary;
+mod urls;
+
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use nix::sys::signal::Signal;
 
-use super::answer::Failure;
-use crate::daemon::{self, JOURNAL_SOCKET, LogFormat};
+use self::urls::UrlOptions;
+use super::answer::{Failure, Format};
+use super::asking::CONFIG;
+use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, RunOptions};
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  \
-                        watchfire run --config /etc/watchfire/agent.toml\n\n\
+#[command(after_help = "Examples:\n  \
+                        watchfire run\n  \
+                        watchfire run --config agent.toml\n  \
+                        watchfire run http://127.0.0.1:8000/health https://shop.example/\n\n\
+                        With URLs, the agent is temporary: it needs no root privileges, joins no \
+                        POP, prints each change of verdict, and removes its files when it exits. \
+                        Subcommands such as `watchfire status` use the temporary agent of the \
+                        same user, unless they can connect to /run/watchfire/admin.sock.\n\n\
                         Signals:\n  \
                         SIGTERM, SIGINT  Hand the checks over to other members, leave the POP and \
                         exit.\n                   \
                         A second signal makes the agent exit immediately.\n  \
-                        SIGHUP           Reload the configuration.")]
+                        SIGHUP           Reload the configuration. A temporary agent exits instead.")]
 pub(super) struct Options {
-    /// Read the agent's configuration from FILE
+    /// Read the agent's configuration from FILE [default: /etc/watchfire/agent.toml]
     #[arg(long, short, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    urls: UrlOptions,
+    /// Print each change of a URL's verdict as JSON
+    #[arg(long, requires = "urls")]
+    json: bool,
     /// Format of the log output
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     log: LogFormat,
@@ -41,6 +57,21 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
             )));
         }
     }
-    daemon::run(&options.config, options.log, &options.journal)
-        .map_err(|error| Failure::Error(error.to_string()))
+    let run_options = RunOptions {
+        log_format: options.log,
+        journal: options.journal.clone(),
+        is_temporary: !options.urls.urls.is_empty(),
+    };
+    if run_options.is_temporary {
+        return temporary::run(&options.urls, Format { json: options.json }, &run_options);
+    }
+    if options.config.is_none() && matches!(Path::new(CONFIG).try_exists(), Ok(false)) {
+        return Err(Failure::Error(format!(
+            "{CONFIG} does not exist\n  \
+             help: create it with `watchfire init`, pass --config FILE, or pass a URL to check, \
+             such as `watchfire run http://127.0.0.1:8000/`"
+        )));
+    }
+    let file = options.config.as_deref().unwrap_or(Path::new(CONFIG));
+    daemon::run(file, &run_options).map_err(|error| Failure::Error(error.to_string()))
 }

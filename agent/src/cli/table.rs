@@ -12,6 +12,8 @@ use watchfire_config::{AgentConfig, TABLE};
 use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
 
 use super::answer::{Failure, Format, print_json};
+use super::asking::runtime_dir::TABLE_FILE;
+use super::asking::temporary_agent;
 use super::text::{ago, columns, counted, stdout_closes_within};
 use crate::clock;
 
@@ -103,7 +105,9 @@ impl Options {
         let path = match (&self.table, &self.config) {
             (Some(table), _) => table.clone(),
             (None, Some(file)) => AgentConfig::load(file)?.table.path,
-            (None, None) => TABLE.into(),
+            (None, None) => {
+                temporary_agent().map_or_else(|| TABLE.into(), |it| it.join(TABLE_FILE))
+            }
         };
         Ok(Reader::open(&path)?)
     }
@@ -375,7 +379,7 @@ fn sorted(reader: &Reader) -> Vec<(Vec<u8>, Entry)> {
     entries
 }
 
-fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
+pub(super) fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
     let flags = entry.flags.to_string();
     let verdict = if flags.is_empty() {
         entry.verdict.to_string()
@@ -392,7 +396,7 @@ fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
     ]
 }
 
-fn json_entry(
+pub(super) fn json_entry(
     reader: &Reader,
     name: &[u8],
     entry: &Entry,

@@ -4,6 +4,7 @@
 //! The loop runs on a single-threaded tokio runtime, so that the gossip thread never waits for the
 //! disk or for a client. The loop makes no decisions about verdicts or membership.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::error::ControlError;
 use super::listeners::Listeners;
 use super::signals::{Signalled, Signals};
 use super::supervisor::Supervisor;
+use super::{address, seeds};
 use crate::admin::handles::Handles;
 use crate::admin::inspector::Inspector;
 use crate::admin::overrides::OverridesHandle;
@@ -44,10 +46,63 @@ pub(super) struct Services {
     pub(super) recorder: Recorder,
     /// Log lines that found no room.
     pub(super) lines_lost: ErrorCounter,
+    /// SIGHUP stops the agent instead of reloading its configuration.
+    pub(super) stops_on_hangup: bool,
+}
+
+/// Why the control loop returned.
+pub(super) enum Exit {
+    Ended(Ending),
+    /// The agent has stopped, and must start again on a new gossip address.
+    Restart,
+}
+
+/// The progress of a shutdown.
+#[derive(Default)]
+struct Shutdown {
+    /// When the agent stops waiting for the handover.
+    deadline: Option<tokio::time::Instant>,
+    restarts: bool,
+}
+
+impl Shutdown {
+    /// Starts the handover. A second call ends the wait for it, and cancels a restart.
+    async fn stop(&mut self, gossip: &CommandSender, supervisor: Option<&Supervisor>) {
+        let now = tokio::time::Instant::now();
+        self.restarts = false;
+        if self.deadline.is_none() {
+            tracing::info!(
+                "shutting down: handing over checks to other members; send a second signal to \
+                 stop immediately"
+            );
+            self.deadline = Some(now + LEAVE_PATIENCE);
+            if let Some(supervisor) = supervisor {
+                supervisor.stopping();
+            }
+            gossip.send(Command::Leave).await;
+        } else {
+            self.deadline = Some(now);
+        }
+    }
+
+    /// Starts the handover, after which the agent restarts on `address`.
+    async fn restart(&mut self, gossip: &CommandSender, address: IpAddr) {
+        tracing::warn!(%address, "the detected gossip address has changed; restarting the agent");
+        self.deadline = Some(tokio::time::Instant::now() + LEAVE_PATIENCE);
+        self.restarts = true;
+        gossip.send(Command::Leave).await;
+    }
+
+    fn exit(&self, ending: Ending) -> Exit {
+        match ending {
+            Ending::Left | Ending::Abandoned if self.restarts => Exit::Restart,
+            ending => Exit::Ended(ending),
+        }
+    }
 }
 
 /// Runs the control loop on this thread until the gossip thread ends.
-pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Ending, ControlError> {
+pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -58,7 +113,7 @@ pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Ending, Contr
     ending
 }
 
-async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, ControlError> {
+async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
     let (requests, mut inbox) = mpsc::channel(COMMANDS);
     let (disk, on_disk) = watch::channel(OnDisk::default());
     let handles = handles(&parts, config, Requests::new(requests), on_disk)?;
@@ -66,25 +121,26 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
         mut configuration,
         mut gossip,
         listeners,
+        stops_on_hangup,
         ..
     } = parts;
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::listen(stops_on_hangup)?;
     let mut socket = listeners.serve(&handles, config)?;
     log_start(config, configuration.origins());
 
     let supervisor = Supervisor::from_environment();
     let commands = gossip.commands.clone();
     let watched_over = watch_over(supervisor.as_ref(), &commands, config);
-    tokio::pin!(watched_over);
+    let renumbered = address::wait_for_change(&config.gossip, &commands);
+    tokio::pin!(watched_over, renumbered);
     let mut look = every(SOCKET_WATCH);
     let mut ways = every(WAYS_WATCH);
-    let (peers, _) = Peers::load(&config.state_dir, &config.name);
-    tokio::spawn(persist_peers(peers, gossip.commands.clone()));
+    spawn_membership_tasks(config, &commands);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
     let names = configuration.names();
-    let mut leaving: Option<tokio::time::Instant> = None;
+    let mut shutdown = Shutdown::default();
     configuration.share_out(&gossip.commands).await;
     configuration.watch();
     loop {
@@ -92,7 +148,8 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
             ended = &mut gossip.ended => {
                 gossip.join();
                 configuration.keep_names();
-                return Ok(ended.unwrap_or_else(|_| Ending::Failed(GOSSIP_PANICKED.into())));
+                let ending = ended.unwrap_or_else(|_| Ending::Failed(GOSSIP_PANICKED.into()));
+                return Ok(shutdown.exit(ending));
             }
             Some(request) = inbox.recv() => match request {
                 ControlRequest::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
@@ -107,7 +164,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
             }
             ended = configuration.ended() => match ended {
                 Ok(ended) => configuration.finish(ended, &gossip.commands).await,
-                Err(error) => return Ok(Ending::Failed(error)),
+                Err(error) => return Ok(Exit::Ended(Ending::Failed(error))),
             },
             Ok(()) = epochs.changed() => {
                 let epoch = *epochs.borrow_and_update();
@@ -118,17 +175,18 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Ending, Contro
                 disk.send_replace(decisions.store(&kept));
             }
             () = &mut watched_over => {}
+            ip = &mut renumbered, if shutdown.deadline.is_none() => shutdown.restart(&commands, ip).await,
             asked = signals.next() => match asked {
                 // Success and refusal are both logged where they happen.
                 Signalled::Reload => configuration.ask(None, ReloadScope::All { allow_removals: false }),
-                Signalled::Leave => leave(&mut leaving, &gossip, supervisor.as_ref()).await,
+                Signalled::Leave => shutdown.stop(&commands, supervisor.as_ref()).await,
             },
-            () = until(leaving) => {
+            () = until(shutdown.deadline) => {
                 tracing::warn!(
                     "stopping before the handover has finished; other members will take over the \
                      remaining checks when they detect that this agent has stopped"
                 );
-                return Ok(Ending::Abandoned);
+                return Ok(shutdown.exit(Ending::Abandoned));
             }
         }
     }
@@ -143,6 +201,15 @@ fn log_start(config: &AgentConfig, origins: usize) {
         version = crate::version::VERSION,
         "agent started"
     );
+    let has_source =
+        !config.origins.is_empty() || config.remote.is_some() || !config.proxy_sources.is_empty();
+    if origins == 0 && !has_source {
+        tracing::warn!(
+            "the agent has no source of origins; create origins files in {}, and run `watchfire \
+             reload`",
+            config.base().join("origins.d").display()
+        );
+    }
 }
 
 /// Keeps the supervisor informed, if there is one. It never ends.
@@ -190,6 +257,17 @@ fn handles(
     })
 }
 
+/// Starts the tasks that persist the addresses of members and resolve the names in `gossip.join`.
+fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
+    let (peers, persisted) = Peers::load(&config.state_dir, &config.name);
+    tokio::spawn(persist_peers(peers, gossip.clone()));
+    tokio::spawn(seeds::follow_names(
+        Arc::new(config.clone()),
+        persisted,
+        gossip.clone(),
+    ));
+}
+
 /// Persists the addresses of the live members until the gossip thread ends.
 async fn persist_peers(mut peers: Peers, gossip: CommandSender) {
     let mut period = every(PEERS_KEPT);
@@ -206,28 +284,6 @@ fn every(period: Duration) -> tokio::time::Interval {
     let mut every = tokio::time::interval(period);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     every
-}
-
-/// The first signal says goodbye, the second does not wait for it.
-async fn leave(
-    leaving: &mut Option<tokio::time::Instant>,
-    gossip: &Gossip,
-    supervisor: Option<&Supervisor>,
-) {
-    let now = tokio::time::Instant::now();
-    if leaving.is_none() {
-        tracing::info!(
-            "shutting down: handing over checks to other members; send a second signal to stop \
-             immediately"
-        );
-        *leaving = Some(now + LEAVE_PATIENCE);
-        if let Some(supervisor) = supervisor {
-            supervisor.stopping();
-        }
-        gossip.commands.send(Command::Leave).await;
-    } else {
-        *leaving = Some(now);
-    }
 }
 
 async fn until(deadline: Option<tokio::time::Instant>) {

@@ -30,6 +30,9 @@ pub(crate) const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 /// befalls a connection to NATS is said where events are delivered.
 const FILTER: &str = "info,async_nats=off";
 
+/// The default filter of a temporary agent, which prints its verdicts to standard output.
+const QUIET_FILTER: &str = "error";
+
 /// Applied on top of RUST_LOG, because these targets log the credentials that they send.
 const SECRET_TARGETS: [&str; 3] = ["ureq=off", "ureq_proto=off", "async_nats::connection=off"];
 
@@ -45,7 +48,16 @@ pub(crate) enum LogFormat {
 /// Lets lines be written until the guard is dropped; those that found no room are counted.
 /// What goes to the journal is told at its socket, where that answers.
 pub(crate) fn start(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
+    start_with(FILTER, format, journal)
+}
+
+/// Like [`start`], but logs only errors unless RUST_LOG is set.
+pub(super) fn start_quiet(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
+    start_with(QUIET_FILTER, format, journal)
+}
+
+fn start_with(default: &str, format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let filter = SECRET_TARGETS.iter().fold(filter, |filter, directive| {
         filter.add_directive(directive.parse().expect("a valid directive"))
     });

@@ -1,13 +1,15 @@
 //! The agent process: start-up, the wiring between its threads, signals and supervision.
 
+mod address;
 mod control;
 mod error;
 mod listeners;
 mod log;
 mod preflight;
+mod seeds;
 mod signals;
 mod start;
 mod supervisor;
 
 pub(crate) use self::log::{JOURNAL_SOCKET, LogFormat, start as start_logging};
-pub(crate) use self::start::{check_config, run};
+pub(crate) use self::start::{RunOptions, block_signals, check_config, run};

@@ -10,6 +10,7 @@ pub(super) struct Signals {
     hangup: unix::Signal,
     terminate: unix::Signal,
     interrupt: unix::Signal,
+    stops_on_hangup: bool,
 }
 
 /// What one of them asks for.
@@ -21,11 +22,12 @@ pub(super) enum Signalled {
 
 impl Signals {
     /// Hears them from now on; those that came while the agent started come now.
-    pub(super) fn listen() -> Result<Self, ControlError> {
+    pub(super) fn listen(stops_on_hangup: bool) -> Result<Self, ControlError> {
         let signals = Self {
             hangup: listen_for(SignalKind::hangup())?,
             terminate: listen_for(SignalKind::terminate())?,
             interrupt: listen_for(SignalKind::interrupt())?,
+            stops_on_hangup,
         };
         let_through(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])?;
         Ok(signals)
@@ -34,7 +36,7 @@ impl Signals {
     /// The next one.
     pub(super) async fn next(&mut self) -> Signalled {
         tokio::select! {
-            _ = self.hangup.recv() => Signalled::Reload,
+            _ = self.hangup.recv() => if self.stops_on_hangup { Signalled::Leave } else { Signalled::Reload },
             _ = self.terminate.recv() => Signalled::Leave,
             _ = self.interrupt.recv() => Signalled::Leave,
         }

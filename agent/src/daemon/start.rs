@@ -2,7 +2,8 @@
 
 use std::error::Error;
 use std::fs;
-use std::path::Path;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
@@ -12,10 +13,11 @@ use watchfire_core::node::{Node, NodeConfig};
 use watchfire_table::{Writer as TableWriter, WriterOptions};
 use watchfire_wire::Actor;
 
+use super::control::Exit;
 use super::listeners::Listeners;
 use super::log::{self, LogFormat};
 use super::signals::{hold_back, let_through};
-use super::{control, preflight};
+use super::{control, preflight, seeds};
 use crate::clock;
 use crate::dns::Names;
 use crate::gossip::{Ending, Gossip};
@@ -41,23 +43,63 @@ fn load(
     Sources::start(agent, kept, errors)
 }
 
-/// Runs an agent with the configuration in `file` until it leaves the POP or fails.
-pub(crate) fn run(
-    file: &Path,
-    log_format: LogFormat,
-    journal: &Path,
-) -> Result<(), Box<dyn Error>> {
+/// The settings of an agent that come from the command line.
+pub(crate) struct RunOptions {
+    pub(crate) log_format: LogFormat,
+    /// The socket of the systemd journal.
+    pub(crate) journal: PathBuf,
+    /// The agent belongs to a terminal session: it logs only errors, and SIGHUP stops it.
+    pub(crate) is_temporary: bool,
+}
+
+/// Defers the signals that stop or reload the agent until its control loop runs. The calling thread
+/// and the threads that it starts later block them.
+pub(crate) fn block_signals() -> Result<(), String> {
+    hold_back(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT]).map_err(|it| it.to_string())
+}
+
+/// Runs an agent with the configuration in `file` until it leaves the POP or fails. If the detected
+/// gossip address changes, the process executes itself again.
+pub(crate) fn run(file: &Path, options: &RunOptions) -> Result<(), Box<dyn Error>> {
+    match run_once(file, options)? {
+        Exit::Restart => Err(execute_again().into()),
+        Exit::Ended(Ending::Left | Ending::Abandoned) => Ok(()),
+        Exit::Ended(Ending::Conflict(what)) => Err(Box::from(format!(
+            "{what}\n  help: give each server a unique node.name, or stop the other agent first"
+        ))),
+        Exit::Ended(Ending::Failed(what)) => Err(what.into()),
+    }
+}
+
+/// Replaces this process with a new agent that has the same arguments. Returns only on failure.
+fn execute_again() -> String {
+    // After an upgrade, the path of the running program no longer exists.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut arguments = std::env::args_os();
+    let error = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments)
+        .exec();
+    format!("failed to restart on the new gossip address: {error}\n  help: start the agent again")
+}
+
+fn run_once(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
     // A reload that comes while we start waits until we can hear it: the default
     // would be to end. The log's thread never hears a signal; while files are
     // read, which may take for ever, this one does.
-    hold_back(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])?;
+    block_signals()?;
     // A file at its limit is an error like a full disk, and never the agent's end.
     hold_back(&[Signal::SIGXFSZ])?;
     // A core dump would hold the POP's keys.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     watchfire_probe::heap::limit_retention();
-    let (_log, lines_lost) = log::start(log_format, journal);
-    let_through(&[Signal::SIGTERM, Signal::SIGINT])?;
+    let (_log, lines_lost) = if options.is_temporary {
+        log::start_quiet(options.log_format, &options.journal)
+    } else {
+        let log = log::start(options.log_format, &options.journal);
+        let_through(&[Signal::SIGTERM, Signal::SIGINT])?;
+        log
+    };
     let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));
     let (sources, reading) = load(file, kept)?;
     let config = reading.agent.clone();
@@ -84,18 +126,13 @@ pub(crate) fn run(
         listeners,
         recorder,
         lines_lost,
+        stops_on_hangup: options.is_temporary,
     };
-    match control::run(parts, &config)? {
-        Ending::Left => {
-            tracing::info!("left the POP; shutdown is complete");
-            Ok(())
-        }
-        Ending::Abandoned => Ok(()),
-        Ending::Conflict(what) => Err(Box::from(format!(
-            "{what}\n  help: give each server a unique node.name, or stop the other agent first"
-        ))),
-        Ending::Failed(what) => Err(what.into()),
+    let exit = control::run(parts, &config)?;
+    if matches!(exit, Exit::Ended(Ending::Left)) {
+        tracing::info!("left the POP; shutdown is complete");
     }
+    Ok(exit)
 }
 
 /// The POP core, with what earlier starts of this node left on disk.
@@ -114,15 +151,8 @@ fn node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
         wall_at_zero_ms: clock::wall_at_zero().at_zero_ms,
         wall_synchronised: clock::wall_at_zero().synchronised,
         overrides: DecisionsFile::new(&config.state_dir, &config.name).load(),
-        seeds: config
-            .gossip
-            .join
-            .iter()
-            .copied()
-            // Whoever joins nobody means to be alone.
-            .chain(known.into_iter().filter(|_| !config.gossip.join.is_empty()))
-            .filter(|seed| *seed != config.gossip.advertise)
-            .collect(),
+        seeds: seeds::combine(&config.gossip, &[], &known),
+        awaits_seeds: !config.gossip.join_names.is_empty(),
         capacity: config.capacity,
         keys,
         join_patience: config.join_patience,

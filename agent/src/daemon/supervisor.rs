@@ -86,7 +86,7 @@ impl Supervisor {
     /// was joined, or waited for as long as the agent itself waits.
     pub(super) async fn watch_over(&self, gossip: &CommandSender, config: &AgentConfig) {
         let started = Instant::now();
-        let expects_peers = expects_peers(config);
+        let expects_peers = config.gossip.joins_others();
         loop {
             // The origins were sent before this question, and the answer comes
             // after them.
@@ -125,11 +125,6 @@ impl Supervisor {
             }
         }
     }
-}
-
-fn expects_peers(config: &AgentConfig) -> bool {
-    let own = config.gossip.advertise;
-    config.gossip.join.iter().any(|seed| *seed != own)
 }
 
 #[cfg(test)]

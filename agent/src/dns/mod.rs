@@ -1,6 +1,7 @@
 //! Resolves the host names of origins. This module connects the resolver thread, the checks and
 //! the state directory; the caching and scheduling logic is in [`watchfire_host::dns`].
 
+mod join;
 mod lock;
 mod resolver;
 mod servers;
@@ -16,6 +17,7 @@ use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::Families;
 use watchfire_wire::CheckId;
 
+pub(crate) use self::join::resolve_join_name;
 use self::lock::lock;
 pub(crate) use self::resolver::once;
 use self::resolver::{Resolver, SharedCache};

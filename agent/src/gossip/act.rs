@@ -127,6 +127,13 @@ impl Executor {
                 shell.prober.share_out(crowds);
             }
             Command::Capacity(capacity) => shell.host.handle(now, Input::Capacity(capacity)),
+            Command::Seeds {
+                seeds,
+                expects_peers,
+            } => {
+                shell.expects_peers = expects_peers;
+                shell.host.handle(now, Input::Seeds(seeds));
+            }
             Command::Keys(keys) => shell.host.handle(now, Input::Keys(keys)),
             Command::Trust(trust) => shell.prober.trust(&trust),
             Command::Drain(drain) => {

@@ -26,6 +26,12 @@ pub(crate) enum Command {
     Crowds(Arc<Crowds>),
     /// The configured capacity changed.
     Capacity(u16),
+    /// The names in `gossip.join` have resolved to other addresses.
+    Seeds {
+        seeds: Vec<SocketAddr>,
+        /// False if `gossip.join` refers only to this agent.
+        expects_peers: bool,
+    },
     /// The POP's keys changed.
     Keys(Sealing),
     /// The certificates that checks trust changed.

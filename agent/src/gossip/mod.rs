@@ -124,8 +124,7 @@ impl Gossip {
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
         let observer = Observer::new(NodeId::of_name(&config.name), timings.clone());
-        let own = config.gossip.advertise;
-        let expects_peers = config.gossip.join.iter().any(|seed| *seed != own);
+        let expects_peers = config.gossip.joins_others();
         let (epoch_sender, epoch) = watch::channel(0);
         let (kept_sender, kept) = watch::channel(Arc::new(KeptOverrides::default()));
         let (demand_sender, name_demand) = mpsc::channel(DEMAND_BATCHES);

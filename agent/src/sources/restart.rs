@@ -7,6 +7,7 @@ pub(super) fn take(old: &mut AgentConfig, new: AgentConfig) {
     old.capacity = new.capacity;
     old.origins = new.origins;
     old.remote = new.remote;
+    old.proxy_sources = new.proxy_sources;
     old.watch_origins = new.watch_origins;
     old.removals_max_percent = new.removals_max_percent;
     old.defaults = new.defaults;
@@ -42,7 +43,7 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         policy: _,
         origins: _,
         remote: _,
-        proxy_sources,
+        proxy_sources: _,
         quotas: _,
         watch_origins: _,
         removals_max_percent: _,
@@ -63,7 +64,6 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         ("admin.listen", old.admin_tcp != *admin_tcp),
         ("metrics.listen", old.metrics_listen != *metrics_listen),
         ("metrics.origins", old.metrics_origins != *metrics_origins),
-        ("origins.proxy", old.proxy_sources != *proxy_sources),
         ("events", old.events != *events),
         (
             "agent_check.listen",

@@ -8,6 +8,7 @@
 mod guide;
 mod markdown;
 mod proxies;
+mod quickstart;
 mod shell;
 mod tutorial;
 
@@ -28,17 +29,37 @@ case "$*" in
 esac
 "#;
 
+/// Runs `command`, which a reader leaves running in the first terminal, in the background.
+fn start_agent(shell: &mut Shell, command: &str) {
+    shell.succeed(&format!("{} > agent.out 2>&1 &", command.trim_end()));
+}
+
+/// Waits for each line of `sample` without its time, and starts a web server after the first.
+fn assert_verdicts(shell: &mut Shell, sample: &str) {
+    for (index, line) in sample.lines().enumerate() {
+        let (_time, verdict) = line.split_once("  ").unwrap();
+        shell.wait_for("cat agent.out", verdict);
+        if index == 0 {
+            shell.succeed("python3 -m http.server --bind 127.0.0.1 8000 > /dev/null 2>&1 &");
+        }
+    }
+}
+
 #[test]
 fn every_command_of_the_readme_runs_as_printed() {
     in_sandbox(|| {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("cargo"), CARGO_SHIM).unwrap();
         let mut shell = Shell::start("bash", home.path());
-        shell.succeed("chmod +x cargo; PATH=$HOME:$PATH");
+        shell.succeed("chmod +x cargo; PATH=$HOME:$PATH; mount -t tmpfs none /run");
 
         let mut output = String::new();
         for block in blocks("README.md") {
             match block.language.as_str() {
+                "sh" if block.text.contains(" -- run ") => start_agent(&mut shell, &block.text),
+                "text" if block.text.contains(" is down: ") => {
+                    assert_verdicts(&mut shell, &block.text);
+                }
                 "sh" => output += &shell.succeed(&block.text),
                 "text" => {}
                 _ => panic!("{}: no test runs this block", block.location),
@@ -46,7 +67,13 @@ fn every_command_of_the_readme_runs_as_printed() {
         }
         assert_eq!(
             shell.succeed("cat cargo.log"),
-            "run --release -- demo\nnextest run --workspace\ntest --workspace --doc\n"
+            "run --release -- demo\n\
+             run --release -- run http://127.0.0.1:8000/\n\
+             run --release -- status\n\
+             run --release -- why http://127.0.0.1:8000/\n\
+             run --release -- top\n\
+             nextest run --workspace\n\
+             test --workspace --doc\n"
         );
         let report = Regex::new(r"Origins with a wrong verdict: 0\n").unwrap();
         assert!(report.is_match(&output), "{output}");

@@ -30,8 +30,11 @@ pub struct NodeConfig {
     pub wall_synchronised: bool,
     /// The decisions that an earlier start wrote to disk.
     pub overrides: KeptOverrides,
-    /// Where to join, for ever. A node without any is alone until others come.
+    /// The addresses through which the node joins. A node without any is alone until others come.
     pub seeds: Vec<SocketAddr>,
+    /// More seeds will arrive in an `Input::Seeds`. Until then, a node without seeds waits for
+    /// `join_patience` before it probes alone.
+    pub awaits_seeds: bool,
     /// Its weight in rendezvous hashing; 0 owns nothing.
     pub capacity: u16,
     /// How frames are sealed.
@@ -112,6 +115,7 @@ impl NodeConfig {
             wall_synchronised: true,
             overrides: KeptOverrides::default(),
             seeds: Vec::new(),
+            awaits_seeds: false,
             capacity: 100,
             keys: Sealing::Insecure,
             join_patience: Duration::from_secs(3),

@@ -93,6 +93,24 @@ enum Phase {
     Gone,
 }
 
+/// Returns the membership state of a node that starts at `now`.
+fn first_membership(
+    config: &NodeConfig,
+    me: Actor,
+    profile: Profile,
+    now: Time,
+    rng: Rng,
+) -> Membership {
+    let mut swim_config = config.swim.clone();
+    swim_config.datagram_bytes = config.datagram_bytes;
+    swim_config.mutations = config.mutations;
+    let mut swim = Membership::new(swim_config, me, profile, config.seeds.clone(), now, rng);
+    if config.awaits_seeds {
+        swim.await_seeds();
+    }
+    swim
+}
+
 impl Node {
     /// A node that starts now. It says first which epoch it took.
     #[must_use]
@@ -105,17 +123,7 @@ impl Node {
             boot: config.boot,
         };
         let profile = first_profile(&config);
-        let mut swim_config = config.swim.clone();
-        swim_config.datagram_bytes = config.datagram_bytes;
-        swim_config.mutations = config.mutations;
-        let swim = Membership::new(
-            swim_config,
-            me,
-            profile.clone(),
-            config.seeds.clone(),
-            now,
-            rng.split(),
-        );
+        let swim = first_membership(&config, me, profile.clone(), now, rng.split());
         let replicator = Replicator::new(config.replica.clone(), me, config.mutations, rng.split());
         config.ownership = config.ownership.with_mutations(config.mutations);
         let wall = Wall {
@@ -211,6 +219,7 @@ impl Node {
                 self.config.capacity = capacity;
                 self.present(now);
             }
+            Input::Seeds(seeds) => self.swim.set_seeds(now, seeds),
             Input::Keys(keys) => {
                 self.transport.gate.set_keys(keys);
                 self.present(now);

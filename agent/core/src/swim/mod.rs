@@ -110,6 +110,17 @@ impl Membership {
         Self { router, due: now }
     }
 
+    /// Keeps this node from starting alone before the first call of [`Self::set_seeds`].
+    pub(crate) const fn await_seeds(&mut self) {
+        self.router.identity.joining.await_seeds();
+    }
+
+    /// Replaces the seeds.
+    pub(crate) fn set_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
+        let me = self.router.own.profile().addr;
+        self.router.identity.joining.set_seeds(seeds, me, now);
+    }
+
     /// A packet with a membership body arrived. Its rumors are heard here too,
     /// where the body allows it; do not pass them to [`hear`](Self::hear).
     pub fn handle(

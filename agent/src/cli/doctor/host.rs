@@ -12,6 +12,7 @@ use watchfire_config::AgentConfig;
 use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober};
 
 use super::finding::Finding;
+use super::join;
 use crate::cli::text::{MANUAL_DIR, counted};
 use crate::daemon::check_config;
 
@@ -81,10 +82,10 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
     findings.extend(kernel_features(probe));
     findings.extend([files(probe), memlock(version), clock()]);
     findings.extend([conntrack(), interfaces()]);
-    if let Ok(agent) = &agent {
+    if let Some(agent) = agent.as_ref().ok().filter(|it| it.host_errors.is_empty()) {
         findings.push(table(&agent.table.path));
         findings.push(mtu(agent));
-        findings.push(join(agent));
+        findings.extend(join::diagnose(agent));
         if running.is_none() {
             findings.extend(ports(agent));
         }
@@ -338,41 +339,6 @@ fn interface(addr: SocketAddr) -> Option<(String, u32)> {
     let name = getifaddrs().ok()?.find_map(|it| has(&it)).or(local)?;
     let mtu = read(&format!("/sys/class/net/{name}/mtu")).parse().ok()?;
     Some((name, mtu))
-}
-
-/// Whether there is anybody to join, and a way there. Nothing is sent.
-fn join(agent: &AgentConfig) -> Finding {
-    let gossip = &agent.gossip;
-    let others: Vec<_> = gossip
-        .join
-        .iter()
-        .filter(|it| **it != gossip.advertise)
-        .collect();
-    if others.is_empty() {
-        return Finding::advice(
-            "join",
-            "gossip.join lists no other member",
-            "to form a POP, list the same few members in gossip.join on every server",
-        );
-    }
-    let no_way = others.iter().find_map(|seed| {
-        let socket = UdpSocket::bind((gossip.bind.ip(), 0)).ok()?;
-        Some((seed, socket.connect(seed).err()?))
-    });
-    match no_way {
-        None => Finding::ok(
-            "join",
-            format!(
-                "gossip.join lists {}, and this host has a route to each",
-                counted(others.len(), "other member")
-            ),
-        ),
-        Some((seed, error)) => Finding::wrong(
-            "join",
-            format!("no route to {seed} from {}: {error}", gossip.bind.ip()),
-            format!("check the route with `ip route get {}`", seed.ip()),
-        ),
-    }
 }
 
 /// Whether somebody else has a port that the agent would take.

@@ -2,6 +2,7 @@
 
 mod finding;
 mod host;
+mod join;
 mod pop;
 
 use std::fs::File;
@@ -11,7 +12,7 @@ use clap::Args;
 
 use self::finding::{Finding, Weight};
 use super::answer::{Failure, Format, print_json};
-use super::asking::{AgentAddress, CONFIG};
+use super::asking::{AgentAddress, CONFIG, temporary_agent};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -34,7 +35,9 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     let status = options.agent.socket().and_then(|socket| pop::ask(&socket));
     let running = status.as_ref().ok();
     // Whoever names another agent's socket, or may not read the file, has not asked for it.
-    let is_asked_for = || options.agent.socket.is_none() && File::open(CONFIG).is_ok();
+    let is_asked_for = || {
+        options.agent.socket.is_none() && temporary_agent().is_none() && File::open(CONFIG).is_ok()
+    };
     let is_there = || is_asked_for().then_some(Path::new(CONFIG));
     let config = options.agent.config.as_deref().or_else(is_there);
     let mut findings = host::look(config, running);

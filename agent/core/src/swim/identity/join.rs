@@ -1,9 +1,8 @@
 //! Joining: a stranger asks, returns the token that it is sent, and is told who
 //! is there.
 //!
-//! Seeds are permanent. A member goes on asking those that are no living
-//! members, at a low rate, so that two halves which forgot each other meet
-//! again.
+//! After it has joined, a member continues to contact the seeds that are not live members, at a
+//! low rate, so that separated parts of a POP merge. The list of seeds can change at run time.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -22,6 +21,10 @@ use crate::swim::output::Output;
 #[derive(Clone, Debug)]
 pub(crate) struct Joining {
     seeds: Vec<SocketAddr>,
+    /// The first list of seeds is still to come, so an empty list does not mean "alone".
+    awaits_seeds: bool,
+    /// The number of attempts that follow quickly, because seeds were added.
+    quick_attempts: usize,
     /// It is a member, or alone.
     is_admitted: bool,
     /// Of the last two attempts: an answer may come late.
@@ -48,6 +51,8 @@ impl Joining {
         seeds.truncate(SEEDS);
         Self {
             seeds,
+            awaits_seeds: false,
+            quick_attempts: 0,
             is_admitted: false,
             nonces: [rng.u64(), rng.u64()],
             next: now,
@@ -56,6 +61,25 @@ impl Joining {
             proved: None,
             found_no_rival: false,
             answered: None,
+        }
+    }
+
+    /// Keeps this node from starting alone before the first call of [`Self::set_seeds`].
+    pub(crate) const fn await_seeds(&mut self) {
+        self.awaits_seeds = true;
+    }
+
+    /// Replaces the seeds. New seeds are contacted first, starting at `now`.
+    pub(crate) fn set_seeds(&mut self, mut seeds: Vec<SocketAddr>, me: SocketAddr, now: Time) {
+        seeds.retain(|&seed| seed != me);
+        seeds.truncate(SEEDS);
+        seeds.sort_by_key(|seed| self.seeds.contains(seed));
+        let added = seeds.partition_point(|seed| !self.seeds.contains(seed));
+        self.seeds = seeds;
+        if core::mem::take(&mut self.awaits_seeds) || added > 0 {
+            self.turn = 0;
+            self.quick_attempts = added;
+            self.hurry(now);
         }
     }
 
@@ -92,12 +116,19 @@ impl Joining {
     pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>) -> bool {
         if self.seeds.is_empty() {
             self.next = Time::NEVER;
-            return false;
+            return self.awaits_seeds;
         }
         let now = outbox.ctx.now;
         let shared = &mut *outbox.ctx.shared;
         let asked: Vec<SocketAddr> = if self.is_admitted {
-            self.next = now + shared.config.seed_retry;
+            let retry = shared.config.seed_retry;
+            self.next = now
+                + if self.quick_attempts > 0 {
+                    JOIN_WAIT_MIN
+                } else {
+                    retry
+                };
+            self.quick_attempts = self.quick_attempts.saturating_sub(1);
             self.lost_seed(outbox.members).into_iter().collect()
         } else {
             // Those who start together must not come back together.

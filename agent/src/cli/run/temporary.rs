@@ -1,0 +1,140 @@
+//! `watchfire run URL...`: runs a temporary agent, and prints its verdicts as they change.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use serde_json::json;
+use watchfire_config::ConfigErrors;
+use watchfire_table::Reader;
+
+use super::urls::{UrlOptions, UrlOrigin};
+use crate::cli::answer::{Failure, Format, print_json};
+use crate::cli::asking::is_system_agent_reachable;
+use crate::cli::asking::runtime_dir::{CONFIG_FILE, RuntimeDir, SOCKET_FILE, TABLE_FILE};
+use crate::cli::table::{json_entry, line};
+use crate::cli::text::counted;
+use crate::daemon::{self, RunOptions};
+
+/// The interval at which the table is read.
+const TABLE_POLL: Duration = Duration::from_millis(100);
+
+pub(super) fn run(urls: &UrlOptions, format: Format, options: &RunOptions) -> Result<(), Failure> {
+    let origins = urls.parse()?;
+    // A signal must not end the process before it has removed the directory.
+    daemon::block_signals()?;
+    let directory = RuntimeDir::create()?;
+    let path = directory.path();
+    urls.write_files(&origins, path)?;
+    let config = path.join(CONFIG_FILE);
+    validate(&config)?;
+    let (running, stopped) = mpsc::channel::<()>();
+    let origins = &origins;
+    let result = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let Some(table) = wait_for_table(path, &stopped) else {
+                return Ok(());
+            };
+            print_introduction(origins, urls.interval, path, format)?;
+            print_changes(&table, &stopped, format)
+        });
+        let _running = running;
+        daemon::run(&config, options)
+    });
+    result.map_err(|error| Failure::Error(error.to_string()))
+}
+
+/// Reports the errors of the generated files without their paths, which the user has never seen.
+fn validate(config: &Path) -> Result<(), Failure> {
+    let errors = match daemon::check_config(config) {
+        Err(ConfigErrors(errors)) => errors,
+        Ok(reading) => {
+            let held = reading.read.into_iter().flat_map(|read| read.held);
+            held.flat_map(|held| held.errors).collect()
+        }
+    };
+    match errors.first() {
+        None => Ok(()),
+        Some(error) => Err(format!("{}\n  help: {}", error.what, error.hint).into()),
+    }
+}
+
+/// Sleeps for [`TABLE_POLL`], and returns whether the agent still runs.
+fn pause(stopped: &Receiver<()>) -> bool {
+    stopped.recv_timeout(TABLE_POLL) == Err(RecvTimeoutError::Timeout)
+}
+
+fn wait_for_table(directory: &Path, stopped: &Receiver<()>) -> Option<Reader> {
+    while pause(stopped) {
+        if let Ok(table) = Reader::open(&directory.join(TABLE_FILE)) {
+            return Some(table);
+        }
+    }
+    None
+}
+
+fn print_introduction(
+    origins: &[UrlOrigin],
+    interval: Duration,
+    directory: &Path,
+    format: Format,
+) -> Result<(), Failure> {
+    let socket = directory.join(SOCKET_FILE);
+    if format.json {
+        let names: Vec<_> = origins.iter().map(|origin| &origin.name).collect();
+        let table = directory.join(TABLE_FILE);
+        return print_json(&json!({ "origins": names, "socket": socket, "table": table }));
+    }
+    say!(
+        "Checking {} every {}. Press Ctrl-C to stop.",
+        counted(origins.len(), "origin"),
+        humantime::format_duration(interval)
+    );
+    let mut flag = String::new();
+    if is_system_agent_reachable() {
+        say!("Subcommands without --socket use the system agent that also runs on this host.");
+        flag = format!(" --socket {}", quote(&socket.to_string_lossy()));
+    }
+    say!("In another terminal, try:");
+    say!("  watchfire status{flag}");
+    say!("  watchfire why {}{flag}", quote(&origins[0].name));
+    say!("  watchfire top{flag}\n");
+    Ok(())
+}
+
+fn print_changes(table: &Reader, stopped: &Receiver<()>, format: Format) -> Result<(), Failure> {
+    let mut printed = BTreeMap::new();
+    loop {
+        for (name, entry) in table.entries() {
+            let columns = line(table, &name, &entry);
+            let [origin, verdict, .., reason] = &columns[..] else {
+                continue;
+            };
+            let state = (entry.verdict, entry.flags, entry.reason);
+            let is_waiting = entry.reason.key() == "not_yet";
+            if is_waiting || printed.insert(name.clone(), state) == Some(state) {
+                continue;
+            }
+            if format.json {
+                print_json(&json_entry(table, &name, &entry, None))?;
+            } else {
+                let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
+                say!("{now}  {origin} is {verdict}: {reason}");
+            }
+        }
+        if !pause(stopped) {
+            return Ok(());
+        }
+    }
+}
+
+/// Quotes `word` for a POSIX shell, if necessary.
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@%+".contains(c);
+    if word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}

@@ -1,0 +1,225 @@
+//! Generates the configuration of a temporary agent from the URLs on the command line.
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use toml::{Table, toml};
+use watchfire_probe_core::HostName;
+use watchfire_wire::limits::ORIGIN_NAME_BYTES;
+
+use crate::cli::answer::Failure;
+use crate::cli::asking::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
+use crate::cli::target::Target;
+use crate::credentials::gossip_key;
+
+/// The most URLs on one command line. Each may need an entry in `probe.allow`, which holds 256.
+const URLS_MAX: usize = 250;
+
+/// The number of random ports that are tried for the gossip socket.
+const PORT_ATTEMPTS: usize = 32;
+
+/// The URLs, and the settings of their checks.
+#[derive(Args)]
+pub(super) struct UrlOptions {
+    /// Check these targets with a temporary agent that needs no configuration file
+    ///
+    /// A target is KIND://HOST:PORT/PATH, or HOST:PORT for a TCP check, as for `watchfire check`.
+    /// Each origin is named after its target, exactly as you type it.
+    #[arg(value_name = "URL", conflicts_with = "config")]
+    pub(super) urls: Vec<String>,
+    /// Time between the probes of each URL
+    #[arg(long, default_value = "1s", value_parser = humantime::parse_duration, requires = "urls")]
+    pub(super) interval: Duration,
+    /// Timeout for each probe of a URL
+    #[arg(long, default_value = "2s", value_parser = humantime::parse_duration, requires = "urls")]
+    timeout: Duration,
+    /// HTTP status codes of a URL that count as a pass, such as 200 or 200-299
+    #[arg(long, default_value = "200-399", requires = "urls")]
+    expect: String,
+    /// Skip the verification of the TLS certificate of each URL
+    #[arg(long, requires = "urls")]
+    no_verify: bool,
+}
+
+/// One URL as an origin.
+pub(super) struct UrlOrigin {
+    pub(super) name: String,
+    target: Target,
+    /// The address to probe, unless the URL has a host name.
+    address: Option<SocketAddr>,
+}
+
+impl UrlOptions {
+    /// Parses the URLs. A repeated URL becomes one origin.
+    pub(super) fn parse(&self) -> Result<Vec<UrlOrigin>, String> {
+        if self.urls.len() > URLS_MAX {
+            return Err(format!(
+                "{} URLs exceed the limit of {URLS_MAX}\n  \
+                 help: run `watchfire init`, and list the URLs in an origins file",
+                self.urls.len()
+            ));
+        }
+        let mut origins = Vec::new();
+        for (index, url) in self.urls.iter().enumerate() {
+            if !self.urls[..index].contains(url) {
+                origins.push(UrlOrigin::parse(url, index + 1)?);
+            }
+        }
+        Ok(origins)
+    }
+
+    /// Writes `agent.toml`, a gossip key and the origins file into `directory`.
+    pub(super) fn write_files(
+        &self,
+        origins: &[UrlOrigin],
+        directory: &Path,
+    ) -> Result<(), Failure> {
+        let port = find_gossip_port(origins).map_err(|error| {
+            format!(
+                "failed to bind a port on 127.0.0.1: {error}\n  \
+                 help: make sure that the loopback interface is up"
+            )
+        })?;
+        let bind = format!("127.0.0.1:{port}");
+        let mut allow = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
+        allow.extend(
+            origins
+                .iter()
+                .filter_map(|it| Some(it.address?.ip().to_string())),
+        );
+        // The key keeps other local users from sending gossip. The brake would attribute the
+        // failure of most URLs to this host's uplink.
+        let agent = toml! {
+            [node]
+            name = "temporary"
+            state_dir = "state"
+            [gossip]
+            bind = bind
+            key_file = "pop.key"
+            [probe]
+            allow = allow
+            [brake]
+            enabled = false
+            [table]
+            path = TABLE_FILE
+            capacity = 1024
+            mode = "0600"
+            [admin]
+            socket = SOCKET_FILE
+            [origins]
+            files = ["urls.toml"]
+        };
+        let [interval, timeout] =
+            [self.interval, self.timeout].map(|it| humantime::format_duration(it).to_string());
+        let (expect, verify) = (self.expect.as_str(), !self.no_verify);
+        let tables: Vec<_> = origins.iter().map(UrlOrigin::to_table).collect();
+        let urls = toml! {
+            origin = tables
+            [defaults]
+            interval = interval
+            timeout = timeout
+            expect = expect
+            verify = verify
+        };
+        let written = gossip_key::create(&directory.join("pop.key"), 1)
+            .and_then(|()| fs::write(directory.join("urls.toml"), urls.to_string()))
+            .and_then(|()| fs::write(directory.join(CONFIG_FILE), agent.to_string()));
+        Ok(written.map_err(|error| {
+            format!(
+                "failed to write to {}: {error}\n  help: free some space on that file system",
+                directory.display()
+            )
+        })?)
+    }
+}
+
+impl UrlOrigin {
+    /// Parses `url`. Its `position` on the command line keeps a shortened name unique.
+    fn parse(url: &str, position: usize) -> Result<Self, String> {
+        let target = Target::parse(url).map_err(|error| match Path::new(url).is_file() {
+            true => format!(
+                "\"{url}\" is a file, not a URL\n  \
+                 help: to run an agent with a configuration file, pass --config {url}"
+            ),
+            false => error,
+        })?;
+        let mut address = match HostName::parse(&target.host) {
+            Ok(_) => None,
+            Err(_) => target.resolve()?.first().copied(),
+        };
+        // Development servers print the wildcard address that they listen on.
+        if let Some(address) = address.as_mut().filter(|it| it.ip().is_unspecified()) {
+            address.set_ip(match address.ip() {
+                IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+                IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+            });
+        }
+        let mut name = url.to_owned();
+        if name.len() > ORIGIN_NAME_BYTES {
+            let suffix = format!("...{position}");
+            while name.len() + suffix.len() > ORIGIN_NAME_BYTES {
+                name.pop();
+            }
+            name += &suffix;
+        }
+        Ok(Self {
+            name,
+            target,
+            address,
+        })
+    }
+
+    fn to_table(&self) -> Table {
+        let Target {
+            kind,
+            host,
+            port,
+            path,
+        } = &self.target;
+        let address = match (self.address, port) {
+            (Some(address), 0) => address.ip().to_string(),
+            (Some(address), _) => address.to_string(),
+            (None, 0) => host.clone(),
+            (None, _) => format!("{host}:{port}"),
+        };
+        let mut keys = vec![
+            ("name", self.name.clone()),
+            ("kind", (*kind).to_owned()),
+            ("address", address),
+        ];
+        let argument = path.trim_start_matches('/').to_owned();
+        match *kind {
+            "http" | "https" | "h2" | "h2-tls" => {
+                keys.push(("path", path.clone()));
+                if self.address.is_none() {
+                    keys.push(("host", self.target.host_header()));
+                }
+            }
+            "grpc" | "grpc-tls" => keys.push(("service", argument)),
+            "dns" => keys.push(("query", argument)),
+            _ => {}
+        }
+        let entries = keys.into_iter();
+        entries
+            .map(|(key, value)| (key.to_owned(), value.into()))
+            .collect()
+    }
+}
+
+/// Returns a loopback port that is free for UDP and TCP. The agent never probes its gossip port
+/// number, so the port must also differ from those of `origins`.
+fn find_gossip_port(origins: &[UrlOrigin]) -> io::Result<u16> {
+    for _ in 0..PORT_ATTEMPTS {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let address = listener.local_addr()?;
+        let is_probed = origins.iter().any(|it| it.target.port == address.port());
+        if !is_probed && UdpSocket::bind(address).is_ok() {
+            return Ok(address.port());
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
+}

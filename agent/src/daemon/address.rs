@@ -1,0 +1,37 @@
+//! Detects that the server was renumbered while the agent runs on a detected gossip address.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use watchfire_config::{GossipConfig, LocalAddress};
+
+use crate::gossip::command::{Command, CommandSender};
+
+/// The interval at which the detection is repeated. Two consecutive results must agree, so that the
+/// agent ignores the intermediate states of a network reconfiguration.
+const ADDRESS_WATCH: Duration = Duration::from_secs(3);
+
+/// Returns the address that replaces the detected one. An agent that has live peers keeps its address
+/// for as long as the host has it. If the file specifies the address, this function never returns.
+pub(super) async fn wait_for_change(gossip: &GossipConfig, commands: &CommandSender) -> IpAddr {
+    let (Some(detection), Some(current)) = (&gossip.detection, gossip.detected_ip()) else {
+        return std::future::pending().await;
+    };
+    let mut candidate = None;
+    loop {
+        tokio::time::sleep(ADDRESS_WATCH).await;
+        let addresses = LocalAddress::list().unwrap_or_default();
+        let selected = detection.select_unique(&addresses);
+        let previous = std::mem::replace(&mut candidate, selected);
+        let Some(new) = selected.filter(|ip| *ip != current && previous == selected) else {
+            continue;
+        };
+        if addresses.iter().all(|address| address.ip != current) {
+            return new;
+        }
+        let peers = commands.ask(Command::Peers).await;
+        if peers.is_some_and(|peers| peers.is_empty()) {
+            return new;
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Keeps the seeds current: the addresses through which the agent joins the POP, and through which
+//! separated parts of a POP merge.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc};
+use watchfire_config::{AgentConfig, GossipConfig, JoinName};
+
+use crate::dns::resolve_join_name;
+use crate::gossip::command::{Command, CommandSender};
+
+/// The delay before a name in `gossip.join` is resolved for the second time. The delay then doubles,
+/// because the DNS records of servers that start together often appear one by one.
+const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
+
+/// The longest delay between two lookups of a name in `gossip.join`.
+const JOIN_RESOLVE_MAX: Duration = Duration::from_secs(10);
+
+/// The most concurrent lookups, each of which occupies a thread. Further lookups wait.
+const JOIN_LOOKUPS: usize = 8;
+
+/// The index of a name in `gossip.join`, and its addresses unless the lookup failed.
+type Lookup = (usize, Option<Vec<SocketAddr>>);
+
+/// Returns the IP addresses in `gossip.join`, followed by `resolved` and `persisted`.
+pub(super) fn combine(
+    gossip: &GossipConfig,
+    resolved: &[SocketAddr],
+    persisted: &[SocketAddr],
+) -> Vec<SocketAddr> {
+    // An agent with an empty `gossip.join` is meant to start alone.
+    if gossip.join.is_empty() && gossip.join_names.is_empty() {
+        return Vec::new();
+    }
+    let mut seeds = Vec::new();
+    for &seed in gossip.join.iter().chain(resolved).chain(persisted) {
+        if seed != gossip.advertise && !seeds.contains(&seed) {
+            seeds.push(seed);
+        }
+    }
+    seeds
+}
+
+/// Resolves the names in `gossip.join` repeatedly, and sends each new list of seeds to the gossip
+/// thread. `persisted` has the members that the previous process knew.
+pub(super) async fn follow_names(
+    config: Arc<AgentConfig>,
+    persisted: Vec<SocketAddr>,
+    commands: CommandSender,
+) {
+    let gossip = &config.gossip;
+    let (sender, mut lookups) = mpsc::channel(JOIN_LOOKUPS);
+    let slots = Arc::new(Semaphore::new(JOIN_LOOKUPS));
+    for index in 0..gossip.join_names.len() {
+        let (config, slots) = (Arc::clone(&config), Arc::clone(&slots));
+        tokio::spawn(follow_name(config, index, slots, sender.clone()));
+    }
+    drop(sender);
+    let mut latest: Vec<Option<Vec<SocketAddr>>> = vec![None; gossip.join_names.len()];
+    let mut is_pending = vec![true; latest.len()];
+    let mut sent = None;
+    while let Some((index, addresses)) = lookups.recv().await {
+        is_pending[index] = false;
+        if addresses.is_some() {
+            latest[index] = addresses;
+        }
+        let resolved: Vec<_> = latest.iter().flatten().flatten().copied().collect();
+        let seeds = combine(gossip, &resolved, &persisted);
+        // An empty list would make the agent start alone before a slower name has resolved.
+        if seeds.is_empty() && is_pending.contains(&true) {
+            continue;
+        }
+        let expects_peers = latest.contains(&None) || !combine(gossip, &resolved, &[]).is_empty();
+        let update = (seeds.clone(), expects_peers);
+        if sent.as_ref() != Some(&update) {
+            sent = Some(update);
+            let command = Command::Seeds {
+                seeds,
+                expects_peers,
+            };
+            commands.send(command).await;
+        }
+    }
+}
+
+/// Resolves the name at `index` of `gossip.join` until `lookups` closes.
+async fn follow_name(
+    config: Arc<AgentConfig>,
+    index: usize,
+    slots: Arc<Semaphore>,
+    lookups: mpsc::Sender<Lookup>,
+) {
+    let mut delay = JOIN_RESOLVE_MIN;
+    let mut previous = None;
+    loop {
+        let slot = slots.acquire().await;
+        let shared = Arc::clone(&config);
+        let lookup = tokio::task::spawn_blocking(move || {
+            let gossip = &shared.gossip;
+            resolve_join_name(&shared.resolver, gossip, &gossip.join_names[index])
+        });
+        let result = lookup.await.unwrap_or_else(|error| Err(error.to_string()));
+        drop(slot);
+        let addresses = result.clone().ok();
+        // A name server may return another subset of the addresses each time.
+        let count = addresses.as_ref().map(Vec::len);
+        if previous.replace(count) != Some(count) {
+            log_lookup(&config.gossip.join_names[index], &result);
+        }
+        if lookups.send((index, addresses)).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(JOIN_RESOLVE_MAX);
+    }
+}
+
+fn log_lookup(name: &JoinName, result: &Result<Vec<SocketAddr>, String>) {
+    let host = &name.host;
+    match result {
+        Ok(addresses) => tracing::info!(
+            name = %host,
+            other_addresses = addresses.len(),
+            "resolved a name in gossip.join"
+        ),
+        Err(cause) => tracing::warn!(
+            "failed to resolve {host} in gossip.join: {cause}; the agent keeps any previous \
+             addresses and retries"
+        ),
+    }
+}
