@@ -94,7 +94,7 @@ pub struct Status {
     /// The error message if the agent rejected all or part of the last reload, and otherwise null.
     pub config_error: Option<String>,
     /// The origins files whose current content the agent has rejected. The list also includes the
-    /// control plane if the last fetch failed or was rejected.
+    /// control plane and each followed proxy if the last fetch from it failed or was rejected.
     pub files_held: Vec<HeldStatus>,
     /// The number of origins that were added to this agent through the admin API.
     #[serde(default)]
@@ -103,6 +103,10 @@ pub struct Status {
     /// configured.
     #[serde(default)]
     pub origins_remote: Option<RemoteStatus>,
+    /// The state of each source that this agent polls for origins: the control plane and the
+    /// followed proxies.
+    #[serde(default)]
+    pub origin_sources: Vec<SourceStatus>,
     /// The value of each counter since the agent started, keyed by counter name.
     pub counters: BTreeMap<String, u64>,
     /// Summaries of the probe timing histograms. The key `lateness` holds the scheduling delay, and
@@ -139,6 +143,24 @@ pub struct RemoteStatus {
     /// The time of the last successful fetch, in Unix milliseconds, or null if no fetch has
     /// succeeded since the agent started.
     pub answered_ms: Option<u64>,
+}
+
+/// The state of a control plane or proxy that the agent polls for origins.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
+pub struct SourceStatus {
+    /// The kind of source: `remote`, `haproxy` or `envoy`.
+    pub kind: String,
+    /// The URL of the control plane, or the kind and socket of the proxy.
+    pub source: String,
+    /// The number of active origins that came from the source. Each target or server counts once.
+    pub origins: usize,
+    /// The time of the last successful fetch, in Unix milliseconds, or null if no fetch has
+    /// succeeded since the agent started.
+    pub answered_ms: Option<u64>,
+    /// The number of targets or servers in the last valid response that did not become origins.
+    pub skipped: usize,
+    /// The causes for up to 20 skipped targets or servers, followed by warnings about the response.
+    pub notices: Vec<String>,
 }
 
 /// An origins file or control plane whose current content the agent has not applied.

@@ -9,7 +9,7 @@ use watchfire_probe::{Options, StartError, Trust};
 
 use super::duration::Span;
 use super::limits::POLL_INTERVAL_MIN;
-use super::source::{ConfigError, Source};
+use super::source::{ConfigError, Source, within};
 use crate::HttpUrl;
 
 /// From one question to the next, unless configured.
@@ -24,6 +24,11 @@ pub struct Remote {
     pub every: Duration,
     /// What is sent beside: a file of `Name: value` lines.
     pub headers_file: Option<PathBuf>,
+    /// The template for the names of target groups.
+    pub name: Option<NameTemplate>,
+    /// The port of targets that have none.
+    pub default_port: Option<u16>,
+    ignore_labels: Vec<String>,
     /// Whom checks trust.
     pub(super) tls_roots: Option<PathBuf>,
 }
@@ -52,6 +57,32 @@ pub(super) struct RawRemote {
     /// - Default: none
     /// - Example: `"/etc/watchfire/control.headers"`
     headers_file: Option<PathBuf>,
+    /// The template for the name of each target group, in which each `{LABEL}` stands for the value
+    /// of that label. If the key is not set, or if a group lacks one of the labels, the group is
+    /// named by its `name` label.
+    ///
+    /// - Type: string
+    /// - Default: none
+    /// - Example: `"{job}-{__meta_zone}"`
+    name: Option<Spanned<String>>,
+    /// The port of each target that has none. If the key is not set, such a target gets the
+    /// standard port of its check's kind, such as 80 for `http`. If the kind has no standard port,
+    /// the target is skipped.
+    ///
+    /// - Type: integer
+    /// - Range: `1` to `65535`
+    /// - Default: none
+    /// - Example: `8080`
+    default_port: Option<Spanned<u16>>,
+    /// The labels that never set an origin key and never cause a warning. List a label here if it
+    /// has the name of an origin key but a different meaning. `origins.remote.name` can still refer
+    /// to the label.
+    ///
+    /// - Type: list of strings
+    /// - Default: `[]`
+    /// - Example: `["host", "kind"]`
+    #[serde(default)]
+    ignore_labels: Vec<String>,
 }
 
 /// What is asked, as the file wants it.
@@ -69,32 +100,94 @@ pub(super) fn remote(
             error.hint("https://control.example/origins"),
         )
     })?;
-    let every = match &raw.every {
-        None => EVERY,
-        Some(every) if every.get_ref().0 < POLL_INTERVAL_MIN => {
-            return Err(source.error(
-                every.span(),
-                format!(
-                    "the polling interval origins.remote.every = {:?} is too short",
-                    every.get_ref().0
-                ),
-                format!(
-                    "use at least {POLL_INTERVAL_MIN:?}, because every agent polls the \
-                 control plane"
-                ),
-            ));
-        }
-        Some(every) => every.get_ref().0,
-    };
+    let name = raw.name.as_ref().map(|text| {
+        NameTemplate::parse(text.get_ref()).ok_or_else(|| {
+            source.error(
+                text.span(),
+                "origins.remote.name is not a valid template",
+                "enclose each label name in one pair of braces, as in \"{job}-{__meta_zone}\"",
+            )
+        })
+    });
+    let default_port = raw.default_port.as_ref();
+    let default_port = default_port.map(|port| within(source, port, 1, u16::MAX, "default_port"));
     Ok(Remote {
         url,
-        every,
+        every: poll_interval(source, raw.every.as_ref(), "origins.remote.every")?.unwrap_or(EVERY),
         headers_file: raw.headers_file.as_ref().map(|file| base.join(file)),
+        name: name.transpose()?,
+        default_port: default_port.transpose()?,
+        ignore_labels: raw.ignore_labels.clone(),
         tls_roots,
     })
 }
 
+/// Validates `every`, the value of the polling interval `key`.
+pub(super) fn poll_interval(
+    source: &Source,
+    every: Option<&Spanned<Span>>,
+    key: &str,
+) -> Result<Option<Duration>, ConfigError> {
+    match every {
+        Some(every) if every.get_ref().0 < POLL_INTERVAL_MIN => Err(source.error(
+            every.span(),
+            format!(
+                "the polling interval {key} = {:?} is too short",
+                every.get_ref().0
+            ),
+            format!("use at least {POLL_INTERVAL_MIN:?}, because every agent polls this source"),
+        )),
+        _ => Ok(every.map(|every| every.get_ref().0)),
+    }
+}
+
+/// A text in which each `{LABEL}` stands for the value of a label.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NameTemplate {
+    prefix: String,
+    /// Each label with the literal text that follows it.
+    parts: Vec<(String, String)>,
+}
+
+impl NameTemplate {
+    fn parse(text: &str) -> Option<Self> {
+        let mut pieces = text.split('{');
+        let prefix = pieces.next().filter(|it| !it.contains('}'))?.to_owned();
+        let parts = pieces.map(|piece| {
+            let (label, literal) = piece.split_once('}')?;
+            let is_valid = !label.is_empty() && !literal.contains('}');
+            is_valid.then(|| (label.to_owned(), literal.to_owned()))
+        });
+        let parts = parts.collect::<Option<_>>()?;
+        (!text.is_empty()).then_some(Self { prefix, parts })
+    }
+
+    /// Returns whether the template refers to `label`.
+    pub fn uses(&self, label: &str) -> bool {
+        self.parts.iter().any(|(used, _)| used == label)
+    }
+
+    /// Returns the text with the value of each label in its place.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first label for which `value_of` returns `None`.
+    pub fn render(&self, value_of: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
+        let mut name = self.prefix.clone();
+        for (label, literal) in &self.parts {
+            name += &value_of(label).ok_or(label.as_str())?;
+            name += literal;
+        }
+        Ok(name)
+    }
+}
+
 impl Remote {
+    /// Returns whether `label` must not be used as an origin key.
+    pub fn ignores(&self, label: &str) -> bool {
+        self.ignore_labels.iter().any(|ignored| ignored == label)
+    }
+
     /// The certificates that checks trust: the control plane's must lead to one.
     ///
     /// # Errors

@@ -325,6 +325,7 @@ impl<H: Home> Host<H> {
     /// Keeps the table alive; call it a few times per the table's
     /// [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms).
     pub fn heartbeat(&mut self, now_ns: u64) {
+        self.publisher.show_deferred_groups();
         self.publisher.written.heartbeat(now_ns);
         self.tell_troubles();
     }

@@ -64,7 +64,7 @@ pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{Combine, OriginChecks, Several, Together, together};
-pub use origins::per_address;
+pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
 pub use publish::publisher::Publisher;

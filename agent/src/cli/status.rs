@@ -137,16 +137,18 @@ fn say_origins(status: &Status) {
             counted(status.origins_added, "origin")
         );
     }
-    if let Some(it) = &status.origins_remote {
-        let answered = match it.answered_ms {
-            Some(at_ms) => format!("last fetched {} ago", ago(at_ms)),
-            None => "no successful fetch since the agent started".to_owned(),
-        };
-        say!(
-            "{} from {} ({answered})",
-            counted(it.origins, "origin"),
-            it.url
-        );
+    for it in &status.origin_sources {
+        say_source(&it.source, it.origins, it.answered_ms);
+        if it.skipped > 0 {
+            say!("  {} skipped", counted(it.skipped, "target"));
+        }
+        for notice in &it.notices {
+            say!("  warning: {notice}");
+        }
+    }
+    // An agent of an earlier version reports only this field.
+    if let (Some(it), []) = (&status.origins_remote, status.origin_sources.as_slice()) {
+        say_source(&it.url, it.origins, it.answered_ms);
     }
     let names = &status.names;
     if names.names > 0 {
@@ -168,6 +170,14 @@ fn say_origins(status: &Status) {
             ends(*ends_ms)
         );
     }
+}
+
+fn say_source(source: &str, origins: usize, answered_ms: Option<u64>) {
+    let answered = match answered_ms {
+        Some(at_ms) => format!("last fetched {} ago", ago(at_ms)),
+        None => "no successful fetch since the agent started".to_owned(),
+    };
+    say!("{} from {source} ({answered})", counted(origins, "origin"));
 }
 
 /// What is written and is not in force.

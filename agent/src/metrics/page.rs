@@ -4,6 +4,7 @@
 
 mod origins;
 mod probes;
+mod sources;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -125,6 +126,7 @@ impl Page {
             milliseconds(status.config_loaded_ms),
         )?;
         self.configuration(put)?;
+        sources::encode(&status.origin_sources, put)?;
         let braked = status.braked;
         put.gauges(&[
             (
@@ -141,9 +143,9 @@ impl Page {
             ),
             (
                 "config_files_held",
-                "Number of origins files whose current content the agent has rejected, plus one if \
-                 the last fetch from the control plane failed. The agent keeps using their last \
-                 valid content.",
+                "Number of origins files whose current content the agent has rejected, plus one \
+                 for each control plane or followed proxy from which the last fetch failed. The \
+                 agent keeps using their last valid content.",
                 status.files_held.len(),
             ),
             (

@@ -12,7 +12,7 @@ use watchfire_api::{AddedOrigin, NewOrigin, Status};
 use watchfire_config::{AgentConfig, untyped};
 
 use super::request::{ControlRequest, ReloadScope, Requests};
-use super::source::{Listing, OriginSource};
+use super::source::{ActiveFile, OriginSource};
 use crate::state::last_good::LastGood;
 use crate::state::write_whole;
 
@@ -30,26 +30,20 @@ impl OriginSource for AddedFile {
         "added"
     }
 
-    fn list(&self, _: &AgentConfig, listing: &mut Listing) {
-        if self.0.exists() {
-            listing.files.push(self.0.clone());
-        }
-    }
-
-    fn generated_file(&self) -> Option<&Path> {
-        Some(&self.0)
+    fn generated_files(&self, _agent: &AgentConfig) -> Vec<PathBuf> {
+        vec![self.0.clone()]
     }
 
     fn removes_by_name(&self) -> bool {
         true
     }
 
-    fn label(&self) -> Option<String> {
+    fn label(&self, _file: &Path) -> Option<String> {
         Some("added".to_owned())
     }
 
-    fn report(&self, active_origins: usize, status: &mut Status) {
-        status.origins_added = active_origins;
+    fn report(&self, active: &ActiveFile, status: &mut Status) {
+        status.origins_added = active.origins;
     }
 }
 

@@ -163,7 +163,7 @@ impl Sources {
         let asked = !matches!(how, How::Look | How::Told);
         let agent = if asked {
             let before = FileStamp::of(&old.file);
-            let agent = AgentConfig::load(&old.file)?;
+            let agent = old.reload()?;
             let read = self.files.read(&agent, how)?;
             if before != FileStamp::of(&old.file) {
                 return Err(being_written(&old.file).into());

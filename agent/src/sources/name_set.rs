@@ -9,19 +9,26 @@ use watchfire_config::FileOrigins;
 pub(crate) struct NameSet {
     hasher: RandomState,
     hashes: Box<[u64]>,
+    origins: usize,
 }
 
 impl NameSet {
     pub(super) fn of(file: &FileOrigins) -> Self {
         let hasher = RandomState::new();
         let names = file.origins.iter().map(|origin| &*origin.name);
+        let names = names.chain(file.group_names());
         let mut hashes: Box<[u64]> = names.map(|name| hasher.hash_one(name)).collect();
         hashes.sort_unstable();
-        Self { hasher, hashes }
+        Self {
+            hasher,
+            hashes,
+            origins: file.origins.len(),
+        }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.hashes.len()
+    /// Returns the number of origins, without the names that groups add.
+    pub(crate) const fn origins(&self) -> usize {
+        self.origins
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {

@@ -6,6 +6,7 @@ use watchfire_config::AgentConfig;
 
 use super::added::AddedFile;
 use super::patterns::FilePatterns;
+use super::proxy::FollowedProxies;
 use super::remote::RemoteSource;
 use super::source::OriginSources;
 
@@ -14,6 +15,7 @@ pub(crate) fn all_sources(agent: &AgentConfig) -> OriginSources {
     OriginSources::new(vec![
         Arc::new(FilePatterns),
         Arc::new(RemoteSource::new(agent)),
+        Arc::new(FollowedProxies::new(agent)),
         Arc::new(AddedFile::new(agent)),
     ])
 }

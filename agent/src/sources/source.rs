@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::Status;
-use watchfire_config::{AgentConfig, ConfigError, Skipped};
+use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped};
 
 use super::name_set::NameSet;
+use super::notices::Notices;
 
 /// A provider of origins files. Only [`list`](Self::list) may block.
 pub(crate) trait OriginSource: Send + Sync {
@@ -15,11 +16,14 @@ pub(crate) trait OriginSource: Send + Sync {
     fn key(&self) -> &'static str;
 
     /// Appends the files that this source currently provides to `listing`.
-    fn list(&self, agent: &AgentConfig, listing: &mut Listing);
+    fn list(&self, agent: &AgentConfig, listing: &mut Listing) {
+        let files = self.generated_files(agent).into_iter();
+        listing.files.extend(files.filter(|file| file.exists()));
+    }
 
-    /// Returns the file that this source writes, if it generates one.
-    fn generated_file(&self) -> Option<&Path> {
-        None
+    /// Returns the files that this source writes with the configuration `agent`.
+    fn generated_files(&self, _agent: &AgentConfig) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Returns whether every removal is an explicit request for one origin. Such removals do not
@@ -28,21 +32,24 @@ pub(crate) trait OriginSource: Send + Sync {
         false
     }
 
-    /// Starts the source's background work. Commands that only read the configuration skip this.
-    fn start(&self, _agent: &AgentConfig) -> io::Result<()> {
+    /// Returns whether the source replaces its files with the responses of a provider.
+    fn is_polled(&self) -> bool {
+        false
+    }
+
+    /// Starts the source's background work, or applies a reloaded `agent.toml` to it. Commands that
+    /// only read the configuration skip this.
+    fn configure(&self, _agent: &AgentConfig) -> io::Result<()> {
         Ok(())
     }
 
-    /// Applies a reloaded `agent.toml`.
-    fn reconfigure(&self, _agent: &AgentConfig) {}
-
-    /// Returns the name that `why` shows as the source of the origins in the generated file.
-    fn label(&self) -> Option<String> {
+    /// Returns the name that `why` shows as the source of the origins in the generated `file`.
+    fn label(&self, _file: &Path) -> Option<String> {
         None
     }
 
-    /// Adds the source's state to `status`. Its generated file has `active_origins` origins.
-    fn report(&self, _active_origins: usize, _status: &mut Status) {}
+    /// Adds the state of one generated file, whose content is `active`, to `status`.
+    fn report(&self, _active: &ActiveFile, _status: &mut Status) {}
 }
 
 /// The files that the sources provide.
@@ -65,11 +72,19 @@ impl OriginSources {
     }
 
     pub(crate) fn start(&self, agent: &AgentConfig) -> io::Result<()> {
-        self.0.iter().try_for_each(|source| source.start(agent))
+        self.0.iter().try_for_each(|source| source.configure(agent))
     }
 
     pub(super) fn reconfigure(&self, agent: &AgentConfig) {
-        self.0.iter().for_each(|source| source.reconfigure(agent));
+        for source in &self.0 {
+            if let Err(error) = source.configure(agent) {
+                tracing::error!(
+                    "failed to start a thread for [origins.{}]: {error}; check the agent's limit \
+                     on tasks, then reload again",
+                    source.key()
+                );
+            }
+        }
     }
 
     pub(super) fn list(&self, agent: &AgentConfig) -> Listing {
@@ -80,47 +95,96 @@ impl OriginSources {
         listing
     }
 
-    /// Returns whether `file` belongs to a source that removes origins by name.
-    pub(super) fn removes_by_name(&self, file: &Path) -> bool {
-        let mut sources = self.0.iter();
-        sources.any(|source| source.removes_by_name() && source.generated_file() == Some(file))
+    /// Returns the files of the sources that remove origins by name.
+    pub(super) fn files_with_explicit_removals(&self, agent: &AgentConfig) -> Vec<PathBuf> {
+        let sources = self.0.iter().filter(|it| it.removes_by_name());
+        sources.flat_map(|it| it.generated_files(agent)).collect()
     }
 
-    /// Pairs each source with the content that `active` returns for its generated file.
-    pub(super) fn generated(&self, active: impl Fn(&Path) -> Option<Arc<NameSet>>) -> Generated {
-        let sources = self.0.iter().cloned();
-        let pairs = sources.map(|source| (source.generated_file().and_then(&active), source));
-        Generated(pairs.collect())
+    /// Returns the files that hold the responses of polled providers.
+    pub(super) fn polled_files(&self, agent: &AgentConfig) -> Vec<PathBuf> {
+        let sources = self.0.iter().filter(|it| it.is_polled());
+        sources.flat_map(|it| it.generated_files(agent)).collect()
+    }
+
+    /// Pairs each generated file with its source. `names_of` returns the names in a file's active
+    /// content, and `set` is the result of merging all files.
+    pub(super) fn generated(
+        &self,
+        agent: &AgentConfig,
+        set: &OriginSet,
+        names_of: impl Fn(&Path) -> Option<Arc<NameSet>>,
+    ) -> Generated {
+        let mut files = Vec::new();
+        for source in &self.0 {
+            for path in source.generated_files(agent) {
+                let active = ActiveFile::new(names_of(&path), path, set);
+                files.push((Arc::new(active), Arc::clone(source)));
+            }
+        }
+        Generated(files)
     }
 }
 
-/// The active content of each source's generated file.
-#[derive(Clone, Default)]
-pub(crate) struct Generated(Vec<SourceContent>);
+/// The active content of a generated file.
+pub(crate) struct ActiveFile {
+    pub(super) path: PathBuf,
+    /// The number of origins that the file defines.
+    pub(super) origins: usize,
+    /// The warnings about `shadowed`.
+    pub(super) notices: Notices,
+    names: Option<Arc<NameSet>>,
+    /// The names for which another file takes precedence.
+    shadowed: Vec<Arc<str>>,
+}
 
-/// The active content of a source's generated file, if any, and the source.
-type SourceContent = (Option<Arc<NameSet>>, Arc<dyn OriginSource>);
+impl ActiveFile {
+    fn new(names: Option<Arc<NameSet>>, path: PathBuf, set: &OriginSet) -> Self {
+        let shadowed = set.shadowed.iter().filter(|it| it.file == path);
+        let shadowed: Vec<_> = shadowed.map(|it| Arc::clone(&it.name)).collect();
+        let mut notices = Notices::default();
+        for name in &shadowed {
+            notices.warn(&format!(
+                "the name {name:?} is not available to this source; if another source defines it, \
+                 that definition applies"
+            ));
+        }
+        Self {
+            path,
+            origins: names.as_ref().map_or(0, |names| names.origins()),
+            notices,
+            names,
+            shadowed,
+        }
+    }
+
+    fn provides(&self, name: &str) -> bool {
+        self.names.as_ref().is_some_and(|it| it.contains(name))
+            && self.shadowed.iter().all(|it| **it != *name)
+    }
+}
+
+/// The active content of each generated file, with its source.
+#[derive(Clone, Default)]
+pub(crate) struct Generated(Vec<(Arc<ActiveFile>, Arc<dyn OriginSource>)>);
 
 impl Generated {
     /// Returns the label of the source that provides `origin`, unless it is in an operator's file.
     pub(crate) fn label_of(&self, origin: &str) -> Option<String> {
-        self.0
-            .iter()
-            .rev()
-            .find_map(|(file, source)| file.as_ref()?.contains(origin).then(|| source.label())?)
+        let mut files = self.0.iter().rev();
+        files.find_map(|(file, source)| file.provides(origin).then(|| source.label(&file.path))?)
     }
 
     /// Returns the number of active origins that the source with this `key` generated.
     pub(crate) fn count(&self, key: &str) -> usize {
         let of_source = self.0.iter().filter(|(_, source)| source.key() == key);
-        let files = of_source.filter_map(|(file, _)| file.as_ref());
-        files.map(|file| file.len()).sum()
+        of_source.map(|(file, _)| file.origins).sum()
     }
 
     /// Adds the state of every source to `status`.
     pub(super) fn report(&self, status: &mut Status) {
         for (file, source) in &self.0 {
-            source.report(file.as_ref().map_or(0, |it| it.len()), status);
+            source.report(file, status);
         }
     }
 }

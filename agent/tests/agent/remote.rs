@@ -82,15 +82,16 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
         format!("[origins.remote]\nurl = \"{url}\"\nevery = \"1s\"\nheaders_file = \"headers\"\n");
     agent.edit("files = [\"origins.toml\"]\n", &remote);
     agent.start();
+    // Each group is in the table as `NAME` and as `NAME/TARGET`.
     let up = |agent: &Agent| agent.count(TableVerdict::Up);
-    agent.wait("the first origin", PATIENCE, || up(agent) == 1);
+    agent.wait("the first origin", PATIENCE, || up(agent) == 2);
     agent.wait("an answer without a body", PATIENCE, || {
         plane.lock().unwrap().unchanged >= 2
     });
     assert_eq!(plane.lock().unwrap().told, 1);
 
     plane.lock().unwrap().body = format!("[{}, {}]", group("one"), group("two"));
-    agent.wait("the second origin", PATIENCE, || up(agent) == 2);
+    agent.wait("the second origin", PATIENCE, || up(agent) == 4);
 
     // Nonsense, and then silence.
     let held = |agent: &Agent, what: &str| {
@@ -103,13 +104,13 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
     ] {
         plane.lock().unwrap().body = body;
         agent.wait(said, PATIENCE, || held(agent, said));
-        assert_eq!(up(agent), 2);
+        assert_eq!(up(agent), 4);
     }
     plane.lock().unwrap().body.clear();
     agent.wait("a word about silence", PATIENCE, || {
         !held(agent, "32 MiB or less")
     });
-    assert_eq!(up(agent), 2);
+    assert_eq!(up(agent), 4);
 
     // Who told of them is told, too.
     let asked = |verb: &[&str]| String::from_utf8(agent.ask(verb).stdout).unwrap();
@@ -125,7 +126,7 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
 
     agent.kill();
     agent.start();
-    agent.wait("both after a restart", PATIENCE, || up(agent) == 2);
+    agent.wait("both after a restart", PATIENCE, || up(agent) == 4);
 }
 
 #[test]

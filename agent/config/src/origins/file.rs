@@ -5,8 +5,8 @@
 //! of which uses the memory of the one before.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::keys::{self, KeyError};
 
 use super::checks;
+use super::generated::Annotations;
 use crate::keys::{Beside, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
 use crate::source::{ConfigError, Source, is_obeyed};
@@ -39,6 +40,21 @@ pub struct FileOrigins {
     pub path: PathBuf,
     /// The origins in file order, followed by the reference addresses.
     pub origins: Vec<FileOrigin>,
+    pub(super) annotations: Annotations,
+}
+
+impl FileOrigins {
+    /// Returns the pools that have origins in this file, if the file follows a proxy.
+    pub const fn pools(&self) -> Option<&BTreeSet<String>> {
+        self.annotations.pools.as_ref()
+    }
+
+    /// Returns the names of the file's groups and of their members.
+    pub fn group_names(&self) -> impl Iterator<Item = &str> {
+        let groups = self.annotations.groups.iter();
+        let names = groups.flat_map(|(name, members)| std::iter::once(name).chain(members));
+        names.map(String::as_str)
+    }
 }
 
 /// One origin of a file.
@@ -312,6 +328,7 @@ impl<'a> OriginReader<'a> {
         Ok(FileOrigins {
             path: self.source.path().to_owned(),
             origins: self.origins,
+            annotations: Annotations::of(self.source),
         })
     }
 }

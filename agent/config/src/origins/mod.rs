@@ -6,9 +6,9 @@
 #[cfg(test)]
 mod accounts;
 mod checks;
+mod derived;
 mod expand;
 mod file;
-#[allow(dead_code, unreachable_pub)]
 pub mod generated;
 mod packed;
 mod spec;
@@ -21,6 +21,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use derived::ShadowedName;
 pub use expand::expand;
 use file::twice;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
@@ -50,6 +51,8 @@ pub struct OriginSet {
     pub denied: Vec<Denied>,
     /// Settings that are valid but likely to give wrong verdicts.
     pub warnings: Vec<ConfigWarning>,
+    /// The names of generated files that are not published, because they are in use.
+    pub shadowed: Vec<ShadowedName>,
     /// Checks of addresses that want a way of their own, or the right to ping: this server
     /// may gain or lose it.
     ways: Vec<CheckId>,
@@ -153,7 +156,12 @@ impl OriginSet {
     /// Returns all origins after [`take_fixed`](Self::take_fixed). `files` must be the files that
     /// this set was merged from, in the same order.
     pub fn restore(&self, files: &[&FileOrigins]) -> Origins {
-        let all: Vec<_> = files.iter().flat_map(|file| &file.origins).collect();
+        let shadowed = derived::shadowed_servers(files);
+        let mut all = Vec::new();
+        for (index, file) in files.iter().enumerate() {
+            let origins = file.origins.iter();
+            all.extend(origins.filter(|it| !shadowed.contains(&(index, &*it.name))));
+        }
         let mut origins = Origins {
             refused: self.origins.refused.clone(),
             references: self.origins.references.clone(),
@@ -161,6 +169,7 @@ impl OriginSet {
             ..origins_of(&all)
         };
         origins.checks.extend(self.origins.checks.clone());
+        derived::add_groups(&mut origins, files);
         origins
     }
 
@@ -209,8 +218,14 @@ pub fn merge(
     let mut places = Places::with_capacity(files.iter().map(|file| file.origins.len()).sum());
     let mut all = Vec::with_capacity(places.capacity());
     let mut entries = 0;
+    let shadowed = derived::shadowed_servers(files);
     for (index, file) in files.iter().enumerate() {
         for entry in &file.origins {
+            if shadowed.contains(&(index, &*entry.name)) {
+                let (file, name) = (file.path.clone(), Arc::clone(&entry.name));
+                set.shadowed.push(ShadowedName { file, name });
+                continue;
+            }
             if let Some(&(other, known)) = places.get(&*entry.name) {
                 if known.checks == entry.checks {
                     continue;
@@ -227,24 +242,7 @@ pub fn merge(
             }
             entries += 1 + usize::from(entry.is_per_address()) * ENTRIES;
             if entries > ORIGINS {
-                let note = match entries > all.len() + 1 {
-                    true => format!(
-                        " (an origin with addresses = \"each\" counts as {})",
-                        1 + ENTRIES
-                    ),
-                    false => String::new(),
-                };
-                let error = ConfigError {
-                    line: Some(entry.line),
-                    ..ConfigError::of_file(
-                        &file.path,
-                        format!(
-                            "the configuration defines more than {ORIGINS} origins, the limit \
-                             for one agent{note}"
-                        ),
-                        "remove origins, or divide them between separate POPs",
-                    )
-                };
+                let error = too_many_origins(file, entry, entries > all.len() + 1);
                 return Err(Conflict {
                     files: [index; 2],
                     name: None,
@@ -273,7 +271,31 @@ pub fn merge(
     let ways = checks.filter(|(_, spec)| has_way(spec) && spec.name.is_none());
     set.ways = ways.map(|(id, _)| *id).collect();
     deny(&mut set, judge, places);
+    let shadowed = derived::add_groups(&mut set.origins, files);
+    set.shadowed.extend(shadowed);
     Ok(set)
+}
+
+/// Returns the error for `entry` of `file`, which exceeds [`ORIGINS`].
+fn too_many_origins(file: &FileOrigins, entry: &FileOrigin, has_templates: bool) -> ConfigError {
+    let note = match has_templates {
+        true => format!(
+            " (an origin with addresses = \"each\" counts as {})",
+            1 + ENTRIES
+        ),
+        false => String::new(),
+    };
+    ConfigError {
+        line: Some(entry.line),
+        ..ConfigError::of_file(
+            &file.path,
+            format!(
+                "the configuration defines more than {ORIGINS} origins, the limit for one \
+                 agent{note}"
+            ),
+            "remove origins, or divide them between separate POPs",
+        )
+    }
 }
 
 /// Returns the first origin whose name is reserved for an address entry of another origin. The

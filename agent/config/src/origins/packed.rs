@@ -10,6 +10,7 @@ use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
 
 use super::file::{FileOrigin, FileOrigins};
+use super::generated::Annotations;
 use crate::compressed::Compressed;
 
 const IS_REFERENCE: u8 = 1;
@@ -26,6 +27,8 @@ pub struct PackedOrigins {
     templates: Vec<Arc<CheckSpec>>,
     tenants: Vec<Arc<str>>,
     combinations: Vec<Arc<Several>>,
+    /// The file's annotations as JSON, unless it has none.
+    annotations: Option<Compressed>,
 }
 
 impl PackedOrigins {
@@ -66,6 +69,8 @@ impl PackedOrigins {
             templates: templates.values,
             tenants: tenants.values,
             combinations,
+            annotations: (file.annotations != Annotations::default())
+                .then(|| Compressed::new(file.annotations.to_json().as_bytes())),
         }
     }
 
@@ -77,7 +82,11 @@ impl PackedOrigins {
             self.read_origin(&mut input, &mut line)
                 .expect("`new` wrote it")
         };
+        let annotations = self.annotations.as_ref();
+        let annotations = annotations.map(|json| serde_json::from_slice(&json.decompress()));
         FileOrigins {
+            annotations: annotations
+                .map_or_else(Default::default, |it| it.expect("`new` wrote it")),
             path: self.path.clone(),
             origins: (0..self.count).map(read).collect(),
         }

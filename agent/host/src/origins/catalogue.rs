@@ -13,6 +13,7 @@ use watchfire_wire::{CheckId, NodeId, Verdict};
 use super::change::{OriginChange, Refusal};
 use super::combine::{OriginChecks, Several, Together, together};
 use super::expansion::Expansion;
+use super::group;
 use super::records::Records;
 use super::watched::Watched;
 
@@ -26,6 +27,8 @@ pub struct Catalogue {
     joint: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
     expansion: Expansion,
+    /// The [`group`] of each member.
+    groups: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 // Released programs may share a catalogue between threads.
@@ -142,6 +145,30 @@ impl Catalogue {
         self.expansion.origin_of(name)
     }
 
+    /// Returns the origin whose override `name` inherits: the origin of an address entry, or the
+    /// [`group`] of a member.
+    #[must_use]
+    pub fn parent_of(&self, name: &str) -> Option<&Arc<str>> {
+        self.origin_of(name).or_else(|| self.group_of(name))
+    }
+
+    /// Returns the group that `name` is a member of.
+    pub(crate) fn group_of(&self, name: &str) -> Option<&Arc<str>> {
+        self.groups.get(name)
+    }
+
+    /// Returns the checks of `name` if it is a group.
+    pub(crate) fn group(&self, name: &str) -> Option<&Several> {
+        group::as_group(name, self.checks_of(name)?)
+    }
+
+    /// Returns the members of the group `name`, each followed by its address entries.
+    pub(crate) fn members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
+        let members = self.group(name).into_iter().flat_map(group::members);
+        let names = members.flat_map(|(it, _)| std::iter::once(it).chain(self.entries_of(it)));
+        names.cloned().collect()
+    }
+
     /// Returns `change` with its templates expanded, or `None` if it needs no rewriting. The caller
     /// must apply the result next.
     pub(crate) fn expand(&mut self, change: &OriginChange) -> Option<OriginChange> {
@@ -211,6 +238,16 @@ impl Catalogue {
 
     pub(crate) fn remove_name(&mut self, name: &Arc<str>) {
         self.joint.remove(name);
+        self.unlink(name);
+    }
+
+    /// Detaches `name` from its checks and from its members.
+    fn unlink(&mut self, name: &Arc<str>) {
+        let checks = self.records.checks_of(name);
+        let group = checks.and_then(|checks| group::as_group(name, checks));
+        for (member, _) in group.into_iter().flat_map(group::members) {
+            self.groups.remove(member);
+        }
         self.records.remove_name(name);
     }
 
@@ -218,8 +255,12 @@ impl Catalogue {
     pub(crate) fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks) {
         match self.checks_of(name) {
             Some(before) if before == checks => return,
-            Some(_) => self.records.remove_name(name),
+            Some(_) => self.unlink(name),
             None => {}
+        }
+        let group = group::as_group(name, checks);
+        for (member, _) in group.into_iter().flat_map(group::members) {
+            self.groups.insert(Arc::clone(member), Arc::clone(name));
         }
         self.records.insert_name(name, checks);
         match checks {
@@ -241,6 +282,9 @@ impl Catalogue {
 
     /// What several checks say together; where this agent takes no part in one, `me` does.
     pub(crate) fn together(&self, name: &str, several: &Several, me: NodeId) -> Together {
+        if group::is_group(name, several) {
+            return self.combine_members(several, me);
+        }
         let entries = self.expansion.entries_of(name);
         let Some((_, OriginChecks::Several(first))) = entries.first() else {
             return self.combine(several, me);
@@ -258,6 +302,34 @@ impl Catalogue {
             Together::Is(entry, what) => {
                 Together::Is(entry * first.checks.len() + indices[entry], what)
             }
+            Together::NotYet => Together::NotYet,
+        }
+    }
+
+    /// Combines the verdicts of the members of `group`. Each member combines its own checks first.
+    fn combine_members(&self, group: &Several, me: NodeId) -> Together {
+        let verdict = |member: &str, ids: &[CheckId]| {
+            if let [id] = ids {
+                return Some((0, self.records.get(*id)?.held(me)?));
+            }
+            // During a reload, a member and its group can change in different steps.
+            match self.checks_of(member).filter(|it| it.ids() == ids)? {
+                OriginChecks::Several(checks) => match self.together(member, checks, me) {
+                    Together::Is(index, what) => Some((index, what)),
+                    Together::NotYet => None,
+                },
+                OriginChecks::One(_) => None,
+            }
+        };
+        let (mut indices, mut held, mut offset) = (Vec::new(), Vec::new(), 0);
+        for (member, ids) in group::members(group) {
+            let (index, what) = verdict(member, ids).unzip();
+            indices.push(offset + index.unwrap_or(0));
+            held.push(what);
+            offset += ids.len();
+        }
+        match together(group.combine, &held) {
+            Together::Is(member, what) => Together::Is(indices[member], what),
             Together::NotYet => Together::NotYet,
         }
     }

@@ -16,6 +16,7 @@ use watchfire_wire::CheckId;
 use super::catalogue::Catalogue;
 use super::change::OriginChange;
 use super::combine::{Combine, OriginChecks, Several};
+use super::group;
 use super::per_address::{entry_name, expand, is_template, split_entry_name};
 
 /// The origins with `addresses = "each"`, and their current address entries.
@@ -24,6 +25,8 @@ pub(crate) struct Expansion {
     templates: BTreeMap<CheckId, Template>,
     origins: BTreeMap<Arc<str>, Expanded>,
     derived: BTreeMap<CheckId, Derived>,
+    /// The configured checks of each group that has a member with templates.
+    groups: BTreeMap<Arc<str>, Several>,
 }
 
 #[derive(Debug)]
@@ -85,6 +88,7 @@ impl Expansion {
         for origin in &stale {
             old_entries.extend(self.expand_origin(origin, &mut out, catalogue, &is_configured));
         }
+        self.expand_groups(&mut out);
         for (name, checks) in old_entries {
             self.release(&checks, &mut out);
             out.names_removed.push(name);
@@ -102,6 +106,7 @@ impl Expansion {
     ) -> BTreeSet<Arc<str>> {
         let set = out.names_set.iter().map(|(name, _)| name);
         for name in out.names_removed.iter().chain(set) {
+            self.groups.remove(name);
             let Some(old) = self.origins.remove(name) else {
                 continue;
             };
@@ -114,6 +119,12 @@ impl Expansion {
         }
         let mut stale = BTreeSet::new();
         out.names_set.retain(|(name, checks)| {
+            if let Some(group) = group::as_group(name, checks)
+                && (group.checks.iter()).any(|id| self.templates.contains_key(id))
+            {
+                self.groups.insert(Arc::clone(name), group.clone());
+                return false;
+            }
             if !checks
                 .ids()
                 .iter()
@@ -206,6 +217,20 @@ impl Expansion {
         out.names_set.extend(entries.iter().cloned());
         out.names_set.push((Arc::clone(origin), combined));
         std::mem::replace(&mut expanded.entries, entries)
+    }
+
+    /// Appends the groups to `out`, with the checks of address entries in place of templates.
+    fn expand_groups(&self, out: &mut OriginChange) {
+        for (name, configured) in &self.groups {
+            let members = group::members(configured).flat_map(|(member, templates)| {
+                let entries = self.entries_of(member);
+                let unexpanded = entries.is_empty().then_some(templates);
+                let ids = entries.iter().map(|(_, it)| it.ids()).chain(unexpanded);
+                ids.map(move |ids| (member, ids))
+            });
+            let checks = group::checks(members);
+            out.names_set.push((Arc::clone(name), checks));
+        }
     }
 
     /// Removes each of `checks` that no address entry and no other origin uses any longer.

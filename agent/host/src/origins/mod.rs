@@ -5,6 +5,7 @@ pub(crate) mod change;
 pub(crate) mod combine;
 pub(crate) mod destination_load;
 pub(crate) mod expansion;
+pub mod group;
 pub mod per_address;
 mod records;
 pub(crate) mod watched;

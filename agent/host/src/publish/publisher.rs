@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -23,6 +23,7 @@ use crate::effect::JointTransition;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{OriginChecks, Together};
+use crate::origins::group;
 use crate::origins::watched::Watched;
 
 /// The table, and what it is to say.
@@ -32,8 +33,10 @@ pub struct Publisher<H: Home> {
     catalogue: Catalogue,
     me: NodeId,
     turned: Vec<JointTransition>,
-    /// Address entries that show the override of their origin.
+    /// Address entries and group members that show the override of their parent.
     inheriting: BTreeSet<Arc<str>>,
+    /// Groups whose verdict must be recomputed, each with the time of its last change.
+    deferred: BTreeMap<Arc<str>, u64>,
 }
 
 impl<H: Home> Publisher<H> {
@@ -46,6 +49,7 @@ impl<H: Home> Publisher<H> {
             me,
             turned: Vec::new(),
             inheriting: BTreeSet::new(),
+            deferred: BTreeMap::new(),
         };
         publisher.written.name_node(me, name);
         publisher
@@ -74,7 +78,9 @@ impl<H: Home> Publisher<H> {
         for id in &change.accepted {
             self.refuse(*id, None, wall_ms);
         }
+        let mut members = Vec::new();
         for name in &change.names_removed {
+            members.extend(self.catalogue.members_and_entries(name));
             self.catalogue.remove_name(name);
             self.written.remove(name);
             if self.inheriting.remove(name) {
@@ -83,11 +89,22 @@ impl<H: Home> Publisher<H> {
         }
         for (name, checks) in &change.names_set {
             let has_other_override = self.inherit_override(name);
+            members.extend(self.catalogue.members_and_entries(name));
             self.set_name(name, checks, wall_ms);
+            members.extend(self.catalogue.members_and_entries(name));
             if has_other_override {
                 self.show_anew(name, wall_ms);
             }
+            if let Some(group) = self.catalogue.group_of(name) {
+                self.deferred.insert(Arc::clone(group), wall_ms);
+            }
         }
+        for name in &members {
+            if self.catalogue.has(name) && self.inherit_override(name) {
+                self.show_anew(name, wall_ms);
+            }
+        }
+        self.show_deferred_groups();
         for id in &change.checks_removed {
             self.catalogue.remove_check(*id);
         }
@@ -138,7 +155,25 @@ impl<H: Home> Publisher<H> {
             self.written.show(name, entry);
         }
         for name in &joint {
-            self.show_together(name, wall_ms);
+            self.show_or_defer(name, wall_ms);
+        }
+    }
+
+    /// Writes the combined verdict of `name`. A large group is deferred, because the cost of
+    /// recomputing it for every member would be quadratic.
+    fn show_or_defer(&mut self, name: &Arc<str>, wall_ms: u64) {
+        match self.catalogue.group(name) {
+            Some(it) if it.checks.len() > group::IMMEDIATE_CHECKS => {
+                self.deferred.insert(Arc::clone(name), wall_ms);
+            }
+            _ => self.show_together(name, wall_ms),
+        }
+    }
+
+    /// Writes the verdicts of the groups that have changed since the previous call.
+    pub(crate) fn show_deferred_groups(&mut self) {
+        while let Some((name, wall_ms)) = self.deferred.pop_first() {
+            self.show_together(&name, wall_ms);
         }
     }
 
@@ -170,8 +205,10 @@ impl<H: Home> Publisher<H> {
         if &**name != POP {
             self.inheriting.remove(name);
             self.written.decide(name, what);
-            let entries: Vec<_> = self.catalogue.entries_of(name).cloned().collect();
-            for name in entries.iter().chain([name]) {
+            let mut heirs = self.catalogue.members_and_entries(name);
+            heirs.extend(self.catalogue.entries_of(name).cloned());
+            self.inherit_override(name);
+            for name in heirs.iter().chain([name]) {
                 self.inherit_override(name);
                 self.show_anew(name, wall_ms);
             }
@@ -184,12 +221,12 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Applies the override of the origin that `name` is an address entry of, unless `name` has an
+    /// Applies the override of the [parent](Catalogue::parent_of) of `name`, unless `name` has an
     /// override of its own. Returns `true` if `name` inherits an override, or did before.
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
         let decisions = self.written.decisions();
         let inherited_before = self.inheriting.remove(name);
-        let origin = self.catalogue.origin_of(name);
+        let origin = self.catalogue.parent_of(name);
         let inherited = origin.and_then(|origin| decisions.of(origin)).cloned();
         if !inherited_before && (inherited.is_none() || decisions.of(name).is_some()) {
             return false;
@@ -201,7 +238,7 @@ impl<H: Home> Publisher<H> {
         true
     }
 
-    /// Returns whether the address entry `name` shows the override of its origin.
+    /// Returns whether `name` shows the override of its [parent](Catalogue::parent_of).
     #[must_use]
     pub fn inherits_override(&self, name: &str) -> bool {
         self.inheriting.contains(name)
@@ -357,14 +394,18 @@ impl<H: Home> Publisher<H> {
             self.written.show(&name, entry);
         }
         for name in joint {
-            self.show_together(&name, wall_ms);
+            self.show_or_defer(&name, wall_ms);
         }
     }
 
     /// The verdict from before that an origin of this check shows, the oldest of them.
     pub(crate) fn carries(&self, id: CheckId) -> Option<Carried> {
         // The combined verdict of all addresses says nothing about one of them.
-        let is_own = |name: &&Arc<str>| self.catalogue.templates_of(name).is_none();
+        let is_own = |name: &&Arc<str>| {
+            let group = self.catalogue.group(name);
+            self.catalogue.templates_of(name).is_none()
+                && group.is_none_or(|it| it.checks.len() == 1)
+        };
         let names = self.catalogue.all_names_of(id).filter(is_own);
         let carried = names.filter_map(|name| {
             let shown = self.written.verdict_shown(name)?;

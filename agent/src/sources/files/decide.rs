@@ -2,7 +2,7 @@
 //! content exceeds a quota, conflicts with another file or removes too many origins. Other files
 //! are not affected.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use watchfire_config::{AgentConfig, ConfigError, OriginSet, merge};
@@ -10,7 +10,10 @@ use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
 
 use super::candidate::Candidate;
+use super::content::Good;
 use super::quota;
+
+const ALLOW_REMOVALS: &str = "if the removal is intended, run `watchfire reload --allow-removals`";
 
 /// The set, and what became of each file.
 pub(super) struct Selection {
@@ -28,6 +31,9 @@ pub(super) fn decide(
 ) -> Selection {
     quota::hold(&mut candidates, &agent.quotas);
     let mut set = settle_conflicts(&mut candidates, judge);
+    if !allow_removals && guard_pools(&mut candidates, agent) {
+        set = settle_conflicts(&mut candidates, judge);
+    }
     if !allow_removals && guard(&mut candidates, &set, agent) {
         set = settle_conflicts(&mut candidates, judge);
     }
@@ -66,6 +72,45 @@ fn settle_conflicts(
     }
 }
 
+/// Holds each followed proxy's file that loses too many of its pools, or all of them. A pool is
+/// lost when it has no server left. Returns whether any file was held.
+fn guard_pools(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
+    fn pools(content: Option<&Good>) -> Option<&BTreeSet<String>> {
+        content?.origins.pools()
+    }
+    let mut held = false;
+    for index in 0..candidates.len() {
+        let candidate = &candidates[index];
+        let Some(old) = pools(candidate.old.as_ref()).filter(|_| candidate.is_news()) else {
+            continue;
+        };
+        // If the proxy's socket changes in `agent.toml`, its pools move to another file.
+        let successors = match candidate.gone {
+            true => &*candidates,
+            false => std::slice::from_ref(candidate),
+        };
+        let successors: Vec<_> =
+            (successors.iter().filter_map(|it| pools(it.in_force()))).collect();
+        let is_lost = |pool: &&String| successors.iter().all(|it| !it.contains(*pool));
+        let lost: Vec<_> = old.iter().filter(is_lost).collect();
+        let percent = usize::from(agent.removals_max_percent);
+        if lost.is_empty() || (lost.len() * 100 <= old.len() * percent && lost.len() < old.len()) {
+            continue;
+        }
+        let what = format!(
+            "the change would remove all servers from {} of the proxy's {} pools, such as {:?}, \
+             but origins.removals_max_percent allows {percent}% and at least one pool must remain",
+            lost.len(),
+            old.len(),
+            lost[0]
+        );
+        let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
+        candidates[index].hold(vec![error]);
+        held = true;
+    }
+    held
+}
+
 /// Holds files that took away more than anybody means by accident: those that are
 /// empty now, and, if more than the share of the whole would leave, those that lose more
 /// than that share of their own. Who takes away less hurts nobody, whatever others do.
@@ -73,6 +118,7 @@ fn settle_conflicts(
 fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> bool {
     let lost_of = |candidate: &Candidate| -> Vec<Arc<str>> {
         let old = candidate.old.iter().filter(|_| !candidate.by_name);
+        let old = old.filter(|old| old.origins.pools().is_none());
         let old = old.flat_map(|old| &old.origins.origins);
         old.map(|entry| &entry.name)
             .filter(|name| !set.origins.names.contains_key(*name))
@@ -92,7 +138,6 @@ fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> 
     let share_of = |all: usize| all * usize::from(agent.removals_max_percent) / 100;
     let is_empty = set.origins.names.is_empty();
     let too_many = lost.len() > share_of(all) || is_empty;
-    let hint = "if the removal is intended, run `watchfire reload --allow-removals`";
     let mut held = false;
     for candidate in candidates {
         let own = lost_of(candidate).len();
@@ -119,7 +164,7 @@ fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> 
         } else {
             continue;
         };
-        let error = ConfigError::of_file(&candidate.path, what, hint);
+        let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
         candidate.hold(vec![error]);
         held = true;
     }

@@ -221,20 +221,20 @@ impl Files {
             };
         let decided = decide::decide(candidates, agent, allow_removals, &agent.judge());
         if how == How::Start {
-            refuse_without_any_good(&decided)?;
+            refuse_without_any_good(&decided, &self.sources.polled_files(agent))?;
         }
         if how == How::Plan {
             let candidates = decided.candidates.into_iter();
             return Ok(Some(Read {
+                generated: self.generated(agent, &decided.set),
                 origins: decided.set,
                 files: self.active(),
                 held: candidates.filter_map(|one| one.held).collect(),
                 waiting,
-                generated: self.generated(),
             }));
         }
         self.defaults = agent.defaults.clone();
-        Ok(Some(self.take(decided, waiting)))
+        Ok(Some(self.take(decided, waiting, agent)))
     }
 
     /// A change was seen that is not taken yet.
@@ -406,6 +406,7 @@ impl Files {
                 .cloned(),
         );
         paths.sort();
+        let by_name = self.sources.files_with_explicit_removals(agent);
         let mut candidate = |path: PathBuf| {
             let known = self.known.get(&path);
             let old = reparsed
@@ -414,7 +415,7 @@ impl Files {
                 .or_else(|| known?.good.as_ref().map(Good::of_stored));
             let held = known.and_then(|known| known.held.clone());
             let mut candidate = Candidate::unchanged(path.clone(), old, held);
-            candidate.by_name = self.sources.removes_by_name(&path);
+            candidate.by_name = by_name.contains(&path);
             let Some(fresh) = changed.remove(&path) else {
                 return candidate;
             };
@@ -441,7 +442,7 @@ impl Files {
     }
 
     /// Remembers what was decided, keeps what is good, and says what is not.
-    fn take(&mut self, decided: Selection, waiting: Vec<PathBuf>) -> Read {
+    fn take(&mut self, decided: Selection, waiting: Vec<PathBuf>, agent: &AgentConfig) -> Read {
         let mut held = Vec::new();
         for candidate in decided.candidates {
             let path = candidate.path.clone();
@@ -473,11 +474,11 @@ impl Files {
             self.known.insert(path, known);
         }
         Read {
+            generated: self.generated(agent, &decided.set),
             origins: decided.set,
             files: self.active(),
             held,
             waiting,
-            generated: self.generated(),
         }
     }
 
@@ -487,8 +488,8 @@ impl Files {
     }
 
     /// What is in force of the agent's own files.
-    fn generated(&self) -> Generated {
-        self.sources.generated(|path: &Path| {
+    fn generated(&self, agent: &AgentConfig, set: &OriginSet) -> Generated {
+        self.sources.generated(agent, set, |path: &Path| {
             let good = self.known.get(path)?.good.as_ref()?;
             Some(good.names())
         })
@@ -501,13 +502,15 @@ fn folder_of(path: &Path) -> PathBuf {
     folder.filter(|part| *part != Component::CurDir).collect()
 }
 
-/// A start has nothing to go on with if no file is any good.
-fn refuse_without_any_good(decided: &Selection) -> Result<(), ConfigErrors> {
+/// Fails if no file is valid. The `polled` files are exempt, because only a running agent can
+/// replace them.
+fn refuse_without_any_good(decided: &Selection, polled: &[PathBuf]) -> Result<(), ConfigErrors> {
     let candidates = &decided.candidates;
     if candidates.iter().any(|one| one.in_force().is_some()) {
         return Ok(());
     }
     let held = candidates.iter().filter_map(|one| one.held.as_ref());
+    let held = held.filter(|held| !polled.contains(&held.file));
     let errors: Vec<_> = held.flat_map(|held| held.errors.clone()).collect();
     if errors.is_empty() {
         return Ok(());

@@ -1,14 +1,16 @@
-//! Fetches the origins from a control plane and stores them as an origins file.
+//! Fetches the service discovery response from a control plane.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Response, header};
-use watchfire_config::{ConfigError, HttpUrl, Remote, headers_of, secret_headers};
+use watchfire_config::generated::GeneratedFile;
+use watchfire_config::{HttpUrl, Remote, headers_of, secret_headers};
 
 use super::groups;
+use super::response::CORRECT_RESPONSE;
 use crate::http_client::{HttpError, HttpRequest, retry_after};
-use crate::state::write_whole;
+use crate::sources::notices::Notices;
+use crate::sources::poller::{FetchError, Fetcher};
 
 /// The time limit for a request, including redirects and the response body.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -17,86 +19,84 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// an origins file that is too large to read.
 const BODY_BYTES: u64 = 32 << 20;
 
-/// The state that one response leaves for the next request to the same URL.
+/// The state that one response leaves for the next request.
 #[derive(Default)]
 pub(super) struct RemoteFetcher {
-    url: Option<HttpUrl>,
     /// The `ETag` of the response that the file holds.
     tag: Option<HeaderValue>,
-    /// The end of the delay that the server requested with `Retry-After`.
-    not_before: Option<Instant>,
+    /// The hash of the response that the file holds.
+    body_hash: Option<u128>,
+    /// The URL whose server requested a delay with `Retry-After`, and the end of that delay.
+    not_before: Option<(HttpUrl, Instant)>,
 }
 
-impl RemoteFetcher {
-    /// Returns how long the server of `remote` still wants the next request delayed.
-    pub(super) fn delay(&self, remote: &Remote) -> Duration {
-        let until = self.not_before;
-        let until = until.filter(|_| self.url.as_ref() == Some(&remote.url));
-        until.map_or(Duration::ZERO, |until| {
-            until.saturating_duration_since(Instant::now())
-        })
+impl Fetcher for RemoteFetcher {
+    type Settings = Remote;
+    const THREAD: &'static str = "origins-url";
+    const PROVIDER: &'static str = "the control plane";
+
+    fn describe(remote: &Remote) -> (&'static str, String) {
+        ("remote", remote.url.to_string())
     }
 
-    /// Sends one request, and rewrites `file` if the origins have changed.
-    ///
-    /// # Errors
-    ///
-    /// The request failed, or the response is not a list of origins. `file` is unchanged.
-    pub(super) fn fetch(&mut self, remote: &Remote, file: &Path) -> Result<(), ConfigError> {
-        if self.url.as_ref() != Some(&remote.url) || !file.exists() {
-            self.url = Some(remote.url.clone());
-            self.tag = None;
+    fn interval(remote: &Remote) -> Duration {
+        remote.every
+    }
+
+    fn delay(&self, remote: &Remote) -> Duration {
+        match &self.not_before {
+            Some((url, until)) if *url == remote.url => {
+                until.saturating_duration_since(Instant::now())
+            }
+            _ => Duration::ZERO,
         }
-        self.not_before = None;
-        self.update(remote, file).map_err(|Failed(what, hint)| {
-            let hint = format!("{hint}; the previous list stays active and the request is retried");
-            ConfigError::of_file(&PathBuf::from(remote.url.to_string()), what, hint)
-        })
     }
 
-    fn update(&mut self, remote: &Remote, file: &Path) -> Result<(), Failed> {
+    fn invalidate(&mut self) {
+        (self.tag, self.body_hash) = (None, None);
+    }
+
+    fn fetch(
+        &mut self,
+        remote: &Remote,
+        file: &mut GeneratedFile<'_>,
+    ) -> Result<Option<Notices>, FetchError> {
+        self.not_before = None;
         let mut response = self.request(remote)?;
         match response.status().as_u16() {
             200 => {}
-            304 if self.tag.is_some() => return Ok(()),
+            304 if self.tag.is_some() => return Ok(None),
             status => {
                 let delay = retry_after(response.headers());
-                self.not_before = delay.map(|delay| Instant::now() + delay);
-                return Err(Failed::of_status(status));
+                self.not_before = delay.map(|it| (remote.url.clone(), Instant::now() + it));
+                return Err(status_error(status));
             }
         }
         let tag = response.headers().get(header::ETAG).cloned();
         let body = response.body_mut().with_config().limit(BODY_BYTES);
-        let body = body.read_to_string().map_err(|error| {
+        let body = body.read_to_vec().map_err(|error| {
             let what = format!("failed to read the response: {error}");
-            Failed::new(what, transport_hint(&error))
+            FetchError::new(what, transport_hint(&error))
         })?;
-        let text = groups::as_origins_file(&body, &remote.url.to_string());
-        let text =
-            text.map_err(|what| Failed::new(what, "correct the control plane's response"))?;
-        // Rewriting an unchanged file would cause a reload.
-        if !std::fs::read_to_string(file).is_ok_and(|old| old == text) {
-            write_whole(file, &text).map_err(|error| {
-                let what = format!("failed to write {}: {error}", file.display());
-                Failed::new(
-                    what,
-                    "check that the agent's user can write to node.state_dir",
-                )
-            })?;
-        }
-        self.tag = tag;
-        Ok(())
+        let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
+        let notices = (self.body_hash != body_hash).then(|| groups::convert(&body, remote, file));
+        let notices = notices.transpose();
+        let notices = notices.map_err(|what| FetchError::new(what, CORRECT_RESPONSE))?;
+        (self.tag, self.body_hash) = (tag, body_hash);
+        Ok(notices)
     }
+}
 
-    fn request(&self, remote: &Remote) -> Result<Response<ureq::Body>, Failed> {
+impl RemoteFetcher {
+    fn request(&self, remote: &Remote) -> Result<Response<ureq::Body>, FetchError> {
         let roots = remote.roots();
         let roots =
-            roots.map_err(|error| Failed::new(error.to_string(), "correct probe.tls_roots"))?;
+            roots.map_err(|error| FetchError::new(error.to_string(), "correct probe.tls_roots"))?;
         let lines = remote.headers_file.as_deref().map(headers_of).transpose();
-        let lines = lines.map_err(|error| Failed(error.what, error.hint))?;
+        let lines = lines.map_err(|error| FetchError::new(error.what, error.hint))?;
         let secrets = secret_headers(lines.unwrap_or_default());
         let secrets =
-            secrets.map_err(|what| Failed::new(what, "write one \"Name: value\" per line"))?;
+            secrets.map_err(|what| FetchError::new(what, "write one \"Name: value\" per line"))?;
         let tag = self.tag.clone().map(|tag| (header::IF_NONE_MATCH, tag));
         let request = HttpRequest {
             url: &remote.url,
@@ -111,31 +111,21 @@ impl RemoteFetcher {
                 HttpError::Transport { cause, .. } => transport_hint(cause),
                 HttpError::Redirect { .. } => "set origins.remote.url to the final URL",
             };
-            Failed::new(error.to_string(), hint)
+            FetchError::new(error.to_string(), hint)
         })
     }
 }
 
-/// The cause of a failure and its remedy.
-#[derive(Debug, PartialEq)]
-struct Failed(String, String);
-
-impl Failed {
-    fn new(what: impl Into<String>, hint: &str) -> Self {
-        Self(what.into(), hint.to_owned())
-    }
-
-    fn of_status(status: u16) -> Self {
-        let hint = match status {
-            401 | 403 => {
-                "check the credentials in origins.remote.headers_file or in the URL (credentials \
-                 are not sent after a redirect to another server)"
-            }
-            404 => "correct origins.remote.url",
-            _ => "check the control plane's log",
-        };
-        Self::new(format!("the server responded with status {status}"), hint)
-    }
+fn status_error(status: u16) -> FetchError {
+    let hint = match status {
+        401 | 403 => {
+            "check the credentials in origins.remote.headers_file or in the URL (credentials are \
+             not sent after a redirect to another server)"
+        }
+        404 => "correct origins.remote.url",
+        _ => "check the control plane's log",
+    };
+    FetchError::new(format!("the server responded with status {status}"), hint)
 }
 
 fn transport_hint(error: &ureq::Error) -> &'static str {

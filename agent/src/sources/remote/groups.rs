@@ -1,116 +1,165 @@
-//! Converts a control plane's JSON response to an origins file.
-//!
-//! The response has the format of Prometheus HTTP service discovery: a list of groups, each with
-//! targets and labels. Each label is a key of `[[origin]]`, and its value is a string or the key's
-//! own type.
+//! Converts the target groups of a service discovery response to named origins.
 
-use serde::Deserialize;
-use serde_json::Value as Json;
-use toml::{Table, Value as Toml};
-use watchfire_config::untyped;
+use std::collections::BTreeMap;
 
-/// What some put before a text, and means nothing there (RFC 8259, 8.1).
-const BOM: char = '\u{feff}';
+use serde_json::{Map, Value as Json};
+use toml::Table;
+use watchfire_config::generated::{GeneratedFile, ValidOrigin, origin_keys};
+use watchfire_config::{Remote, untyped};
 
-#[derive(Deserialize)]
-struct Group {
-    targets: Vec<String>,
-    #[serde(default)]
-    labels: serde_json::Map<String, Json>,
-}
+use super::response::{self, CORRECT_RESPONSE};
+use super::target::Converter;
+use crate::sources::notices::Notices;
 
-/// Makes an origins file of an answer. Whether its keys mean something is told when
-/// that is read.
+/// The origin keys that a label cannot set.
+const RESERVED_KEYS: [&str; 4] = ["name", "address", "url", "use"];
+
+/// The length from which a label with two typing errors is still reported as a misspelt key.
+const LONG_KEY_BYTES: usize = 8;
+
+/// Adds the origins in the response `body` to `file`.
 ///
 /// # Errors
 ///
-/// It has another shape, or a value that no key could have.
-pub(super) fn as_origins_file(body: &str, url: &str) -> Result<String, String> {
-    let groups: Vec<Group> =
-        serde_json::from_str(body.trim_start_matches(BOM)).map_err(|error| {
-            format!(
-                "the response is not a JSON list of target groups such as [{{\"targets\": \
-                 [\"192.0.2.10:80\"], \"labels\": {{\"name\": \"shop-1\"}}}}]: {error}"
-            )
-        })?;
-    let mut origins = Vec::new();
-    for Group { targets, labels } in groups {
-        let keys = untyped::of_json(labels);
-        let mut keys =
-            keys.map_err(|what| format!("invalid labels for {}: {what}", targets.join(", ")))?;
-        let name = keys.remove("name");
-        for target in &targets {
-            let name = match &name {
-                Some(name) if targets.len() == 1 => name.clone(),
-                Some(Toml::String(name)) => Toml::String(format!("{name}/{target}")),
-                _ => Toml::String(target.clone()),
-            };
-            let mut origin = keys.clone();
-            origin.insert("name".to_owned(), name);
-            origin.insert("address".to_owned(), Toml::String(target.clone()));
-            origins.push(Toml::Table(origin));
+/// `body` is not a list of target groups.
+pub(super) fn convert(
+    body: &[u8],
+    remote: &Remote,
+    file: &mut GeneratedFile<'_>,
+) -> Result<Notices, String> {
+    let mut notices = Notices::default();
+    let known_keys = origin_keys();
+    // Groups with the same name are merged.
+    let mut by_name = BTreeMap::<Option<String>, Vec<_>>::new();
+    for group in response::parse(body, &mut notices)? {
+        if group.targets.is_empty() {
+            continue;
+        }
+        let name = group_name(&group.labels, remote, &mut notices);
+        let keys = keys_of(group.labels, &known_keys, remote, &mut notices);
+        let mut converter = Converter {
+            file,
+            default_port: remote.default_port,
+            notices: &mut notices,
+        };
+        let targets = by_name.entry(name).or_default();
+        for target in &group.targets {
+            match &keys {
+                Ok(keys) => targets.extend(converter.convert(target, keys)),
+                Err(cause) => {
+                    let shown = target.rsplit('@').next().unwrap_or_default();
+                    converter.notices.skip(shown, cause, CORRECT_RESPONSE);
+                }
+            }
         }
     }
-    let file = Table::from_iter([("origin".to_owned(), Toml::Array(origins))]);
-    let text = toml::to_string(&file).map_err(|error| error.to_string())?;
-    let url = url.replace(char::is_control, "?");
-    Ok(format!(
-        "# Written by the agent: what {url} answers.\n{text}"
-    ))
+    for (name, targets) in by_name {
+        add_group(name.as_deref(), targets, file, &mut notices);
+    }
+    Ok(notices)
 }
 
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use watchfire_config::{OriginDefaults, Source, parse};
-
-    use super::*;
-
-    fn names(body: &str) -> Result<Vec<String>, String> {
-        let text = as_origins_file(body, "http://control.example/")?;
-        let source = Source::from_text(Path::new("url.toml"), text).unwrap();
-        let read = parse(&source, &OriginDefaults::default());
-        let read = read.map_err(|errors| errors[0].to_string())?;
-        let names = read.origins.iter().map(|entry| entry.name.to_string());
-        Ok(names.collect())
-    }
-
-    #[test]
-    fn groups_become_origins() {
-        let body = r#"[
-            {"targets": ["192.0.2.1:80"], "labels": {"name": "shop-1", "path": "/h", "rise": "3",
-             "headers": {"X-Key": "a"}, "tenant": null}},
-            {"targets": ["192.0.2.2:80", "192.0.2.3:80"], "labels": {"name": "api", "kind": "tcp"}},
-            {"targets": ["app.example:80"]}
-        ]"#;
-        let wanted = [
-            "shop-1",
-            "api/192.0.2.2:80",
-            "api/192.0.2.3:80",
-            "app.example:80",
-        ];
-        assert_eq!(names(body).unwrap(), wanted);
-        assert_eq!(names("[]").unwrap(), Vec::<String>::new());
-    }
-
-    #[test]
-    fn what_is_no_list_of_origins_says_so() {
-        for (body, what) in [
-            ("<html>", "not a JSON list of target groups"),
-            ("{}", "not a JSON list of target groups"),
-            ("[{\"labels\": {}}]", "not a JSON list of target groups"),
-            (
-                "[{\"targets\": [\"a:80\"], \"labels\": {\"rise\": 1.5}}]",
-                "invalid labels for a:80: rise is 1.5",
-            ),
-            (
-                "[{\"targets\": [\"a:80\"], \"labels\": {\"brand\": \"x\"}}]",
-                "brand",
-            ),
-        ] {
-            let error = names(body).unwrap_err();
-            assert!(error.contains(what), "{body}: {error}");
+/// Adds `targets` to `file` as `NAME/TARGET`, and publishes `NAME` as their group.
+///
+/// A group of one target is stored as the origin `NAME` with an alias. Replacing that target
+/// therefore does not count as a removal.
+fn add_group(
+    group: Option<&str>,
+    mut targets: Vec<(String, ValidOrigin)>,
+    file: &mut GeneratedFile<'_>,
+    notices: &mut Notices,
+) {
+    // Every agent must select the same duplicate, whatever the order of its response.
+    targets.sort_by(|a, b| (&a.0, a.1.text()).cmp(&(&b.0, b.1.text())));
+    targets.dedup_by(|(target, origin), (kept, kept_origin)| {
+        if target == kept && !origin.has_checks_of(kept_origin) {
+            notices.skip(
+                target,
+                "another group defines a different check for this target under the same name",
+                "give the groups different names with a name label or origins.remote.name",
+            );
+        }
+        target == kept
+    });
+    let only_name = group.filter(|_| targets.len() == 1);
+    let mut members = Vec::new();
+    for (target, origin) in targets {
+        let member = group.map_or_else(|| target.clone(), |group| format!("{group}/{target}"));
+        match file.insert(only_name.unwrap_or(&member), origin) {
+            Ok(()) => members.push(member),
+            Err(cause) => notices.skip(&target, &cause, "change the name of the target's group"),
         }
     }
+    if let Some(group) = group {
+        file.add_group(group, members);
+    }
+}
+
+/// Returns the name of the group with `labels`, if it has one.
+fn group_name(
+    labels: &Map<String, Json>,
+    remote: &Remote,
+    notices: &mut Notices,
+) -> Option<String> {
+    let value_of = |label: &str| match labels.get(label)? {
+        Json::String(text) => Some(text.clone()).filter(|text| !text.is_empty()),
+        value @ (Json::Number(_) | Json::Bool(_)) => Some(value.to_string()),
+        _ => None,
+    };
+    match remote.name.as_ref().map(|name| name.render(value_of)) {
+        Some(Ok(name)) => return Some(name),
+        Some(Err(label)) => notices.warn(&format!(
+            "a group lacks the label {label:?}, so origins.remote.name does not apply to it; the \
+             group is named by its name label or by its targets"
+        )),
+        None => {}
+    }
+    let is_name = labels.get("name").is_some_and(Json::is_string) && !remote.ignores("name");
+    value_of("name").filter(|_| is_name)
+}
+
+/// Returns the labels that are origin keys. Warns about labels that resemble a key.
+fn keys_of(
+    mut labels: Map<String, Json>,
+    known_keys: &[&str],
+    remote: &Remote,
+    notices: &mut Notices,
+) -> Result<Table, String> {
+    labels.retain(|label, _| !remote.ignores(label));
+    let is_https = labels.get("__scheme__").is_some_and(|it| it == "https");
+    labels.retain(|label, _| {
+        if known_keys.contains(&label.as_str()) {
+            return !RESERVED_KEYS.contains(&label.as_str());
+        }
+        let is_used = remote.name.as_ref().is_some_and(|name| name.uses(label));
+        if !is_used && let Some(key) = similar_key(label, known_keys) {
+            notices.warn(&format!(
+                "ignored the label {label:?}, which resembles the origin key \"{key}\"; correct \
+                 its spelling, or add it to origins.remote.ignore_labels"
+            ));
+        }
+        false
+    });
+    let mut keys = untyped::of_json(labels).map_err(|cause| format!("the label {cause}"))?;
+    if is_https {
+        keys.entry("kind").or_insert_with(|| "https".into());
+    }
+    Ok(keys)
+}
+
+/// Returns the key that `label` is probably a misspelling of.
+fn similar_key<'a>(label: &str, known_keys: &[&'a str]) -> Option<&'a str> {
+    if label.starts_with("__") {
+        return None;
+    }
+    let label = label.to_lowercase();
+    let distance = |key: &'a str| {
+        let limit = 1 + usize::from(key.len() >= LONG_KEY_BYTES);
+        let is_near = key.len().abs_diff(label.len()) <= limit;
+        let distance = is_near.then(|| strsim::osa_distance(key, &label))?;
+        (distance <= limit).then_some((distance, key))
+    };
+    let usable = |key: &&str| *key == "name" || !RESERVED_KEYS.contains(key);
+    let keys = known_keys.iter().copied().filter(usable);
+    keys.filter_map(distance).min().map(|(_, key)| key)
 }

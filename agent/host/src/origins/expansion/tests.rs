@@ -168,3 +168,68 @@ fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
     let gaps = [1, 2, 3].map(|octet| crowds.gap(address(octet, 0).ip(), tenant).as_secs());
     assert_eq!(gaps, [2, 2, 0]);
 }
+
+/// Adds the group `shop` of all origins.
+fn add_group(origins: &mut Origins) {
+    let members = origins.names.iter().map(|(name, it)| (name, it.ids()));
+    let checks = group::checks(members);
+    origins.names.insert("shop".into(), checks);
+}
+
+fn publish(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Verdict) {
+    let what = Published {
+        verdict,
+        reason: Reason::Passed.cause(),
+        since_ms: 2,
+        latency_us: 1,
+        owner: NodeId(1),
+        frozen: false,
+    };
+    publisher.publish(id, Some(what), 2);
+}
+
+#[test]
+fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
+    for step_size in [1, 1_000] {
+        let mut publisher = Publisher::new(node_and_table().1, "me");
+        let mut active = Origins::default();
+        for octet in [1, 2] {
+            let mut origins = Origins::default();
+            add_each(&mut origins, "shop/each", &[80, 81], &[octet]);
+            add_fixed(&mut origins, "shop/fixed", 9);
+            add_group(&mut origins);
+            for step in OriginChange::between(Some(&active), &origins).steps(&active, step_size) {
+                let expanded = publisher.expand(&step);
+                publisher.configure(expanded.as_ref().unwrap_or(&step), 1);
+            }
+            let fixed = origins.names["shop/fixed"].ids()[0];
+            publish(&mut publisher, fixed, Verdict::Down);
+            publish(&mut publisher, id_at(octet, 80), Verdict::Up);
+            for verdict in [Verdict::Down, Verdict::Up] {
+                publish(&mut publisher, id_at(octet, 81), verdict);
+                let shown = publisher.written.shown("shop").unwrap();
+                assert_eq!(shown.verdict, verdict.into());
+            }
+            assert_eq!(publisher.catalogue().checks(), 3);
+            active = origins;
+        }
+    }
+}
+
+#[test]
+fn a_large_group_is_recomputed_once_for_many_changes() {
+    let mut publisher = Publisher::new(node_and_table().1, "me");
+    let mut origins = Origins::default();
+    for octet in 1..=200 {
+        add_fixed(&mut origins, &format!("shop/{octet}"), octet);
+    }
+    add_group(&mut origins);
+    publisher.configure(&OriginChange::between(None, &origins), 1);
+    for id in origins.checks.keys() {
+        publish(&mut publisher, *id, Verdict::Down);
+    }
+    let shown = |it: &Publisher<HeapHome>| it.written.shown("shop").unwrap().verdict;
+    assert_eq!(shown(&publisher), TableVerdict::Unknown);
+    publisher.show_deferred_groups();
+    assert_eq!(shown(&publisher), TableVerdict::Down);
+}

@@ -5,6 +5,7 @@
 
 mod driver;
 mod error;
+mod inventory;
 pub mod limits;
 mod log;
 mod options;
@@ -16,5 +17,6 @@ mod state_file;
 
 pub use self::driver::run;
 pub use self::error::{Error, SocketError};
+pub use self::inventory::{ListedServer, list_servers};
 pub use self::options::Options;
 pub use self::shadow::{Disagreement, Report, compare, shadow};

@@ -5,12 +5,10 @@
 
 use std::borrow::Borrow;
 use std::io::{ErrorKind, Read, Write};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Instant;
 
-use socket2::{Domain, SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket, Type};
 
 use super::error::SocketError;
 use super::limits::{RESPONSE_BYTES, SOCKET_TIMEOUT};
@@ -29,15 +27,7 @@ pub(super) struct Process {
 impl Process {
     /// Returns the process that currently accepts connections on `path`.
     pub(super) fn at(path: &Path) -> Result<Self, SocketError> {
-        let mut stream = connect(path)?;
-        stream.write_all(b"show info\n")?;
-        let (mut info, deadline) = (Vec::new(), Instant::now() + SOCKET_TIMEOUT);
-        while !info.ends_with(b"\n\n") {
-            if !read_more(&mut stream, &mut info, deadline)? {
-                return Err(SocketError::Closed);
-            }
-        }
-        Self::parse(&String::from_utf8_lossy(&info))
+        Self::parse(&request(&SockAddr::unix(path)?, "show info")?)
     }
 
     fn parse(info: &str) -> Result<Self, SocketError> {
@@ -52,7 +42,7 @@ impl Process {
 
 /// A connection in interactive mode.
 pub(super) struct Session {
-    stream: UnixStream,
+    stream: Socket,
     pub(super) process: Process,
     /// The privilege level of the socket: `user`, `operator` or `admin`.
     pub(super) level: String,
@@ -60,7 +50,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn open(path: &Path) -> Result<Self, SocketError> {
-        let mut stream = connect(path)?;
+        let mut stream = connect(&SockAddr::unix(path)?)?;
         let responses = exchange(&mut stream, &["prompt", "show info", "show cli level"])?;
         Ok(Self {
             stream,
@@ -80,16 +70,33 @@ impl Session {
     }
 }
 
-fn connect(path: &Path) -> Result<UnixStream, SocketError> {
-    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+/// Executes `command` on a new connection, and returns the response.
+pub(super) fn request(address: &SockAddr, command: &str) -> Result<String, SocketError> {
+    let mut stream = connect(address)?;
+    stream.write_all(format!("{command}\n").as_bytes())?;
+    let (mut response, deadline) = (Vec::new(), Instant::now() + SOCKET_TIMEOUT);
+    // An empty line ends the response. Without it, HAProxy has stopped in the middle.
+    while !response.ends_with(b"\n\n") {
+        if !read_more(&mut stream, &mut response, deadline)? {
+            return Err(SocketError::Closed);
+        }
+    }
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}
+
+fn connect(address: &SockAddr) -> Result<Socket, SocketError> {
+    let socket = Socket::new(address.domain(), Type::STREAM, None)?;
     // The timeout also applies to `connect`, which blocks while the listen queue is full.
     socket.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-    socket.connect(&SockAddr::unix(path)?)?;
-    Ok(OwnedFd::from(socket).into())
+    match address.is_unix() {
+        true => socket.connect(address)?,
+        false => socket.connect_timeout(address, SOCKET_TIMEOUT)?,
+    }
+    Ok(socket)
 }
 
 fn exchange(
-    stream: &mut UnixStream,
+    stream: &mut Socket,
     commands: &[impl Borrow<str>],
 ) -> Result<Vec<String>, SocketError> {
     let deadline = Instant::now() + SOCKET_TIMEOUT;
@@ -114,7 +121,7 @@ fn exchange(
 
 /// Appends received bytes to `buffer`. Returns `false` at the end of the stream.
 fn read_more(
-    stream: &mut UnixStream,
+    stream: &mut Socket,
     buffer: &mut Vec<u8>,
     deadline: Instant,
 ) -> Result<bool, SocketError> {

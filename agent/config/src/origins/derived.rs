@@ -1,0 +1,105 @@
+//! Merges the names that the agent derives with those that are configured explicitly.
+//!
+//! The servers of a followed proxy and the groups of a service discovery response have the lowest
+//! precedence. If their name is in use, only that name is omitted, and no file is rejected.
+
+use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use watchfire_host::per_address::{is_template, split_entry_name};
+use watchfire_host::{Origins, group};
+
+use super::file::{FileOrigin, FileOrigins};
+use super::generated::validate_name;
+use crate::limits::ORIGINS;
+
+/// A derived name that is not published, because another origin has or reserves it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ShadowedName {
+    /// The generated file that provides the name.
+    pub file: PathBuf,
+    /// The name.
+    pub name: Arc<str>,
+}
+
+/// Returns the servers of followed proxies whose names another file defines differently, each as
+/// the index of its file and its name.
+pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize, &'a str)> {
+    let (followed, explicit): (Vec<_>, Vec<_>) =
+        (files.iter().enumerate()).partition(|(_, file)| file.pools().is_some());
+    let mut shadowed = HashSet::new();
+    if followed.is_empty() {
+        return shadowed;
+    }
+    let explicit = explicit.iter().flat_map(|(_, file)| &file.origins);
+    let mut known: HashMap<&str, &FileOrigin> = explicit.map(|it| (&*it.name, it)).collect();
+    for (index, file) in followed {
+        for origin in &file.origins {
+            let parent = split_entry_name(&origin.name).and_then(|(name, _)| known.get(name));
+            if parent.is_some_and(|it| it.is_per_address())
+                || known.entry(&origin.name).or_insert(origin).checks != origin.checks
+            {
+                shadowed.insert((index, &*origin.name));
+            }
+        }
+    }
+    shadowed
+}
+
+/// Adds the groups of `files` to `origins`. Returns the names that could not be added.
+pub(super) fn add_groups(origins: &mut Origins, files: &[&FileOrigins]) -> Vec<ShadowedName> {
+    let mut shadowed = Vec::new();
+    for file in files.iter().filter(|it| !it.annotations.groups.is_empty()) {
+        let own: HashMap<_, _> = file.origins.iter().map(|it| (&*it.name, it)).collect();
+        for (name, members) in &file.annotations.groups {
+            let result = match (own.get(name.as_str()), members.as_slice()) {
+                (Some(origin), [alias]) => add_alias(origins, origin, alias),
+                _ => {
+                    let members = members.iter().filter_map(|it| own.get(it.as_str()));
+                    add_group(origins, name, members.copied().collect())
+                }
+            };
+            shadowed.extend(result.err().map(|name| ShadowedName {
+                file: file.path.clone(),
+                name,
+            }));
+        }
+    }
+    shadowed
+}
+
+/// Publishes `origin` as `alias` too, and turns `origin` into the group of that one member.
+fn add_alias(origins: &mut Origins, origin: &FileOrigin, alias: &str) -> Result<(), Arc<str>> {
+    let alias: Arc<str> = alias.into();
+    let is_equal = origins.names.get(&alias) == Some(&origin.checks);
+    if !is_equal && !is_available(origins, &alias, origin.is_per_address()) {
+        return Err(alias);
+    }
+    // An origin with `addresses = "each"` must keep its own address entries.
+    if !origin.is_per_address() {
+        let group = group::checks([(&alias, origin.checks.ids())]);
+        origins.names.insert(Arc::clone(&origin.name), group);
+    }
+    origins.names.insert(alias, origin.checks.clone());
+    Ok(())
+}
+
+fn add_group(origins: &mut Origins, name: &str, members: Vec<&FileOrigin>) -> Result<(), Arc<str>> {
+    if members.is_empty() || !is_available(origins, name, false) {
+        return Err(name.into());
+    }
+    let members = members.iter().map(|it| (&it.name, it.checks.ids()));
+    origins.names.insert(name.into(), group::checks(members));
+    Ok(())
+}
+
+fn is_available(origins: &Origins, name: &str, is_per_address: bool) -> bool {
+    let parent = split_entry_name(name).and_then(|(parent, _)| origins.names.get(parent));
+    let first_check = parent.and_then(|checks| origins.checks.get(checks.ids().first()?));
+    origins.names.len() < ORIGINS
+        && !origins.names.contains_key(name)
+        && !first_check.is_some_and(|spec| is_template(spec))
+        && validate_name(name, is_per_address).is_ok()
+}

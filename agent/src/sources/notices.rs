@@ -1,0 +1,55 @@
+//! Collects the problems in a source's response that do not invalidate the whole response.
+
+use std::collections::BTreeSet;
+
+/// Maximum number of skipped targets, and of warnings, that the agent describes for one source of
+/// origins. Further skipped targets are only counted, and further warnings are omitted.
+const NOTICES_PER_SOURCE: usize = 20;
+
+/// Maximum length of the description of a skipped target or of a warning, in characters. A longer
+/// description is truncated.
+const NOTICE_CHARS: usize = 600;
+
+/// The skipped targets and the warnings of one response.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Notices {
+    /// The number of targets that did not become origins.
+    pub(super) skipped_count: usize,
+    skipped: BTreeSet<String>,
+    warnings: BTreeSet<String>,
+}
+
+impl Notices {
+    /// Records that `target` did not become an origin because of `cause`.
+    pub(super) fn skip(&mut self, target: &str, cause: &str, remedy: &str) {
+        self.skipped_count += 1;
+        insert(
+            &mut self.skipped,
+            &format!("skipped {target:?}: {cause}; {remedy}"),
+        );
+    }
+
+    pub(super) fn warn(&mut self, message: &str) {
+        insert(&mut self.warnings, message);
+    }
+
+    /// Returns one printable line for each notice.
+    pub(super) fn lines(&self) -> impl Iterator<Item = &String> {
+        self.skipped.iter().chain(&self.warnings)
+    }
+}
+
+/// Keeps the first lines in sorted order, so the result does not depend on the response's order.
+fn insert(lines: &mut BTreeSet<String>, message: &str) {
+    let mut line = String::new();
+    for c in message.chars().take(NOTICE_CHARS) {
+        match c {
+            ' '..='~' => line.push(c),
+            _ => line.extend(c.escape_debug()),
+        }
+    }
+    lines.insert(line);
+    if lines.len() > NOTICES_PER_SOURCE {
+        lines.pop_last();
+    }
+}

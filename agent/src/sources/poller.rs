@@ -1,0 +1,280 @@
+//! Polls a provider of origins on a dedicated thread, and writes each response to an origins file
+//! in the state directory, which is loaded like any other.
+//!
+//! If a request fails, the file is unchanged, so the last valid content stays active, even across
+//! restarts. No other thread waits for a request.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use watchfire_api::{SourceStatus, Status};
+use watchfire_config::generated::GeneratedFile;
+use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
+
+use super::files::HeldFile;
+use super::notices::Notices;
+use super::source::ActiveFile;
+use crate::state::write_whole;
+
+/// A client for one kind of provider.
+pub(super) trait Fetcher: Default + 'static {
+    /// The section of `agent.toml` that configures the provider.
+    type Settings: Clone + Send + 'static;
+
+    /// The name of the polling thread.
+    const THREAD: &'static str;
+
+    /// The provider, as the log refers to it.
+    const PROVIDER: &'static str;
+
+    /// Returns the provider's kind and its address without credentials.
+    fn describe(settings: &Self::Settings) -> (&'static str, String);
+
+    /// Returns the interval between requests.
+    fn interval(settings: &Self::Settings) -> Duration;
+
+    /// Returns how long the provider still wants the next request delayed.
+    fn delay(&self, _settings: &Self::Settings) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Makes the next [`fetch`](Self::fetch) convert the response even if it is unchanged.
+    fn invalidate(&mut self);
+
+    /// Sends one request and adds the origins to `file`. Returns `None` if the response has not
+    /// changed since the previous call.
+    fn fetch(
+        &mut self,
+        settings: &Self::Settings,
+        file: &mut GeneratedFile<'_>,
+    ) -> Result<Option<Notices>, FetchError>;
+}
+
+/// The cause of a failed fetch and its remedy.
+#[derive(Debug, PartialEq)]
+pub(super) struct FetchError {
+    pub(super) what: String,
+    pub(super) hint: String,
+}
+
+impl FetchError {
+    pub(super) fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
+        let (what, hint) = (what.into(), hint.into());
+        Self { what, hint }
+    }
+}
+
+/// The handle of the thread that polls one provider.
+pub(super) struct Poller<F: Fetcher>(Arc<Shared<F::Settings>>);
+
+struct Shared<S> {
+    file: PathBuf,
+    state: Mutex<State<S>>,
+    reconfigured: Condvar,
+}
+
+struct State<S> {
+    /// The active settings, or `None` if the provider is not configured.
+    settings: Option<(S, OriginDefaults)>,
+    /// The number of calls to [`Poller::configure`].
+    revision: u64,
+    has_thread: bool,
+    progress: Progress,
+}
+
+/// The results of the requests to one address.
+#[derive(Default)]
+struct Progress {
+    kind: &'static str,
+    label: String,
+    /// The time of the last successful fetch, in Unix milliseconds.
+    answered_ms: Option<u64>,
+    /// The error of the last fetch, if it failed.
+    held: Option<HeldFile>,
+    notices: Notices,
+}
+
+impl<F: Fetcher> Poller<F> {
+    /// Creates an idle poller that will write `file`.
+    pub(super) fn new(file: PathBuf) -> Self {
+        Self(Arc::new(Shared {
+            file,
+            state: Mutex::new(State {
+                settings: None,
+                revision: 0,
+                has_thread: false,
+                progress: Progress::default(),
+            }),
+            reconfigured: Condvar::new(),
+        }))
+    }
+
+    pub(super) fn file(&self) -> &Path {
+        &self.0.file
+    }
+
+    /// Applies `settings` and triggers an immediate fetch. `None` stops the polling.
+    ///
+    /// # Errors
+    ///
+    /// The thread cannot be started.
+    pub(super) fn configure(
+        &self,
+        settings: Option<&F::Settings>,
+        defaults: &OriginDefaults,
+    ) -> io::Result<()> {
+        let mut state = self.lock();
+        let (kind, label) = settings.map(F::describe).unwrap_or_default();
+        if state.progress.label != label {
+            state.progress = Progress {
+                kind,
+                label,
+                ..Progress::default()
+            };
+        }
+        state.settings = settings.map(|it| (it.clone(), defaults.clone()));
+        state.revision += 1;
+        self.0.reconfigured.notify_all();
+        if settings.is_some() && !state.has_thread {
+            let poller = Self(Arc::clone(&self.0));
+            let thread = std::thread::Builder::new().name(F::THREAD.to_owned());
+            thread.spawn(move || poller.run())?;
+            state.has_thread = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the provider's address, if one is configured.
+    pub(super) fn label(&self) -> Option<String> {
+        let state = self.lock();
+        state.settings.as_ref()?;
+        Some(state.progress.label.clone())
+    }
+
+    /// Adds the provider's state to `status`, and returns that state.
+    pub(super) fn report<'a>(
+        &self,
+        active: &ActiveFile,
+        status: &'a mut Status,
+    ) -> Option<&'a SourceStatus> {
+        let state = self.lock();
+        state.settings.as_ref()?;
+        let progress = &state.progress;
+        let held = progress.held.as_ref();
+        status.files_held.extend(held.map(Into::into));
+        let notices = progress.notices.lines().chain(active.notices.lines());
+        status.origin_sources.push(SourceStatus {
+            kind: progress.kind.to_owned(),
+            source: progress.label.clone(),
+            origins: active.origins,
+            answered_ms: progress.answered_ms,
+            skipped: progress.notices.skipped_count,
+            notices: notices.cloned().collect(),
+        });
+        status.origin_sources.last()
+    }
+
+    fn run(&self) {
+        let (mut fetcher, mut previous_revision) = (F::default(), 0);
+        let mut state = self.lock();
+        while let Some((settings, defaults)) = state.settings.clone() {
+            let revision = state.revision;
+            drop(state);
+            if std::mem::replace(&mut previous_revision, revision) != revision
+                || !self.0.file.exists()
+            {
+                fetcher.invalidate();
+            }
+            // A reload does not shorten the delay that the provider requested.
+            let mut pause = fetcher.delay(&settings);
+            if pause.is_zero() {
+                let outcome = self.update(&mut fetcher, &settings, &defaults, revision);
+                self.record(outcome, revision);
+                pause = F::interval(&settings);
+            }
+            let is_current = |state: &mut State<_>| state.revision == revision;
+            let wait = (self.0.reconfigured).wait_timeout_while(self.lock(), pause, is_current);
+            state = wait.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.has_thread = false;
+    }
+
+    /// Fetches once, and rewrites the file if the origins have changed.
+    fn update(
+        &self,
+        fetcher: &mut F,
+        settings: &F::Settings,
+        defaults: &OriginDefaults,
+        revision: u64,
+    ) -> Result<Option<Notices>, FetchError> {
+        let path = &self.0.file;
+        let mut file = GeneratedFile::new(path, defaults);
+        let notices = fetcher.fetch(settings, &mut file)?;
+        if notices.is_none() || self.lock().revision != revision {
+            return Ok(None);
+        }
+        let text = file.render(&F::describe(settings).1);
+        // Rewriting an unchanged file would cause a reload.
+        if !std::fs::read_to_string(path).is_ok_and(|old| old == text) {
+            write_whole(path, &text).map_err(|error| {
+                fetcher.invalidate();
+                FetchError::new(
+                    format!("failed to write {}: {error}", path.display()),
+                    "check that the agent's user can write to node.state_dir",
+                )
+            })?;
+        }
+        Ok(notices)
+    }
+
+    /// Records the outcome of a fetch, and logs what differs from the previous outcome.
+    fn record(&self, outcome: Result<Option<Notices>, FetchError>, revision: u64) {
+        let has_last_good = self.0.file.exists();
+        let mut state = self.lock();
+        if state.revision != revision {
+            return;
+        }
+        let progress = &mut state.progress;
+        let source = progress.label.as_str();
+        match outcome {
+            Ok(notices) => {
+                progress.answered_ms = Some(crate::clock::wall_ms());
+                if progress.held.take().is_some() {
+                    let provider = F::PROVIDER;
+                    tracing::info!(
+                        url = source,
+                        "fetching origins from {provider} succeeds again"
+                    );
+                }
+                let Some(notices) = notices else { return };
+                let is_new = |line: &&String| progress.notices.lines().all(|old| old != *line);
+                for line in notices.lines().filter(is_new) {
+                    tracing::warn!("{source}: {line}");
+                }
+                progress.notices = notices;
+            }
+            Err(FetchError { what, hint }) => {
+                let hint =
+                    format!("{hint}; the previous list stays active and the request is retried");
+                let errors = vec![ConfigError::of_file(Path::new(source), what, hint)];
+                let before = progress.held.take();
+                if before.as_ref().is_none_or(|held| held.errors != errors) {
+                    let error = ConfigErrors(errors.clone());
+                    tracing::error!("failed to fetch origins from {error}");
+                }
+                progress.held = Some(HeldFile {
+                    file: PathBuf::from(source),
+                    errors,
+                    since_ms: before.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
+                    has_last_good,
+                });
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<F::Settings>> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,137 @@
+//! Converts one target of a service discovery response to an origin.
+
+use std::net::Ipv6Addr;
+
+use toml::{Table, Value};
+use watchfire_config::HttpUrl;
+use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
+use watchfire_probe_core::kind::usual_port;
+
+use super::response::CORRECT_RESPONSE;
+use crate::sources::notices::Notices;
+
+/// Converts targets, and records those that are invalid.
+pub(super) struct Converter<'a> {
+    pub(super) file: &'a GeneratedFile<'a>,
+    pub(super) default_port: Option<u16>,
+    pub(super) notices: &'a mut Notices,
+}
+
+/// The cause and the remedy of an invalid target.
+type Invalid = (String, String);
+
+impl Converter<'_> {
+    /// Returns the name and the origin of `target`, whose group has the origin keys `keys`.
+    pub(super) fn convert(&mut self, target: &str, keys: &Table) -> Option<(String, ValidOrigin)> {
+        let authority = target.split_once("://").map_or(target, |(_, rest)| rest);
+        let authority = authority.split(['/', '?', '#']).next().unwrap_or_default();
+        let result = if authority.contains('@') {
+            let hint = "remove them, and set the label headers_file instead";
+            Err(("the target contains credentials".into(), hint.into()))
+        } else if target.contains("://") {
+            self.convert_url(target, keys.clone())
+        } else if target.is_empty() {
+            Err(("the target is empty".into(), CORRECT_RESPONSE.into()))
+        } else if let Some(host) = host_without_port(target) {
+            self.convert_host(target, &host, keys)
+        } else {
+            self.origin_at(target.to_owned(), keys.clone())
+        };
+        let shown = target.rsplit('@').next().unwrap_or_default();
+        let report = |(cause, remedy): Invalid| self.notices.skip(shown, &cause, &remedy);
+        result.map_err(report).ok()
+    }
+
+    /// The URL provides the address and the path. Its scheme is the kind, unless a label sets one.
+    fn convert_url(
+        &mut self,
+        text: &str,
+        mut keys: Table,
+    ) -> Result<(String, ValidOrigin), Invalid> {
+        let url = HttpUrl::parse(text);
+        let url = url.map_err(|it| (it.to_string(), it.hint("https://192.0.2.10/health")))?;
+        let scheme = if url.is_tls() { "https" } else { "http" };
+        keys.entry("kind").or_insert_with(|| scheme.into());
+        let (path, query) = (url.uri().path(), url.uri().query());
+        if let Some(query) = query {
+            keys.insert("path".to_owned(), format!("{path}?{query}").into());
+        } else if path != "/" {
+            keys.insert("path".to_owned(), path.into());
+        }
+        let address = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
+        let (_, origin) = self.origin_at(address, keys)?;
+        Ok((text.to_owned(), origin))
+    }
+
+    /// Uses `default_port`, or else the standard port of the check's kind.
+    fn convert_host(
+        &mut self,
+        target: &str,
+        host: &str,
+        keys: &Table,
+    ) -> Result<(String, ValidOrigin), Invalid> {
+        // The kind can come from `[defaults]`, so it is known only after a validation.
+        let port = self.default_port.unwrap_or(80);
+        let (address, origin) = match self.origin_at(format!("{host}:{port}"), keys.clone()) {
+            Ok(converted) => converted,
+            // An ICMP check has no port.
+            Err(error) => {
+                return (self.origin_at(target.to_owned(), keys.clone())).map_err(|_| error);
+            }
+        };
+        match self.default_port.or(usual_port(origin.kind)) {
+            Some(wanted) if wanted == port => Ok((address, origin)),
+            Some(wanted) => self.origin_at(format!("{host}:{wanted}"), keys.clone()),
+            None => Err((
+                format!("a {} check needs a port", origin.kind),
+                "add the port to the target, or set origins.remote.default_port".to_owned(),
+            )),
+        }
+    }
+
+    /// Returns `address` and its origin. Drops the keys that must have been meant for another
+    /// consumer of the response, because their names are common as labels.
+    fn origin_at(
+        &mut self,
+        address: String,
+        mut keys: Table,
+    ) -> Result<(String, ValidOrigin), Invalid> {
+        keys.insert("address".to_owned(), address.as_str().into());
+        loop {
+            let error = match self.file.validate(&keys) {
+                Ok(origin) => return Ok((address, origin)),
+                Err(error) => error,
+            };
+            let label = error.key.as_deref().filter(|key| *key != "address");
+            let Some((label, value)) = label.and_then(|key| keys.remove_entry(key)) else {
+                return Err((error.what, error.hint));
+            };
+            // For Prometheus, an empty label is the same as no label.
+            if value.as_str() == Some("") {
+                continue;
+            }
+            let remedy = format!("add \"{label}\" to origins.remote.ignore_labels");
+            if !is_foreign(&label, &value, &error) {
+                return Err((error.what, format!("{}, or {remedy}", error.hint)));
+            }
+            self.notices.warn(&format!(
+                "ignored the label \"{label}\" where it is not valid as an origin key; correct the \
+                 label, or {remedy}"
+            ));
+        }
+    }
+}
+
+/// Returns whether the `label` that caused `error` can be dropped without changing the check.
+fn is_foreign(label: &str, value: &Value, error: &InvalidOrigin) -> bool {
+    error.is_inapplicable_key() || (matches!(label, "version" | "check") && value.is_str())
+}
+
+/// Returns `target` in the form that precedes `:PORT`, or `None` if it needs no port.
+fn host_without_port(target: &str) -> Option<String> {
+    let without_zone = target.split('%').next().unwrap_or_default();
+    if without_zone.parse::<Ipv6Addr>().is_ok() {
+        return Some(format!("[{target}]"));
+    }
+    (target.ends_with(']') || !target.contains(':')).then(|| target.to_owned())
+}
