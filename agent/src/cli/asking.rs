@@ -70,7 +70,7 @@ pub(super) fn is_system_agent_reachable() -> bool {
     UnixStream::connect(ADMIN_SOCKET).is_ok()
 }
 
-/// Returns the directory of this user's temporary agent, if subcommands without flags should use it.
+/// Returns the directory of this user's temporary agent, if it is the default for subcommands.
 ///
 /// A reachable system agent has priority, so that a temporary agent never receives the commands of
 /// a script that manages the server. If both agents exist, the choice is printed once.

@@ -26,7 +26,8 @@ use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, RunOptions};
                         SIGTERM, SIGINT  Hand the checks over to other members, leave the POP and \
                         exit.\n                   \
                         A second signal makes the agent exit immediately.\n  \
-                        SIGHUP           Reload the configuration. A temporary agent exits instead.")]
+                        SIGHUP           Reload the configuration. A temporary agent exits \
+                        instead.")]
 pub(super) struct Options {
     /// Read the agent's configuration from FILE [default: /etc/watchfire/agent.toml]
     #[arg(long, short, value_name = "FILE")]

@@ -11,8 +11,8 @@ use crate::gossip::command::{Command, CommandSender};
 /// agent ignores the intermediate states of a network reconfiguration.
 const ADDRESS_WATCH: Duration = Duration::from_secs(3);
 
-/// Returns the address that replaces the detected one. An agent that has live peers keeps its address
-/// for as long as the host has it. If the file specifies the address, this function never returns.
+/// Returns the address that replaces the detected one. An agent that has live peers keeps its
+/// address while the host has it. If the file specifies the address, this function never returns.
 pub(super) async fn wait_for_change(gossip: &GossipConfig, commands: &CommandSender) -> IpAddr {
     let (Some(detection), Some(current)) = (&gossip.detection, gossip.detected_ip()) else {
         return std::future::pending().await;

@@ -175,7 +175,9 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
                 disk.send_replace(decisions.store(&kept));
             }
             () = &mut watched_over => {}
-            ip = &mut renumbered, if shutdown.deadline.is_none() => shutdown.restart(&commands, ip).await,
+            ip = &mut renumbered, if shutdown.deadline.is_none() => {
+                shutdown.restart(&commands, ip).await;
+            }
             asked = signals.next() => match asked {
                 // Success and refusal are both logged where they happen.
                 Signalled::Reload => configuration.ask(None, ReloadScope::All { allow_removals: false }),

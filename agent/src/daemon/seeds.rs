@@ -11,8 +11,8 @@ use watchfire_config::{AgentConfig, GossipConfig, JoinName};
 use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
 
-/// The delay before a name in `gossip.join` is resolved for the second time. The delay then doubles,
-/// because the DNS records of servers that start together often appear one by one.
+/// The delay before a name in `gossip.join` is resolved for the second time. The delay then
+/// doubles. It starts short, because the DNS records of new servers often appear one by one.
 const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
 
 /// The longest delay between two lookups of a name in `gossip.join`.

@@ -36,7 +36,10 @@ impl Signals {
     /// The next one.
     pub(super) async fn next(&mut self) -> Signalled {
         tokio::select! {
-            _ = self.hangup.recv() => if self.stops_on_hangup { Signalled::Leave } else { Signalled::Reload },
+            _ = self.hangup.recv() => match self.stops_on_hangup {
+                true => Signalled::Leave,
+                false => Signalled::Reload,
+            },
             _ = self.terminate.recv() => Signalled::Leave,
             _ = self.interrupt.recv() => Signalled::Leave,
         }

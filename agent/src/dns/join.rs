@@ -7,8 +7,8 @@ use watchfire_host::dns::LocalNames;
 
 use super::once;
 
-/// Returns the addresses of `name` that may belong to other members. The result is empty if the name
-/// refers only to this agent. The call blocks until the name servers answer or time out.
+/// Returns the addresses of `name` that may belong to other members. The result is empty if the
+/// name refers only to this agent. The call blocks until the name servers answer or time out.
 ///
 /// # Errors
 ///

@@ -62,7 +62,16 @@ fn both_refuse_the_same_by_the_same_words() {
             swap("bind = \"127.", "bind = \"127.999."),
             "not an IP address",
         ),
-        (swap("join = [", "join = [\"x\", "), "not an IP address"),
+        (swap("join = [", "join = [\"x y\", "), "invalid entry"),
+        (swap("join = [", "join = [\"x:0\", "), "not a port"),
+        (
+            swap("[gossip]", "[gossip]\nport = 7946"),
+            "conflicts with gossip.bind",
+        ),
+        (
+            swap("[gossip]", "[gossip]\ninterface = \"eth0\""),
+            "conflicts with gossip.bind",
+        ),
         (swap("join = [", "join = [\"[::1]:1\", "), "IP version"),
         (swap("../pop.key", "../no.key"), "no.key"),
         (swap("\"node-0\"", "\"node 0\""), "not a valid node name"),

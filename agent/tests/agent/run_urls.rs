@@ -162,6 +162,22 @@ fn dead_urls_become_down_and_a_killed_agent_does_not_block_the_next() {
 }
 
 #[test]
+fn a_key_applies_to_the_urls_whose_kind_has_it() {
+    in_sandbox(|| {
+        mount_empty("ro", &["/run", "/var/lib"]);
+        let _is_healthy = serve();
+        let (http, script) = ("http://127.0.0.1:8000/", "send-expect://127.0.0.1:8000");
+        let steps = r#"steps=[{ send = "GET / HTTP/1.0" }, { expect = "HTTP/1.1 503" }]"#;
+        let mut agent = start(&["--key", "path=/health?a=1", "--key", steps, http, script]);
+        wait_for_output(&format!("{http} is up"));
+        let output = wait_for_output(&format!("{script} is up"));
+        assert!(!output.contains("no verdict"), "{output}");
+        signal(&agent, Signal::SIGTERM);
+        assert!(agent.wait().unwrap().success());
+    });
+}
+
+#[test]
 fn a_reachable_system_agent_has_priority_and_the_choice_is_printed() {
     in_sandbox(|| {
         mount_empty("rw", &["/run", "/var/lib"]);
@@ -213,6 +229,7 @@ fn invalid_arguments_are_errors_that_leave_no_files() {
         for (arguments, expected) in [
             (&["ftp://127.0.0.1/"][..], "unknown check kind"),
             (&["127.0.0.1"], "has no port"),
+            (&["--key", "rice=2", "127.0.0.1:1"], "rice"),
             (&["Cargo.toml"], "pass --config Cargo.toml"),
             (&["--expect", "ok", "http://127.0.0.1/"], "expect"),
             (

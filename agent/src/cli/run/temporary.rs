@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use watchfire_config::ConfigErrors;
-use watchfire_table::Reader;
+use watchfire_table::{Reader, TableVerdict};
 
 use super::urls::{UrlOptions, UrlOrigin};
 use crate::cli::answer::{Failure, Format, print_json};
@@ -112,7 +112,9 @@ fn print_changes(table: &Reader, stopped: &Receiver<()>, format: Format) -> Resu
                 continue;
             };
             let state = (entry.verdict, entry.flags, entry.reason);
-            let is_waiting = entry.reason.key() == "not_yet";
+            let is_unknown = entry.verdict == TableVerdict::Unknown;
+            // A first verdict follows shortly.
+            let is_waiting = is_unknown && matches!(entry.reason.key(), "not_yet" | "passed");
             if is_waiting || printed.insert(name.clone(), state) == Some(state) {
                 continue;
             }
@@ -120,7 +122,11 @@ fn print_changes(table: &Reader, stopped: &Receiver<()>, format: Format) -> Resu
                 print_json(&json_entry(table, &name, &entry, None))?;
             } else {
                 let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
-                say!("{now}  {origin} is {verdict}: {reason}");
+                if is_unknown {
+                    say!("{now}  {origin} has no verdict yet: {reason}");
+                } else {
+                    say!("{now}  {origin} is {verdict}: {reason}");
+                }
             }
         }
         if !pause(stopped) {

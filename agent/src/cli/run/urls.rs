@@ -7,8 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use toml::{Table, toml};
+use toml::{Table, Value, toml};
 use watchfire_probe_core::HostName;
+use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_wire::limits::ORIGIN_NAME_BYTES;
 
 use crate::cli::answer::Failure;
@@ -43,6 +44,10 @@ pub(super) struct UrlOptions {
     /// Skip the verification of the TLS certificate of each URL
     #[arg(long, requires = "urls")]
     no_verify: bool,
+    /// Set an origin key for each URL whose kind has it, such as 'expect_body="ok"' or
+    /// 'recipe="redis"'; this option can be repeated
+    #[arg(long = "key", value_name = "KEY=VALUE", requires = "urls")]
+    keys: Vec<String>,
 }
 
 /// One URL as an origin.
@@ -70,6 +75,26 @@ impl UrlOptions {
             }
         }
         Ok(origins)
+    }
+
+    /// Parses the `--key` options. A value that is not valid TOML is a string.
+    fn parse_keys(&self) -> Result<Table, Failure> {
+        let mut keys = Table::new();
+        for option in &self.keys {
+            let (key, text) = option.split_once('=').ok_or_else(|| {
+                format!("--key {option} has no value\n  help: use the form --key KEY=VALUE")
+            })?;
+            let key = key.trim();
+            let value = match text.trim().parse().unwrap_or_else(|_| text.into()) {
+                // The origins file is not in the working directory.
+                Value::String(path) if key == "headers_file" || FILE_KEYS.contains(&key) => {
+                    std::path::absolute(path)?.to_string_lossy().as_ref().into()
+                }
+                value => value,
+            };
+            keys.insert(key.to_owned(), value);
+        }
+        Ok(keys)
     }
 
     /// Writes `agent.toml`, a gossip key and the origins file into `directory`.
@@ -113,17 +138,21 @@ impl UrlOptions {
             [origins]
             files = ["urls.toml"]
         };
+        let given = self.parse_keys()?;
         let [interval, timeout] =
             [self.interval, self.timeout].map(|it| humantime::format_duration(it).to_string());
         let (expect, verify) = (self.expect.as_str(), !self.no_verify);
-        let tables: Vec<_> = origins.iter().map(UrlOrigin::to_table).collect();
-        let urls = toml! {
-            origin = tables
-            [defaults]
+        let tables: Vec<_> = origins.iter().map(|it| it.to_table(&given)).collect();
+        let mut defaults = toml! {
             interval = interval
             timeout = timeout
             expect = expect
             verify = verify
+        };
+        defaults.extend(given);
+        let urls = toml! {
+            defaults = defaults
+            origin = tables
         };
         let written = gossip_key::create(&directory.join("pop.key"), 1)
             .and_then(|()| fs::write(directory.join("urls.toml"), urls.to_string()))
@@ -173,7 +202,8 @@ impl UrlOrigin {
         })
     }
 
-    fn to_table(&self) -> Table {
+    /// Returns the `[[origin]]` table, without the keys that `given` replaces.
+    fn to_table(&self, given: &Table) -> Table {
         let Target {
             kind,
             host,
@@ -203,7 +233,9 @@ impl UrlOrigin {
             "dns" => keys.push(("query", argument)),
             _ => {}
         }
-        let entries = keys.into_iter();
+        let entries = keys
+            .into_iter()
+            .filter(|(key, _)| !given.contains_key(*key));
         entries
             .map(|(key, value)| (key.to_owned(), value.into()))
             .collect()
