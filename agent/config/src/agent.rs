@@ -167,8 +167,8 @@ struct Raw {
 }
 
 impl Raw {
-    /// Returns whether the file has `node.name`, `gossip.bind`, `[table]` and `[origins]`. Every file
-    /// for the first release has all four, and in such a file an omitted `table.group` or
+    /// Returns whether the file has `node.name`, `gossip.bind`, `[table]` and `[origins]`. Every
+    /// file for the first release has all four, and in such a file an omitted `table.group` or
     /// `origins.files` must keep meaning "none".
     const fn is_explicit(&self) -> bool {
         self.node.name.is_some()
@@ -225,7 +225,8 @@ struct RawOrigins {
     proxy: Vec<RawProxySource>,
     /// If `watch` is true, the agent automatically reloads changed origins files, the gossip key
     /// file and the trusted certificates. If `watch` is false, changes to these files take effect
-    /// at the next `watchfire reload`.
+    /// at the next `watchfire reload`. The same applies to the lists that the agent fetches from a
+    /// control plane or a proxy.
     ///
     /// - Type: boolean
     /// - Default: `true`
@@ -234,7 +235,9 @@ struct RawOrigins {
     /// The largest percentage of all origins that one reload may remove. The limit protects against
     /// files that were truncated or deleted by accident. If a change would remove more origins, the
     /// agent keeps them until you run `watchfire reload --allow-removals`. Removing the agent's
-    /// last origin, or emptying an origins file, requires that command at any percentage.
+    /// last origin, or emptying an origins file, requires that command at any percentage. For an
+    /// `[[origins.proxy]]` section, the percentage applies to the proxy's pools instead of its
+    /// servers.
     ///
     /// - Type: integer
     /// - Range: `0` to `100`

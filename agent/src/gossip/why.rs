@@ -105,7 +105,8 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
     let templates = host.catalogue().templates_of(origin);
     let template = templates.and_then(|it| host.catalogue().unpack(it.ids()[0]));
     let inherits = host.publisher().inherits_override(name);
-    let overridden = if inherits { origin } else { name };
+    let parent = host.catalogue().parent_of(name).filter(|_| inherits);
+    let overridden = parent.map_or(name, |it| it);
     let operator = host.override_of(name);
     let frozen = host.frozen();
     let why = Why {

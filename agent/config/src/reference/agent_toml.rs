@@ -14,11 +14,12 @@ use crate::AgentConfig;
 mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.
-const SECTIONS: [(&str, &str, &str); 15] = [
+const SECTIONS: [(&str, &str, &str); 16] = [
     ("node", "node.rs", "RawNode"),
     ("gossip", "gossip.rs", "RawGossip"),
     ("origins", "agent.rs", "RawOrigins"),
     ("origins.remote", "remote.rs", "RawRemote"),
+    ("origins.proxy", "proxy_source.rs", "RawProxySource"),
     ("probe", "probe.rs", "RawProbe"),
     ("resolver", "resolver.rs", "RawResolver"),
     ("tenants.NAME", "quota.rs", "RawQuota"),
@@ -42,6 +43,7 @@ metrics.listen = "127.0.0.1:9946"
 agent_check.listen = "127.0.0.1:5777"
 origins.files = []
 origins.remote.url = "http://control.example/"
+origins.proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
 tenants.NAME = {}
 events.webhook.url = "http://events.example/"
 events.nats = { servers = ["nats.example"], subject = "events" }
@@ -97,7 +99,10 @@ fn section_entry(section: &str) -> Entry {
 fn set(table: &mut Table, path: &str, value: Option<&Value>) {
     match (path.split_once('.'), value) {
         (Some((first, rest)), _) => {
-            let child = table.entry(first).or_insert(Table::new().into());
+            let child = match table.entry(first).or_insert(Table::new().into()) {
+                Value::Array(tables) => &mut tables[0],
+                table => table,
+            };
             set(child.as_table_mut().unwrap(), rest, value);
         }
         (None, Some(value)) => drop(table.insert(path.to_owned(), value.clone())),
@@ -207,6 +212,10 @@ fn reference_page_is_current() {
             "optional"
         };
         let description = entry.description;
+        let section = match section {
+            "origins.proxy" => "[origins.proxy]",
+            table => table,
+        };
         format!("## `[{section}]`\n\n{description}\nThe section is {need}.\n\n")
     };
     let mut page = format!("{}\n", include_str!("agent-toml.md.in"));

@@ -30,7 +30,10 @@ fn the_example_file_marks_exactly_the_values_that_are_not_defaults() {
     {
         let line = line.strip_prefix("# ").unwrap_or(line);
         if let Some(header) = line.strip_prefix('[') {
-            section = header.strip_suffix(']').expect(line);
+            section = header
+                .strip_suffix(']')
+                .expect(line)
+                .trim_matches(['[', ']']);
             if section.starts_with("tenants.") {
                 section = "tenants.NAME";
             }
