@@ -8,11 +8,11 @@ use watchfire_table::TableVerdict::Up;
 use crate::support::origin::{Does, Origin};
 use crate::support::{Agent, Pop};
 
-const CHECKS: usize = 40;
+const CHECKS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(90);
 const WARNING: &str = "is over capacity and stretches all probe intervals";
 
-/// Configures `agents` with 40 probes per second, of which each can send at most 6.
+/// Configures `agents` with 64 probes per second, of which each can send at most 6.
 pub(crate) fn exceed_capacity(agents: &[Agent]) {
     let server = Origin::new("127.0.0.1", |_| {
         sleep(Duration::from_millis(330));
