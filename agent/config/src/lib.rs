@@ -64,8 +64,8 @@ pub use named_files::{headers_of, secret_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
-    FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, expand, generated, is_origins_file,
-    merge, parse,
+    FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, expand, generated,
+    is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};

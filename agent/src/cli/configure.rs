@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use watchfire_api::{AdminCall, Diff};
-use watchfire_config::{ConfigErrors, Cost};
+use watchfire_config::{ConfigErrors, Cost, OriginDefaults, Source};
 use watchfire_core::gate::Sealing;
+use watchfire_core::swim::SwimConfig;
 use watchfire_host::per_address::ENTRIES;
 
 use super::answer::{Failure, Format, print_json};
-use super::asking::AgentQuery;
+use super::asking::{AgentQuery, CONFIG};
 use super::convert;
 use super::text::{columns, counted};
 use crate::credentials::gossip_key;
@@ -21,11 +22,14 @@ pub(super) const EXAMPLE: &str = include_str!("../../examples/agent.toml");
 
 #[derive(Subcommand)]
 pub(super) enum ConfigVerb {
-    /// Validate an agent configuration and its origins files.
+    /// Validate an agent configuration and its origins files, or one origins file.
     ///
     /// This subcommand performs the same validation as `watchfire run`, including tests of file
     /// permissions and listen addresses, but it does not start an agent. Run it as the same user as
     /// the agent. A port or table that another process is using does not count as an error.
+    ///
+    /// If FILE is an origins file, it is validated by itself. The defaults, quotas and address
+    /// restrictions in agent.toml then do not apply.
     ///
     /// For a valid configuration, the output shows the total probe rate and the worst-case time to
     /// detect a failed origin.
@@ -35,7 +39,7 @@ pub(super) enum ConfigVerb {
     /// The output marks added origins with +, changed origins with ~ and removed origins with -. A
     /// setting that takes effect only after a restart is marked with !.
     Diff(DiffOptions),
-    /// Convert HAProxy, Envoy or Varnish health checks to an origins file.
+    /// Convert HAProxy, nginx, Envoy or Varnish health checks to an origins file.
     ///
     /// The origins file is written to standard output. If a setting cannot be converted exactly, a
     /// warning with the line number and a suggested remedy is written to standard error.
@@ -62,8 +66,8 @@ pub(super) struct DiffOptions {
                         0  the agent would start and load every origins file\n  \
                         2  the agent would fail to start, or would reject an origins file")]
 pub(super) struct CheckOptions {
-    /// Path of the agent configuration file to validate
-    #[arg(value_name = "FILE")]
+    /// Path of the agent configuration file or origins file to validate
+    #[arg(value_name = "FILE", default_value = CONFIG)]
     config: PathBuf,
     #[command(flatten)]
     format: Format,
@@ -112,8 +116,42 @@ pub(super) fn config(verb: &ConfigVerb) -> Result<(), Failure> {
     }
 }
 
-/// Reads a configuration as `run` would, and says what it holds.
+/// Validates an origins file without an agent's configuration.
+fn check_origins(source: &Source, format: Format) -> Result<(), Failure> {
+    let file = watchfire_config::parse(source, &OriginDefaults::default()).map_err(ConfigErrors)?;
+    let set = watchfire_config::merge(&[&file], &|_| None);
+    let set = set.map_err(|conflict| conflict.errors[0].clone())?;
+    let (origins, checks) = (set.origins.names.len(), set.origins.checks.len());
+    let cost = Cost::of(&set.origins, SwimConfig::default().period);
+    if format.json {
+        return print_json(&serde_json::json!({
+            "origins": origins,
+            "checks": checks,
+            "files": set.files,
+            "cost": cost,
+            "warnings": set.warnings,
+        }));
+    }
+    say!(
+        "{} is a valid origins file: {} and {}",
+        source.path().display(),
+        counted(origins, "origin"),
+        counted(checks, "check"),
+    );
+    say!("to apply an agent's defaults, quotas and address restrictions, check its agent.toml");
+    say_cost(&cost);
+    for warning in &set.warnings {
+        say!("{warning}");
+    }
+    Ok(())
+}
+
+/// Loads a configuration as `run` would, and prints a summary of it.
 fn check(options: &CheckOptions) -> Result<(), Failure> {
+    let source = Source::read(&options.config)?;
+    if watchfire_config::is_origins_file(&source) {
+        return check_origins(&source, options.format);
+    }
     let reading = check_config(&options.config)?;
     let config = reading.agent;
     let sealed = matches!(reading.keys, Some(Sealing::Sealed(_)));
@@ -289,6 +327,6 @@ mod tests {
         let file = dir.path().join("agent.toml");
         std::fs::write(&file, EXAMPLE).unwrap();
         let config = AgentConfig::load(&file).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(config.name, "cache-1");
+        assert!(config.is_host_name && config.gossip.joins_others());
     }
 }

@@ -1,19 +1,19 @@
 //! `watchfire check NAME --everywhere`: probes an origin once from every member of the POP.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use watchfire_api::{AdminCall, OriginQuery, Seen, ask};
 use watchfire_config::AgentConfig;
 
 use super::answer::{Failure, Format, print_json};
-use super::asking::ADMIN_SOCKET;
+use super::asking::default_socket;
 use super::text::columns;
 
 /// Asks the agent of this configuration, or the one of this machine, to ask all.
 pub(super) fn run(name: &str, config: Option<&Path>, format: Format) -> Result<(), Failure> {
     let socket = match config {
         Some(file) => AgentConfig::load(file)?.admin_socket,
-        None => PathBuf::from(ADMIN_SOCKET),
+        None => default_socket(),
     };
     let verb = AdminCall::Query(OriginQuery {
         origin: name.to_owned(),

@@ -22,6 +22,7 @@ mod drain;
 mod everywhere;
 mod generate;
 mod history;
+mod init;
 mod member;
 mod origin;
 mod page;
@@ -61,10 +62,11 @@ const SEE_IT_WORK: &str = "";
     name = "watchfire",
     version = crate::version::VERSION,
     before_help = SEE_IT_WORK,
-    after_help = format!("Start an agent:\n  \
-                          watchfire config example > agent.toml\n  \
-                          watchfire key new pop.key\n  \
-                          watchfire run --config agent.toml\n\n\
+    after_help = format!("Monitor a URL, without any files:\n  \
+                          watchfire run https://example.com/\n\n\
+                          Set up and start an agent:\n  \
+                          watchfire init --from /etc/haproxy/haproxy.cfg\n  \
+                          watchfire run\n\n\
                           Inspect a running agent:\n  \
                           watchfire status\n  \
                           watchfire why shop-1\n  \
@@ -79,6 +81,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Verb {
+    /// Create the configuration for a POP, optionally from a proxy's configuration.
+    ///
+    /// This subcommand creates agent.toml, a gossip key and the directory origins.d. The same files
+    /// work on every server of the POP. Existing files are never overwritten. With --from, it also
+    /// converts the proxy's health checks to origins, and prints the lines to add to the proxy.
+    Init(init::Options),
     /// Run the agent in the foreground.
     ///
     /// The agent joins the other agents of the POP, probes its share of the origins, and writes the
@@ -199,6 +207,7 @@ enum Verb {
 /// Reads the command line and does what it says.
 pub(crate) fn main() -> ExitCode {
     let outcome = match Cli::parse().verb {
+        Verb::Init(options) => init::run(&options),
         Verb::Run(options) => run::run(&options),
         #[cfg(feature = "demo")]
         Verb::Demo(options) => demo::run(&options),

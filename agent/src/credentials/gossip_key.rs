@@ -57,8 +57,7 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
     })
 }
 
-/// Writes a new key file that its owner alone may use; and the group of its folder, where
-/// root makes it in one that is closed to all others, as a package's is.
+/// Creates a key file that only its owner and the [`service_group`] can read.
 ///
 /// # Errors
 ///
@@ -71,12 +70,7 @@ pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
         .mode(0o600)
         .open(path)?;
     let mut write = || {
-        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
-        let folder = std::fs::metadata(folder.unwrap_or(Path::new(".")))?;
-        if nix::unistd::geteuid().is_root() && folder.mode() & 0o077 == 0o050 {
-            std::os::unix::fs::fchown(&file, None, Some(folder.gid()))?;
-            file.set_permissions(std::fs::Permissions::from_mode(0o640))?;
-        }
+        share_with_service(&file, path)?;
         file.write_all(generate(id).as_bytes())?;
         file.sync_all()
     };
@@ -84,6 +78,24 @@ pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
         // A file without a key would be in the way of the next try. This error matters more.
         let _ = std::fs::remove_file(path);
     })
+}
+
+/// Returns the group of the directory that contains `path`, if this process is root and only that
+/// group can read the directory. The packages set up `/etc/watchfire` like this for the service.
+pub(crate) fn service_group(path: &Path) -> std::io::Result<Option<u32>> {
+    let dir = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let dir = std::fs::metadata(dir.unwrap_or(Path::new(".")))?;
+    let is_packaged = nix::unistd::geteuid().is_root() && dir.mode() & 0o077 == 0o050;
+    Ok(is_packaged.then(|| dir.gid()))
+}
+
+/// Lets the [`service_group`], if there is one, read the new `file` at `path`.
+pub(crate) fn share_with_service(file: &std::fs::File, path: &Path) -> std::io::Result<()> {
+    if let Some(group) = service_group(path)? {
+        std::os::unix::fs::fchown(file, None, Some(group))?;
+        file.set_permissions(std::fs::Permissions::from_mode(0o640))?;
+    }
+    Ok(())
 }
 
 /// The text of a new key file with one random key.

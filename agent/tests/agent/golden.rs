@@ -71,6 +71,8 @@ fn config(session: &mut Session) {
     session.run("config convert haproxy haproxy.cfg");
     write("remark.cfg", &format!("{backend}  option external-check\n"));
     session.run("config convert haproxy remark.cfg");
+    session.run("init --dir etc --join pop.example --interface lo --from haproxy.cfg");
+    session.run("config check etc/origins.d/haproxy.toml");
     session.run("key new --id 2");
     session.run("key new other.key");
     session.run("key new other.key");

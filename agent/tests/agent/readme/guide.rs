@@ -12,7 +12,10 @@ use super::shell::{Outcome, Shell};
 /// Gives the sandbox the example configuration, with the addresses and directories that it needs.
 const SET_UP: &str = "\
 for dir in /run /var/lib /var/log; do mount -t tmpfs none $dir; done
-ip address add 192.0.2.1/32 dev lo
+ip link add eth0 type veth peer name peer0
+ip address add 192.0.2.1/24 dev eth0
+ip link set eth0 up
+ip link set peer0 up
 mkdir origins.d
 watchfire config example > agent.toml
 watchfire key new pop.key
@@ -29,9 +32,6 @@ cp origins.d/probe.pem origins.d/internal-ca.pem
 openssl rand -hex 32 > api.token
 echo 'Authorization: Bearer example' > webhook.secret
 ";
-
-/// The input of the guide's `watchfire config convert` command.
-const HAPROXY: &str = "backend shop\n  option httpchk\n  server one 192.0.2.10:80 check\n";
 
 /// Returns the pages of the guide, which are the Markdown files directly in `docs/`.
 fn pages() -> Vec<String> {
@@ -110,7 +110,6 @@ fn the_commands_for_origins_and_operating_are_accepted() {
         shell.succeed(SET_UP);
         let origins = &blocks_in("docs/origins.md", "toml")[0].text;
         fs::write(home.path().join("origins.d/shop.toml"), origins).unwrap();
-        fs::write(home.path().join("haproxy.cfg"), HAPROXY).unwrap();
         shell.succeed("watchfire config check agent.toml");
         shell.succeed("watchfire run --config agent.toml 2> agent.log &");
         shell.wait_for("watchfire why shop-1", "shop-1 is ");

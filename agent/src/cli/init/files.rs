@@ -1,0 +1,101 @@
+//! Creates files and directories without overwriting anything.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use crate::credentials::gossip_key;
+
+/// A file or directory of the configuration.
+#[derive(Serialize)]
+pub(super) struct Entry {
+    pub(super) path: PathBuf,
+    pub(super) outcome: Outcome,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Outcome {
+    Created,
+    /// The file already had the requested content.
+    Identical,
+    /// The path already existed, and was left unchanged.
+    Kept,
+}
+
+pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
+    if path.is_dir() {
+        return entry(path, Ok(Outcome::Kept));
+    }
+    let create = || {
+        fs::create_dir_all(path)?;
+        if let Some(group) = gossip_key::service_group(path)? {
+            std::os::unix::fs::chown(path, None, Some(group))?;
+            fs::set_permissions(path, Permissions::from_mode(0o750))?;
+        }
+        Ok(Outcome::Created)
+    };
+    entry(path, create())
+}
+
+pub(super) fn create_key(path: &Path) -> Result<Entry, String> {
+    entry(path, outcome(gossip_key::create(path, 1)))
+}
+
+/// Creates `path` with `text`, unless it exists. The file appears atomically, and only if
+/// `validate` accepts a draft of it in the same directory.
+pub(super) fn create(
+    path: &Path,
+    text: &str,
+    validate: impl FnOnce(&Path) -> Result<(), String>,
+) -> Result<Entry, String> {
+    if path.symlink_metadata().is_ok() {
+        let is_identical = path.is_file() && fs::read(path).is_ok_and(|it| it == text.as_bytes());
+        let outcome = if is_identical {
+            Outcome::Identical
+        } else {
+            Outcome::Kept
+        };
+        return entry(path, Ok(outcome));
+    }
+    // The agent skips hidden files.
+    let draft = path.with_file_name(format!(".init-{}", std::process::id()));
+    let result = match write(&draft, text) {
+        // Unlike a rename, a link fails if `path` has appeared in the meantime.
+        Ok(()) => validate(&draft).and_then(|()| entry(path, outcome(fs::hard_link(&draft, path)))),
+        Err(error) => entry(path, Err(error)),
+    };
+    // If the draft could not be created, there is nothing to remove.
+    let _ = fs::remove_file(&draft);
+    result
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    gossip_key::share_with_service(&file, path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+fn outcome(creation: io::Result<()>) -> io::Result<Outcome> {
+    match creation {
+        Ok(()) => Ok(Outcome::Created),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Outcome::Kept),
+        Err(error) => Err(error),
+    }
+}
+
+fn entry(path: &Path, outcome: io::Result<Outcome>) -> Result<Entry, String> {
+    let outcome = outcome.map_err(|error| {
+        format!(
+            "failed to create {}: {error}\n  \
+             help: run `watchfire init` as root, or choose a writable directory with --dir",
+            path.display()
+        )
+    })?;
+    let path = path.to_owned();
+    Ok(Entry { path, outcome })
+}

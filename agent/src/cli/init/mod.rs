@@ -1,0 +1,244 @@
+//! `watchfire init`: creates the configuration directory that all servers of a POP share.
+
+mod files;
+mod proxy;
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde::Serialize;
+use watchfire_config::AgentConfig;
+use watchfire_convert::{Converted, Program, Remark};
+
+use self::files::{Entry, Outcome};
+use super::answer::{Failure, Format, print_json};
+use super::convert::print_remarks;
+use super::text::{MANUAL_DIR, counted};
+use crate::daemon::check_config;
+
+/// The directory from which the packaged service reads its configuration.
+const PACKAGED_DIR: &str = "/etc/watchfire";
+
+#[derive(Args)]
+#[command(after_help = "Example:\n  \
+                        watchfire init --join watchfire.pop1.example.net --from \
+                        /etc/haproxy/haproxy.cfg\n\n\
+                        Exit status:\n  \
+                        0  the configuration is complete\n  \
+                        1  the files were written, but there are warnings to review\n  \
+                        2  an option or the proxy's configuration is invalid, or a file could not \
+                        be written")]
+pub(super) struct Options {
+    /// Directory in which to create the files
+    #[arg(long, default_value = PACKAGED_DIR)]
+    dir: PathBuf,
+    /// Join the POP through this DNS name or IP address, with an optional port; this option can be
+    /// repeated
+    #[arg(long, value_name = "HOST")]
+    join: Vec<String>,
+    /// Gossip on this network interface, or on this server's address in this CIDR network, instead
+    /// of on the detected address
+    #[arg(long, value_name = "NAME_OR_CIDR")]
+    interface: Option<String>,
+    /// Convert the health checks in this configuration file of HAProxy, nginx, Envoy or Varnish, or
+    /// in standard input if FILE is -
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Program that the file given with --from belongs to; by default, the file's name decides
+    #[arg(long, requires = "from")]
+    proxy: Option<Program>,
+    #[command(flatten)]
+    format: Format,
+}
+
+/// The result of `init`, which `--json` prints.
+#[derive(Default, Serialize)]
+struct Report<'a> {
+    files: Vec<Entry>,
+    /// The number of converted origins that are not commented out.
+    origins: usize,
+    remarks: &'a [Remark],
+    warnings: Vec<String>,
+    /// The lines to add to the proxy's configuration.
+    proxy_lines: Option<String>,
+}
+
+/// The origins in the file given with `--from`.
+struct Import<'a> {
+    program: Program,
+    from: &'a Path,
+    converted: Converted,
+}
+
+pub(super) fn run(options: &Options) -> Result<(), Failure> {
+    // Input errors come first, so that they leave no file behind.
+    let import = options.from.as_deref().map(|from| import(from, options));
+    let import = import.transpose()?;
+    let (config, origins_dir) = (
+        options.dir.join("agent.toml"),
+        options.dir.join("origins.d"),
+    );
+    files::create_dir(&options.dir)?;
+
+    let mut report = Report::default();
+    let agent = files::create(&config, &agent_toml(options), |draft| {
+        let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
+        errors.into_iter().flatten().next().map_or(Ok(()), |error| {
+            Err(format!(
+                "invalid option: {}\n  help: {}",
+                error.what, error.hint
+            ))
+        })
+    })?;
+    if agent.outcome == Outcome::Kept && (!options.join.is_empty() || options.interface.is_some()) {
+        report.warnings.push(format!(
+            "{} already exists, so --join and --interface were not applied\n  \
+             help: set join and interface in the [gossip] section of that file",
+            config.display()
+        ));
+    }
+    let key = files::create_key(&options.dir.join("pop.key"))?;
+    let is_key_new = key.outcome == Outcome::Created;
+    report.files = vec![agent, key, files::create_dir(&origins_dir)?];
+    if let Some(import) = &import {
+        write_origins(import, &origins_dir, &mut report)?;
+    }
+    report.warnings.extend(validate(&config));
+
+    if options.format.json {
+        print_json(&report)?;
+    } else {
+        print_report(&report, import.as_ref());
+        print_next_steps(options, &report, import.as_ref(), is_key_new);
+    }
+    if report.remarks.is_empty() && report.warnings.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::No)
+    }
+}
+
+fn import<'a>(from: &'a Path, options: &Options) -> Result<Import<'a>, Failure> {
+    let program = options.proxy.or_else(|| proxy::detect(from));
+    let program = program.ok_or_else(|| {
+        format!(
+            "failed to determine which program {} belongs to\n  \
+             help: add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish",
+            from.display()
+        )
+    })?;
+    Ok(Import {
+        program,
+        from,
+        converted: watchfire_convert::convert_path(program, from)?,
+    })
+}
+
+fn agent_toml(options: &Options) -> String {
+    let join = toml::Value::from(options.join.clone());
+    let mut text = format!("[gossip]\njoin = {join}\nkey_file = \"pop.key\"\n");
+    if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
+        writeln!(text, "interface = {interface}").expect("writing to a string does not fail");
+    }
+    text
+}
+
+fn write_origins<'a>(
+    import: &'a Import<'_>,
+    dir: &Path,
+    report: &mut Report<'a>,
+) -> Result<(), Failure> {
+    let (program, converted) = (import.program, &import.converted);
+    let name = program.name().to_lowercase();
+    let text = watchfire_convert::file(converted, program, import.from);
+    let file = files::create(&dir.join(format!("{name}.toml")), &text, |_| Ok(()))?;
+    if file.outcome == Outcome::Kept {
+        report.warnings.push(format!(
+            "{} already exists, so the converted origins were not written\n  \
+             help: compare that file with the output of `watchfire config convert {name}`",
+            file.path.display()
+        ));
+    } else {
+        let active = converted.origins.iter().filter(|it| it.off.is_none());
+        report.origins = active.count();
+    }
+    report.files.push(file);
+    report.remarks = &converted.remarks;
+    report.proxy_lines = Some(proxy::lines(program, converted));
+    Ok(())
+}
+
+/// Returns the problems that `watchfire config check` would report on this server.
+fn validate(config: &Path) -> Vec<String> {
+    let read = match check_config(config) {
+        Ok(reading) => reading.read,
+        Err(errors) => return errors.0.iter().map(ToString::to_string).collect(),
+    };
+    let mut problems = Vec::new();
+    if let Some(read) = read {
+        let errors = read.held.iter().flat_map(|held| &held.errors);
+        problems.extend(errors.map(ToString::to_string));
+        read.origins.log_denied(None, |line| problems.push(line));
+    }
+    problems
+}
+
+fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
+    for Entry { path, outcome } in &report.files {
+        let action = match outcome {
+            Outcome::Created => "created",
+            Outcome::Identical | Outcome::Kept => "kept the existing",
+        };
+        say!("{action} {}", path.display());
+    }
+    if let Some(import) = import {
+        if report.origins > 0 {
+            let origins = counted(report.origins, "origin");
+            say!("converted {origins} from {}", import.from.display());
+        }
+        print_remarks(import.from, report.remarks);
+    }
+    for warning in &report.warnings {
+        say_to_stderr!("warning: {warning}");
+    }
+}
+
+fn print_next_steps(
+    options: &Options,
+    report: &Report<'_>,
+    import: Option<&Import<'_>>,
+    is_key_new: bool,
+) {
+    let dir = options.dir.display();
+    let mut steps = Vec::new();
+    if import.is_none() {
+        steps.push(format!(
+            "Define origins in a .toml file in {dir}/origins.d (see {MANUAL_DIR}/origins.md)."
+        ));
+    }
+    steps.push(if options.dir == Path::new(PACKAGED_DIR) {
+        "Start the agent with `systemctl enable --now watchfire`.".to_owned()
+    } else {
+        format!("Start the agent with `watchfire run --config {dir}/agent.toml`.")
+    });
+    if let Some((import, lines)) = import.zip(report.proxy_lines.as_ref()) {
+        let (before, after) = proxy::instructions(import.program);
+        let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
+        steps.push(format!("{before}\n\n{lines}\n   {after}"));
+    }
+    if is_key_new {
+        let join = match options.join.as_slice() {
+            [] => "set gossip.join, and copy",
+            _ => "copy",
+        };
+        steps.push(format!(
+            "To add more servers, {join} {dir} to them. Do not run `watchfire init`\n   \
+             there first, because all agents of a POP need the same key."
+        ));
+    }
+    say!("\nNext steps:");
+    for (number, step) in (1..).zip(steps) {
+        say!("{number}. {step}");
+    }
+}

@@ -1,0 +1,162 @@
+//! What `watchfire init --from` knows about each proxy: the names of its files, and the
+//! configuration that makes it use verdicts.
+
+use std::path::Path;
+
+use watchfire_convert::{Converted, Program};
+
+use crate::cli::text::MANUAL_DIR;
+
+/// Returns the program that a file with this name usually belongs to.
+pub(super) fn detect(file: &Path) -> Option<Program> {
+    let name = file.file_name()?.to_string_lossy().to_lowercase();
+    let path = file.to_string_lossy().to_lowercase();
+    let named_in = |text: &str| {
+        let mut programs = [
+            Program::Haproxy,
+            Program::Nginx,
+            Program::Envoy,
+            Program::Varnish,
+        ]
+        .into_iter();
+        programs.find(|program| text.contains(&program.name().to_lowercase()))
+    };
+    match name.rsplit_once('.').unwrap_or_default().1 {
+        "vcl" => Some(Program::Varnish),
+        "yaml" | "yml" | "json" => Some(Program::Envoy),
+        "cfg" => Some(Program::Haproxy),
+        "conf" => (named_in(&name).or_else(|| named_in(&path))).or(Some(Program::Nginx)),
+        _ => named_in(&name).or_else(|| named_in(&path)),
+    }
+}
+
+/// Returns the instructions that precede and follow the [`lines`] of `program`.
+pub(super) fn instructions(program: Program) -> (String, String) {
+    let (before, after) = match program {
+        Program::Haproxy => (
+            "Add this socket to HAProxy's configuration, unless it is already there:",
+            "Then reload HAProxy, and run `systemctl enable --now watchfire-sync-haproxy`.",
+        ),
+        Program::Nginx => (
+            "Install the nginx module, and add its directive to each upstream:",
+            "Then run `systemctl restart nginx`.",
+        ),
+        Program::Envoy => (
+            "Install the Envoy module, and replace the health checks of each cluster like this:",
+            "Then restart Envoy.",
+        ),
+        Program::Varnish => (
+            "Install the VMOD, remove the probes, and wrap each backend of a director like this:",
+            "Then load the new VCL.",
+        ),
+    };
+    let page = program.name().to_lowercase();
+    let after = format!("{after}\n   For details, see {MANUAL_DIR}/{page}.md.");
+    (before.to_owned(), after)
+}
+
+/// Returns the lines to add to the configuration of `program`, with its first pool as the example.
+pub(super) fn lines(program: Program, converted: &Converted) -> String {
+    let is_plain = |name: &&str| {
+        let mut characters = name.chars();
+        characters.all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+    };
+    let names = converted.origins.iter();
+    // Any other name would need the quoting rules of the proxy.
+    let mut pools = names.filter_map(|origin| origin.name.split('/').next());
+    let pool = pools.find(is_plain).unwrap_or("NAME");
+    match program {
+        Program::Haproxy => HAPROXY.to_owned(),
+        Program::Nginx => NGINX.replace("{pool}", pool),
+        Program::Envoy => ENVOY.replace("{pool}", pool),
+        Program::Varnish => VARNISH.replace("{pool}", pool),
+    }
+}
+
+const HAPROXY: &str = "\
+global
+    stats socket /run/haproxy/admin.sock mode 660 group haproxy level admin
+";
+
+const NGINX: &str = "\
+upstream {pool} {
+    watchfire;
+    # The existing directives stay here.
+}
+";
+
+const ENVOY: &str = r#"ignore_health_on_host_removal: true
+common_lb_config:
+  update_merge_window: 0s
+  healthy_panic_threshold: {value: 0}
+health_checks:
+- timeout: 1s
+  interval: 0.1s
+  no_traffic_interval: 0.1s
+  healthy_threshold: 1
+  unhealthy_threshold: 1
+  custom_health_check:
+    name: envoy.health_checkers.dynamic_modules
+    typed_config:
+      "@type": type.googleapis.com/envoy.extensions.health_checkers.dynamic_modules.v3.DynamicModuleHealthCheck
+      dynamic_module_config: {name: watchfire}
+      health_checker_name: watchfire
+      health_checker_config:
+        "@type": type.googleapis.com/google.protobuf.Struct
+        value: {cluster: "{pool}"}
+"#;
+
+const VARNISH: &str = "\
+import directors;
+import watchfire;
+sub vcl_init {
+    new health = watchfire.pool();
+    new origins = directors.round_robin();
+    origins.add_backend(health.wrap({pool}));
+}
+";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_file_identifies_its_program() {
+        for (file, program) in [
+            ("/etc/haproxy/haproxy.cfg", Some(Program::Haproxy)),
+            ("lb.CFG", Some(Program::Haproxy)),
+            ("/usr/local/etc/haproxy.conf", Some(Program::Haproxy)),
+            ("/etc/haproxy/lb.conf", Some(Program::Haproxy)),
+            ("shop.conf", Some(Program::Nginx)),
+            ("/etc/nginx/sites-enabled/default", Some(Program::Nginx)),
+            ("/srv/nginx/envoy.yaml", Some(Program::Envoy)),
+            ("config_dump.json", Some(Program::Envoy)),
+            ("default.vcl", Some(Program::Varnish)),
+            ("proxy.txt", None),
+            ("-", None),
+        ] {
+            assert_eq!(detect(Path::new(file)), program, "{file}");
+        }
+    }
+
+    /// The tests of each proxy run the example in its guide.
+    #[test]
+    fn the_lines_are_those_of_the_guides() {
+        for (lines, guide) in [
+            (HAPROXY, include_str!("../../../../docs/haproxy.md")),
+            (NGINX, include_str!("../../../../docs/nginx.md")),
+            (ENVOY, include_str!("../../../../docs/envoy.md")),
+            (VARNISH, include_str!("../../../../docs/varnish.md")),
+        ] {
+            let lines = lines
+                .replace("\"{pool}\"", "shop")
+                .replace("({pool})", "(shop1)")
+                .replace("{pool}", "shop")
+                .replace("origins", "shop");
+            for line in lines.lines().map(str::trim) {
+                let is_in_guide = guide.lines().any(|it| it.trim() == line);
+                assert!(is_in_guide || line.starts_with('#'), "{line}");
+            }
+        }
+    }
+}
