@@ -8,7 +8,7 @@ use std::io::Read as _;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
-use watchfire_probe_core::pattern::Pattern;
+use glob::{MatchOptions, Pattern};
 
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
@@ -38,6 +38,13 @@ const STOCK_FILES: [&str; 8] = [
 
 /// Blocks that contain data instead of directives.
 const DATA_BLOCKS: [&str; 5] = ["map", "geo", "types", "split_clients", "charset_map"];
+
+/// The rules of glob(3), which nginx uses.
+const GLOB_OPTIONS: MatchOptions = MatchOptions {
+    case_sensitive: true,
+    require_literal_separator: true,
+    require_literal_leading_dot: true,
+};
 
 struct File {
     path: PathBuf,
@@ -176,7 +183,7 @@ impl Files {
                     {
                         continue;
                     }
-                    // NGINX Plus reads the `server` directives of a state file as it reads an include.
+                    // A state file of NGINX Plus contains `server` directives.
                     if directive.name == "state" && nesting.is_upstream {
                         self.include(&directive, nesting, into, report)?;
                     }
@@ -271,7 +278,7 @@ impl Files {
         (self.dumped.range(start.to_owned()..))
             .take_while(|(path, _)| path.starts_with(start))
             .inspect(|_| self.include_paths += 1)
-            .filter(|(path, _)| pattern.is_match(path.as_bytes()))
+            .filter(|(path, _)| pattern.matches_with(path, GLOB_OPTIONS))
             .map(|(_, index)| Ok(*index))
             .collect()
     }
@@ -304,10 +311,7 @@ impl Files {
                     if self.include_paths > INCLUDE_PATHS_MAX {
                         return Vec::new();
                     }
-                    if pattern.is_match(entry.file_name().as_encoded_bytes())
-                        && (text.starts_with('.')
-                            || !entry.file_name().as_encoded_bytes().starts_with(b"."))
-                    {
+                    if pattern.matches_with(&entry.file_name().to_string_lossy(), GLOB_OPTIONS) {
                         paths.push(directory.join(entry.file_name()));
                     }
                 }
@@ -372,15 +376,11 @@ impl Nesting {
     }
 }
 
-/// Translates a pattern of glob(3) to a regular expression.
-fn parse_glob(text: &str) -> Result<Pattern, ()> {
-    let regex = (text
-        .replace('.', r"\.")
-        .replace('+', r"\+")
-        .replace("[!", "[^"))
-    .replace('?', "[^/]")
-    .replace('*', "[^/]*");
-    Pattern::new("include", &format!("^{regex}$")).map_err(drop)
+/// Parses a pattern of glob(3), where `**` equals `*` and `[^` equals `[!`.
+fn parse_glob(text: &str) -> Result<Pattern, glob::PatternError> {
+    let mut chars: Vec<char> = text.replace("[^", "[!").chars().collect();
+    chars.dedup_by(|next, previous| (*previous, *next) == ('*', '*'));
+    Pattern::new(&String::from_iter(chars))
 }
 
 /// Returns whether the included file `name` is known to have no effect on any check.

@@ -27,6 +27,14 @@ use self::syntax::Directive;
 use crate::converted::Converted;
 use crate::remark::ConvertError;
 
+const FALLBACK_COMMENT: &str = "\
+    An upstream that has no active health check in nginx gets a TCP connection check.\n\
+    To test the application too, set kind = \"http\" and a path on its origins.";
+
+const LOOPBACK_COMMENT: &str = "\
+    Some servers have a loopback address, which the agent probes only if probe.allow permits it.\n\
+    All members of a POP share one verdict, so use such an origin only with a single agent.";
+
 /// Converts `text`, which is the file at `path` or the output of `nginx -T`.
 pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
     let mut files = Files::new(text, path)?;
@@ -45,8 +53,10 @@ pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
         let (line, what) = locate(line, what);
         converted.remark(line, what, help);
     }
-    for origin in &mut converted.origins {
-        origin.line = files.locate(origin.line).0;
+    for (index, origin) in converted.origins.iter_mut().enumerate() {
+        let (line, position) = files.locate(origin.line);
+        origin.line = line;
+        converted.locations.extend(position.map(|it| (index, it)));
     }
     Ok(converted)
 }
@@ -64,15 +74,18 @@ fn convert(
         }
     }
     let mut converted = Converted::default();
-    let mut has_upstream = false;
+    let (mut has_upstream, mut uses_fallback, mut has_loopback) = (false, false, false);
     let mut index_by_name = HashMap::new();
     for (directives, is_stream) in sections {
         for mut upstream in Section::read(directives, is_stream, prefix, report)? {
             has_upstream = true;
             if upstream.checks.is_empty() && !upstream.servers.is_empty() {
-                upstream.checks.push(upstream.fallback_check(report));
+                let check = upstream.fallback_check(report);
+                uses_fallback |= check.defect.is_none();
+                upstream.checks.push(check);
             }
             for server in &upstream.servers {
+                has_loopback |= server.is_loopback();
                 let origin = upstream.origin(server, report);
                 // `http` and `stream` can each have an upstream of this name.
                 let next = converted.origins.len();
@@ -85,6 +98,15 @@ fn convert(
                 }
             }
         }
+    }
+    let comments = [
+        (uses_fallback, FALLBACK_COMMENT),
+        (has_loopback, LOOPBACK_COMMENT),
+    ];
+    for (_, comment) in comments.iter().filter(|(applies, _)| *applies) {
+        converted
+            .comments
+            .extend(comment.lines().map(str::to_owned));
     }
     if !has_upstream {
         report_passes(directives, report);

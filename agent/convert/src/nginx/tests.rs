@@ -287,7 +287,7 @@ fn match_blocks_are_converted_or_rejected() {
 #[test]
 fn every_distinct_check_of_an_upstream_must_pass() {
     let converted = plus(
-        "proxy_pass http://shop; health_check; health_check; health_check port=81 uri=/b;",
+        "proxy_pass http://shop; health_check port=81 uri=/b; health_check; health_check;",
         "",
     );
     assert_exact(&converted, "kind = 'http'");
@@ -344,6 +344,7 @@ fn tengine_checks_are_converted() {
     assert_exact(&tengine("check type=mysql;"), "recipe = 'mysql'");
     assert_exact(&tengine("check type=ajp;"), "kind = 'send-expect'");
     assert_keys(&tengine("check type=ssl_hello;"), "kind = 'tls'");
+    assert!(tengine("server a; check port=81;").says(2, "its own port"));
     assert!(tengine("check rise=1; check_http_send a;").says(2, "type=http"));
     assert_rejected(&tengine("check type=fastcgi;"), 2, "fastcgi");
     assert_rejected(&tengine("check interval=3s;"), 2, "interval=3s");
@@ -399,7 +400,9 @@ proptest! {
         form in 0..5_usize,
     ) {
         let mut lines: Vec<String> = CHECKED.lines().map(str::to_owned).collect();
-        let statements: Vec<usize> = (0..lines.len()).filter(|i| lines[*i].ends_with(';')).collect();
+        let statements: Vec<usize> = (0..lines.len())
+            .filter(|index| lines[*index].ends_with(';'))
+            .collect();
         let index = *position.get(&statements);
         let is_parameter = form < 2;
         if is_parameter {
@@ -425,7 +428,7 @@ proptest! {
         let text = String::from_iter(chars);
         let lines = 1..=text.lines().count() + 1;
         match try_convert(&text) {
-            Ok(converted) => prop_assert!(converted.remarks.iter().all(|it| lines.contains(&it.line))),
+            Ok(done) => prop_assert!(done.remarks.iter().all(|it| lines.contains(&it.line))),
             Err(error) => prop_assert!(error.line.is_none_or(|line| lines.contains(&line))),
         }
     }

@@ -88,7 +88,12 @@ impl<'a> Upstream<'a> {
             let is_check = name.contains("check") || name.contains("probe");
             match name {
                 _ if BALANCING_DIRECTIVES.split(' ').any(|known| known == name) => {}
-                "state" => report.warn(directive.line, "the servers in the state file change at run time, but the origins do not follow them", "convert the configuration again when the servers change",),
+                "state" => report.warn(
+                    directive.line,
+                    "the servers in the state file change at run time, but the origins do not \
+                     follow them",
+                    "convert the configuration again when the servers change",
+                ),
                 _ if name.starts_with("balancer_by_lua") => report.reject(
                     directive.line,
                     "Lua code selects the servers of this upstream",
@@ -139,7 +144,22 @@ impl<'a> Upstream<'a> {
     }
 
     pub(super) fn origin(&self, server: &Server<'_>, report: &mut Report) -> ConvertedOrigin {
-        let mut checks: Vec<KeyValues> = (self.checks.iter())
+        let mut ordered = Vec::from_iter(&self.checks);
+        if let Target::Host(host, port) = server.target {
+            // An address entry has the port of the first check, and the module looks up the
+            // server's port.
+            let has_other_port = |check: &&Check| check.port.is_some_and(|other| other != port);
+            ordered.sort_by_key(has_other_port);
+            if host.parse::<IpAddr>().is_err() && ordered.iter().all(has_other_port) {
+                report.warn(
+                    server.line,
+                    "the check has its own port, so the nginx module excludes the addresses of \
+                     this host name only when all of them are Down",
+                    "if the name has several addresses, list them as separate servers",
+                );
+            }
+        }
+        let mut checks: Vec<KeyValues> = (ordered.into_iter())
             .map(|check| server.apply(check, report))
             .collect();
         let mut keys = checks.first().cloned().unwrap_or_default();
@@ -210,6 +230,11 @@ impl<'a> Server<'a> {
         })
     }
 
+    pub(super) fn is_loopback(&self) -> bool {
+        matches!(self.target, Target::Host(host, _)
+            if host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+    }
+
     fn address(&self, check_port: Option<u16>) -> String {
         match &self.target {
             Target::Host(host, port) => join(host, check_port.unwrap_or(*port)),
@@ -223,18 +248,8 @@ impl<'a> Server<'a> {
         keys.set("address", self.address(check.port));
         match self.target {
             Target::Host(host, _) if host.parse::<IpAddr>().is_ok() => {}
-            Target::Host(_, port) => {
-                // nginx treats each address of a name as a server of its own.
-                keys.set("addresses", "each");
-                if check.port.is_some_and(|other| other != port) {
-                    report.warn(
-                        self.line,
-                        "the check has its own port, so the nginx module excludes the addresses \
-                         of this host name only when all of them are Down",
-                        "if the name has several addresses, list them as separate servers",
-                    );
-                }
-            }
+            // nginx treats each address of a name as a server of its own.
+            Target::Host(..) => keys.set("addresses", "each"),
             Target::Srv(_) => {
                 keys.set("addresses", "each");
                 if check.port.is_some() {
@@ -259,7 +274,8 @@ pub(super) fn report_resolver(directive: &Directive, report: &mut Report) {
     report.warn(
         directive.line,
         "the resolver is not converted, because the agent has one resolver for all origins",
-        "if the system's DNS servers return other addresses, set resolver.nameservers in agent.toml",
+        "if the system's DNS servers return other addresses, set resolver.nameservers in \
+         agent.toml",
     );
 }
 
