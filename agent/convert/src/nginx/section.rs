@@ -146,9 +146,10 @@ impl<'a, 'b> Section<'a, 'b> {
                 scope.is_inherited(name) && is_listed(NEUTRAL_SUFFIXES, suffix)
             });
             let is_beside_check = !health_checks.is_empty() && !is_listed(CLIENT_DIRECTIVES, name);
-            if (is_beside_check || scope.is_inherited(name)) && !is_neutral
-                || is_foreign_check(name)
-            {
+            let may_affect_check = (is_beside_check || scope.is_inherited(name)) && !is_neutral;
+            if name == "server" && directive.block.is_none() {
+                self.report.warn(directive.line, "the server is not converted, because it is not in an upstream of http or stream", "correct the file until `nginx -t` accepts it",);
+            } else if may_affect_check || is_foreign_check(name) {
                 self.report.warn_unknown(directive);
             }
         }

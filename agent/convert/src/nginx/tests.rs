@@ -112,6 +112,15 @@ fn a_server_that_cannot_be_probed_costs_only_itself() {
 }
 
 #[test]
+fn a_misplaced_server_or_a_foreign_check_is_reported() {
+    let converted = convert(
+        "upstream a { server a; } gzip on upstream b {\nserver b; }\n\
+         server { location / { upstream_probe p; } }",
+    );
+    assert!(converted.says(2, "not in an upstream") && converted.says(3, "upstream_probe"));
+}
+
+#[test]
 fn the_fallback_check_cannot_fail_on_a_healthy_server() {
     assert_rejected(&stream("listen 53 udp;", ""), 2, "receives UDP");
     assert_exact(&stream("listen 53 udp; listen 53;", ""), "kind = 'tcp'");
