@@ -1,204 +1,259 @@
-//! How a cluster's connections are made: TLS and the PROXY header. Health checks go the
-//! way of the traffic.
+//! Converts how a health check connects: the source address, the PROXY protocol and TLS.
+
+use std::net::IpAddr;
+use std::rc::Rc;
 
 use toml::Value as Toml;
+use watchfire_probe_core::limits::ALPN_NAMES;
 
-use super::super::converted::Converted;
-use super::super::keys::KeyValues;
-use super::tree::{Fields, YamlNode};
+use super::budget::Budget;
+use super::check::{Check, Protocol};
+use super::field::{Field, Scope, Unknown};
+use super::resources::Resources;
+use super::tls::Tls;
+use crate::converted::Converted;
+use crate::keys::KeyValues;
 
-/// The layers under a health check.
-pub(super) struct TransportSocket<'a> {
-    /// `UpstreamTlsContext`.
-    pub(super) tls: Option<&'a YamlNode>,
-    /// Whether the PROXY header is of version 2, if there is one.
-    proxy_v2: Option<bool>,
-    /// Protocols that are offered to health checks alone.
-    alpn: &'a [std::rc::Rc<YamlNode>],
-    source: Option<&'a str>,
+/// The transport sockets of a cluster.
+pub(super) struct Transports {
+    /// The entries of `transport_socket_matches`, each with the metadata that it requires.
+    matches: Vec<(Vec<String>, Transport)>,
+    default: Transport,
+    budget: Rc<Budget>,
 }
 
-impl<'a> TransportSocket<'a> {
-    pub(super) fn read(cluster: &Fields<'a>, check: &Fields<'a>, out: &mut Converted) -> Self {
-        let mut transport = Self {
-            tls: None,
-            proxy_v2: None,
-            alpn: check
-                .get("tls_options")
-                .and_then(|node| node.get("alpn_protocols"))
-                .map_or(&[], |node| node.list()),
-            source: cluster
-                .node
-                .at(&["upstream_bind_config", "source_address", "address"])
-                .and_then(|node| node.text()),
-        };
-        if let Some(node) = cluster.get("transport_socket_matches") {
-            out.remark(
-                node.line,
-                "transport_socket_matches is not converted; all endpoints are probed with \
-                 the same transport",
-                "set kind and the TLS keys on the origins that need a different transport",
+#[derive(Default)]
+pub(super) struct Transport {
+    tls: Option<Tls>,
+    proxy_version: Option<&'static str>,
+    /// The reason to comment out the origins that use this transport socket.
+    pub(super) off: Option<String>,
+}
+
+impl Transports {
+    pub(super) fn read(
+        cluster: Field<'_>,
+        resources: &Resources<'_>,
+        budget: &Rc<Budget>,
+        out: &mut Converted,
+    ) -> Self {
+        if let Some(matcher) = cluster.get("transport_socket_matcher") {
+            matcher.disable(
+                "transport_socket_matcher is not converted",
+                "set kind and the TLS keys of each origin",
             );
         }
-        let mut socket = cluster.get("transport_socket").map(|node| &**node);
-        while let Some(node) = socket {
-            let config = node.get("typed_config").map(|config| &**config);
-            let of = |node: &YamlNode, key| {
-                node.get(key)
-                    .and_then(|text| text.text())
-                    .map(str::to_owned)
+        let scope = Scope::new(budget);
+        let mut matches = Vec::new();
+        for entry in cluster.list("transport_socket_matches") {
+            let entry = entry.within(&scope);
+            entry.ignore(&["name"]);
+            let required = entry.get("match").map(Field::pairs).unwrap_or_default();
+            let mut transport = Transport::read(entry.get("transport_socket"), &scope, resources);
+            transport.off = scope.finish(Unknown::Disables, out);
+            matches.push((required, transport));
+        }
+        let mut default = Transport::read(cluster.get("transport_socket"), &scope, resources);
+        // The v2 API has a separate field for TLS.
+        if let Some(context) = cluster.get("tls_context") {
+            default.tls = Some(Tls::read(Some(context.within(&scope)), &scope, resources));
+        }
+        default.off = scope.finish(Unknown::Disables, out);
+        Self {
+            matches,
+            default,
+            budget: Rc::clone(budget),
+        }
+    }
+
+    /// Returns the first match for the metadata of an `endpoint`, or else for that of its
+    /// `locality`, or else the default. Both arguments are sorted.
+    pub(super) fn select(&self, endpoint: &[String], locality: &[String]) -> &Transport {
+        let found = [endpoint, locality].into_iter().find_map(|metadata| {
+            let has = |pair: &String| {
+                self.budget.spend(1 + pair.len() / 64) && metadata.binary_search(pair).is_ok()
             };
-            let name = config
-                .and_then(|config| of(config, "@type"))
-                .or_else(|| of(node, "name"));
-            let name = name.unwrap_or_default();
-            socket = config
-                .and_then(|config| config.get("transport_socket"))
-                .map(|node| &**node);
-            if name.ends_with("UpstreamTlsContext") || name.ends_with(".tls") {
-                transport.tls = config.or(Some(node));
-            } else if name.contains("proxy_protocol") {
-                let version = config.and_then(|config| config.at(&["config", "version"]));
-                let v2 = version.and_then(|version| version.text()) == Some("V2");
-                transport.proxy_v2 = Some(v2);
-            } else if !name.contains("raw_buffer") {
-                out.remark(
-                    node.line,
-                    format!("the transport socket {name} is not converted"),
-                    "probe the origin from servers that can reach it over TCP or TLS",
-                );
+            self.matches
+                .iter()
+                .find(|(required, _)| required.iter().all(has))
+        });
+        found.map_or(&self.default, |(_, transport)| transport)
+    }
+}
+
+impl Transport {
+    fn read(socket: Option<Field<'_>>, scope: &Scope, resources: &Resources<'_>) -> Self {
+        let mut transport = Self::default();
+        let mut next = socket.map(|socket| socket.within(scope));
+        while let Some(socket) = next.take() {
+            let name = socket.text("name").unwrap_or_default();
+            let config = socket.get("typed_config").or_else(|| socket.get("config"));
+            let kind = config.and_then(Field::type_name);
+            match kind.or_else(|| name.rsplit('.').next()).unwrap_or_default() {
+                "UpstreamTlsContext" | "tls" => {
+                    transport.tls = Some(Tls::read(config, scope, resources));
+                }
+                "ProxyProtocolUpstreamTransport" | "upstream_proxy_protocol" => {
+                    config
+                        .inspect(|it| it.ignore(&["allow_unspecified_address", "tlv_as_pool_key"]));
+                    let version = config
+                        .and_then(|it| it.get("config"))
+                        .map(read_proxy_version);
+                    transport.proxy_version = version.or(Some("v1"));
+                    next = config.and_then(|it| it.get("transport_socket"));
+                }
+                // These two only observe the transport socket that they wrap.
+                "Tap" | "Config"
+                    if config.is_some_and(|it| it.get("transport_socket").is_some()) =>
+                {
+                    config.inspect(|it| {
+                        it.ignore(&["common_config", "socket_tap_config", "update_period"])
+                    });
+                    next = config.and_then(|it| it.get("transport_socket"));
+                }
+                "RawBuffer" | "raw_buffer" => {}
+                kind => {
+                    config.inspect(|config| config.ignore_all());
+                    socket.disable(
+                        format!("the transport socket {kind} is not converted"),
+                        "probe the origin from servers that can reach it over TCP or TLS",
+                    );
+                }
             }
         }
         transport
     }
 
-    pub(super) fn write(&self, keys: &mut KeyValues, line: usize, out: &mut Converted) {
-        if let Some(source) = self
-            .source
-            .filter(|source| !["0.0.0.0", "::"].contains(source))
-        {
-            keys.set("source_address", source);
+    /// Returns the keys of `check` for an `endpoint` that uses this transport socket. `hostname`
+    /// is the endpoint's host name, and `ip` is the address that the check connects to.
+    pub(super) fn apply(
+        &self,
+        check: &Check,
+        hostname: Option<&str>,
+        ip: Option<IpAddr>,
+        mut endpoint: Field<'_>,
+    ) -> KeyValues {
+        endpoint.line = check.line;
+        let mut keys = KeyValues::default();
+        keys.set("kind", check.protocol.kind(self.tls.is_some()));
+        keys.extend(&check.keys);
+        let is_wrapped = self.tls.is_some() || self.proxy_version.is_some();
+        if is_wrapped && keys.get("proxy_protocol").is_some() {
+            endpoint.disable(
+                "proxy_protocol_config is not converted, because Envoy sends that header inside \
+                 the transport socket",
+                "remove proxy_protocol, and add the header to the send step",
+            );
         }
-        if let Some(v2) = self.proxy_v2 {
-            keys.set_proxy(v2, line, &mut out.remarks);
+        if let Some(version) = self.proxy_version {
+            endpoint.with_remarks(|remarks| keys.set_proxy(version == "v2", check.line, remarks));
         }
-        if let Some(tls) = self.tls {
-            self.write_tls(tls, keys, out);
+        if let Some(tls) = &self.tls {
+            tls.write(hostname, ip, &mut keys);
+            write_alpn(
+                check,
+                check.alpn.as_ref().or(tls.alpn.as_ref()),
+                endpoint,
+                &mut keys,
+            );
+        }
+        keys
+    }
+}
+
+/// Writes the ALPN protocols. Unlike a probe, Envoy offers none by default.
+fn write_alpn(check: &Check, alpn: Option<&Toml>, at: Field<'_>, keys: &mut KeyValues) {
+    let names = alpn.and_then(Toml::as_array).map_or(&[][..], Vec::as_slice);
+    // One more than a check accepts is enough to have the origin rejected.
+    let mut names: Vec<Toml> = names.iter().take(ALPN_NAMES + 1).cloned().collect();
+    let is_h2 = |name: &Toml| name.as_str() == Some("h2");
+    let offers_h2 = names.iter().any(is_h2);
+    if check.protocol != Protocol::Http1 {
+        keys.set("alpn", names);
+    } else if check.follows_alpn && offers_h2 && names.len() == 1 {
+        keys.set("kind", Protocol::Http2.kind(true));
+        keys.remove("connection");
+    } else {
+        if offers_h2 {
+            at.remark(
+                "Envoy offers h2 in ALPN, but the converted check offers and uses only HTTP/1.1",
+                "if the origin supports only HTTP/2, set kind = \"h2-tls\" and remove connection",
+            );
+        }
+        names.retain(|name| !is_h2(name));
+        if names.iter().any(|name| name.as_str() != Some("http/1.1")) {
+            keys.set("alpn", names);
         }
     }
+}
 
-    fn write_tls(&self, tls: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
-        let common = tls.get("common_tls_context").map_or(tls, |node| node);
-        trust(tls, common, keys, out);
-        own_certificate(common, keys, out);
-        for key in [
-            "tls_certificate_sds_secret_configs",
-            "validation_context_sds_secret_config",
-        ] {
-            let secret = common
-                .get(key)
-                .or_else(|| common.at(&["combined_validation_context", key]));
-            if let Some(node) = secret {
-                out.remark(
-                    node.line,
-                    format!(
-                        "{key} is not converted, because its secrets come from a control \
-                        plane (SDS)"
-                    ),
-                    "save the secrets as files, and set ca_file, client_certificate and \
-                     client_key",
+/// Returns the version in a `ProxyProtocolConfig`.
+pub(super) fn read_proxy_version(config: Field<'_>) -> &'static str {
+    // A health check has no downstream connection whose TLVs it could pass through.
+    config.ignore(&["pass_through_tlvs"]);
+    match config.choice("version", &["V1", "V2"]) {
+        Some("V2") => "v2",
+        _ => "v1",
+    }
+}
+
+/// An `upstream_bind_config`.
+#[derive(Default)]
+pub(super) struct Binding {
+    /// The first IPv4 and the first IPv6 source address, in the order of the configuration.
+    sources: Vec<IpAddr>,
+    mark: Option<u32>,
+}
+
+impl Binding {
+    pub(super) fn read(config: Field<'_>) -> Self {
+        const SOL_SOCKET: u64 = 1;
+        const SO_MARK: u64 = 36;
+        config.ignore(&["freebind", "validate_network_namespaces"]);
+        let mut binding = Self::default();
+        let extra = config.list("extra_source_addresses").into_iter();
+        let sources = (config.get("source_address").into_iter())
+            .chain(extra.filter_map(|it| it.get("address")))
+            .chain(config.list("additional_source_addresses"));
+        for source in sources {
+            source.ignore(&["protocol", "port_value", "ipv4_compat"]);
+            match source.text("address").map(str::parse::<IpAddr>) {
+                Some(Ok(ip))
+                    if binding
+                        .sources
+                        .iter()
+                        .any(|it| it.is_ipv4() == ip.is_ipv4()) => {}
+                Some(Ok(ip)) => binding.sources.push(ip),
+                _ => source.disable(
+                    "the source address is not an IP address",
+                    "correct the value",
+                ),
+            }
+        }
+        for option in config.list("socket_options") {
+            let name = option.number("level").zip(option.number("name"));
+            option.ignore_all();
+            if name == Some((SOL_SOCKET, SO_MARK)) {
+                binding.mark = option.number("int_value").and_then(|it| it.try_into().ok());
+            } else {
+                option.remark(
+                    "this socket option is not converted",
+                    "if it affects routing, set interface or dscp",
                 );
             }
         }
-        if text(common, &["tls_params", "tls_minimum_protocol_version"]).as_deref()
-            == Some("TLSv1_3")
-        {
-            keys.set("tls_min_version", "1.3");
+        binding
+    }
+
+    /// Writes the keys for a check that connects to `target`, which is `None` for a host name.
+    pub(super) fn write(&self, target: Option<IpAddr>, keys: &mut KeyValues) {
+        let fits = |source: &&IpAddr| target.is_none_or(|it| it.is_ipv4() == source.is_ipv4());
+        let source = self.sources.iter().find(fits).or(self.sources.first());
+        if let Some(source) = source.filter(|source| !source.is_unspecified()) {
+            keys.set("source_address", source.to_string());
         }
-        // What the traffic speaks is not what a request of the check does: its kind offers
-        // the right protocol by itself.
-        let kind = keys.get("kind").and_then(Toml::as_str);
-        let of_traffic = common.get("alpn_protocols").map(|node| node.list());
-        let alpn = match kind {
-            _ if !self.alpn.is_empty() => self.alpn,
-            Some("tls" | "send-expect-tls") => of_traffic.unwrap_or_default(),
-            _ => &[],
-        };
-        if !alpn.is_empty() {
-            let names = alpn.iter().filter_map(|name| name.text());
-            keys.set(
-                "alpn",
-                names
-                    .map(|name| Toml::String(name.to_owned()))
-                    .collect::<Vec<_>>(),
-            );
-        }
-    }
-}
-
-fn text(node: &YamlNode, path: &[&str]) -> Option<String> {
-    let found = node.at(path).and_then(|text| text.text());
-    found.map(str::to_owned)
-}
-
-/// Whose certificates are believed, and for which name.
-fn trust(tls: &YamlNode, common: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
-    let sni = text(tls, &["sni"]).filter(|name| !name.is_empty());
-    let validation = common
-        .get("validation_context")
-        .or_else(|| common.at(&["combined_validation_context", "default_validation_context"]));
-    let names = validation.and_then(|node| {
-        node.get("match_typed_subject_alt_names")
-            .or_else(|| node.get("match_subject_alt_names"))
-    });
-    let names = names.map_or(&[][..], |node| node.list());
-    let exact = names
-        .iter()
-        .find_map(|name| text(name, &["matcher", "exact"]).or_else(|| text(name, &["exact"])));
-    if let Some(name) = sni.as_ref().or(exact.as_ref()) {
-        keys.set("server_name", name.clone());
-    }
-    let ca = validation.and_then(|node| text(node, &["trusted_ca", "filename"]));
-    let system = validation.is_some_and(|node| node.get("system_root_certs").is_some());
-    // Envoy verifies nothing unless it is told whom to trust.
-    let verified = ca.is_some() || system;
-    keys.set("verify", verified);
-    if verified && names.is_empty() {
-        // Envoy looks at who issued the certificate, and at its name only where it is
-        // told which.
-        keys.set("verify_name", false);
-    } else if verified && (exact.is_none() || sni.is_some() && sni != exact) {
-        keys.set("verify_name", false);
-        out.remark(
-            tls.line,
-            "the subject alternative name matchers are not converted, so any certificate \
-             name is accepted",
-            "to verify the name, set server_name and remove verify_name = false",
-        );
-    }
-    if let Some(file) = ca {
-        keys.set("ca_file", file);
-    }
-}
-
-/// What the probes show of themselves.
-fn own_certificate(common: &YamlNode, keys: &mut KeyValues, out: &mut Converted) {
-    let own = common
-        .get("tls_certificates")
-        .and_then(|node| node.list().first());
-    if let Some(own) = own {
-        for (key, path) in [
-            ("client_certificate", "certificate_chain"),
-            ("client_key", "private_key"),
-        ] {
-            match text(own, &[path, "filename"]) {
-                Some(file) => keys.set(key, file),
-                None => out.remark(
-                    own.line,
-                    format!("{path} does not name a file, so it is not converted"),
-                    format!("save it as a file, and set {key} = \"FILE\""),
-                ),
-            }
+        if let Some(mark) = self.mark {
+            keys.set("mark", mark);
         }
     }
 }

@@ -1,338 +1,300 @@
-//! YAML and JSON as a tree that knows its lines. JSON is YAML here: a document of one
-//! is a document of the other.
+//! Parses YAML or JSON into a tree with line numbers.
 
-use std::cell::RefCell;
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
-use super::super::remark::{ConvertError, Remark};
+use super::budget::Budget;
+use crate::remark::{ConvertError, Remark};
 
-/// Levels of lists and maps within each other. Envoy's own have less than twenty.
+/// Maximum nesting depth of lists and maps, which is also the limit of Envoy's protobuf parser.
 const DEPTH: usize = 100;
 
-/// A value and its line.
 #[derive(Debug)]
-pub(super) struct YamlNode {
+pub(super) struct Node {
     pub(super) line: usize,
-    value: Value,
-    /// Levels below it. What aliases build counts, too.
+    pub(super) value: Value,
+    /// The number of levels below this node, including those that aliases add.
     levels: usize,
 }
 
-impl YamlNode {
-    fn new(line: usize, value: Value) -> Result<Self, ConvertError> {
-        let below = match &value {
-            Value::List(list) => list.iter().map(|node| node.levels + 1).max(),
-            Value::Map(map) => map.iter().map(|(_, node)| node.levels + 1).max(),
-            Value::Scalar(_) | Value::Nothing => None,
-        };
-        let levels = below.unwrap_or_default();
-        if levels > DEPTH {
-            return Err(too_deep(line));
-        }
-        Ok(Self {
-            line,
-            value,
-            levels,
-        })
-    }
-}
-
-fn too_deep(line: usize) -> ConvertError {
-    let what = format!("the document is nested more than {DEPTH} levels deep");
-    ConvertError::new(line, what, "check that the file is an Envoy configuration")
-}
-
-/// One that an alias names is shared, so that aliases of aliases take no memory.
+/// An alias shares the node of its anchor.
 #[derive(Debug)]
-enum Value {
-    Scalar(String),
-    /// `null`, or nothing at all.
-    Nothing,
-    List(Vec<Rc<YamlNode>>),
-    /// By keys as protobuf has them: `health_checks` for `healthChecks`, too.
-    Map(Vec<(String, Rc<YamlNode>)>),
+pub(super) enum Value {
+    Null,
+    /// A scalar without quotes, which can be a number or a boolean.
+    Plain(Box<str>),
+    Quoted(Box<str>),
+    List(Vec<Rc<Node>>),
+    Map(Vec<Entry>),
 }
 
-/// Reads a document.
-pub(super) fn read(text: &str) -> Result<Rc<YamlNode>, ConvertError> {
-    let mut reading = Reading::default();
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| broken(&error))?;
-        reading.take(event, span.start.line())?;
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    /// The line of the key.
+    pub(super) line: usize,
+    pub(super) key: Rc<str>,
+    pub(super) node: Rc<Node>,
+}
+
+impl Entry {
+    /// Returns whether the key is the protobuf field `name`, in snake case or camel case.
+    pub(super) fn is(&self, name: &str) -> bool {
+        let camel = || {
+            let mut upper = false;
+            name.bytes().filter_map(move |byte| {
+                let capitalize = std::mem::replace(&mut upper, byte == b'_');
+                (!upper).then(|| {
+                    if capitalize {
+                        byte.to_ascii_uppercase()
+                    } else {
+                        byte
+                    }
+                })
+            })
+        };
+        *self.key == *name || self.key.bytes().eq(camel())
     }
-    reading.root.ok_or_else(|| {
-        ConvertError::new(1, "the file is empty", "specify Envoy's configuration file")
-    })
 }
 
-fn broken(error: &ScanError) -> ConvertError {
-    let what = format!("the file is neither YAML nor JSON: {}", error.info());
-    ConvertError::new(
-        error.marker().line().max(1),
-        what,
-        "correct this line or the one before it",
-    )
+pub(super) struct Document {
+    pub(super) root: Rc<Node>,
+    /// A remark about content after the first document.
+    pub(super) trailing: Option<Remark>,
 }
 
-#[derive(Default)]
-struct Reading {
-    /// Lists and maps that are open, the outermost first, each with its anchor.
-    open: Vec<(usize, Open)>,
-    /// What anchors name, by their numbers.
-    anchors: std::collections::HashMap<usize, Rc<YamlNode>>,
-    root: Option<Rc<YamlNode>>,
+pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertError> {
+    let mut text = json_as_yaml(text);
+    let mut first_error = None;
+    loop {
+        let error = match Builder::new(budget).build(&text)? {
+            Ok(document) => return Ok(document),
+            Err(error) => error,
+        };
+        let line = error.marker().line().max(1);
+        // Envoy accepts any indentation between brackets, which the YAML specification forbids.
+        let is_indentation = matches!(
+            error.info(),
+            "invalid indentation" | "invalid indentation in flow construct"
+        );
+        let error: &ScanError = first_error.get_or_insert(error);
+        if !is_indentation || !budget.spend(text.len()) {
+            return Err(ConvertError::new(
+                error.marker().line().max(1),
+                format!("the file is neither YAML nor JSON: {}", error.info()),
+                "correct this line or the one before it",
+            ));
+        }
+        let lines = text.split_inclusive('\n').take(line - 1);
+        let start = lines.map(str::len).sum();
+        text.to_mut().insert_str(start, &" ".repeat(DEPTH));
+    }
+}
+
+/// Rewrites the surrogate pair escapes of a JSON document, which YAML lacks.
+fn json_as_yaml(text: &str) -> Cow<'_, str> {
+    if !text.trim_start().starts_with(['{', '[']) || !text.contains("\\u") {
+        return text.into();
+    }
+    let pair = |rest: &str| {
+        let unit = |at| u16::from_str_radix(rest.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();
+        let decoded = char::decode_utf16([unit(0)?, unit(6)?]).next()?.ok()?;
+        (decoded.len_utf16() == 2).then_some(decoded)
+    };
+    let (mut yaml, mut rest) = (String::new(), text);
+    while let Some(at) = rest.find('\\') {
+        yaml.push_str(&rest[..at]);
+        rest = &rest[at..];
+        if let Some(decoded) = pair(rest) {
+            yaml.push(decoded);
+            rest = &rest[12..];
+        } else {
+            let length = if rest.starts_with("\\\\") { 2 } else { 1 };
+            yaml.push_str(&rest[..length]);
+            rest = &rest[length..];
+        }
+    }
+    (yaml + rest).into()
+}
+
+struct Builder<'a> {
+    budget: &'a Budget,
+    /// The unfinished lists and maps, outermost first.
+    open: Vec<Open>,
+    anchors: HashMap<usize, Rc<Node>>,
+    root: Option<Rc<Node>>,
 }
 
 struct Open {
     line: usize,
-    value: Value,
-    /// The key whose value comes next.
-    key: Option<String>,
+    anchor: usize,
+    is_map: bool,
+    /// The items of a list, or the alternating keys and values of a map, each with its line.
+    children: Vec<(usize, Rc<Node>)>,
 }
 
-impl Reading {
-    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), ConvertError> {
-        match event {
-            Event::Scalar(text, style, anchor, _) => {
-                let plain = style == ScalarStyle::Plain;
-                let value = match text.as_ref() {
-                    "" | "null" | "~" if plain => Value::Nothing,
-                    text => Value::Scalar(text.to_owned()),
-                };
-                self.put(YamlNode::new(line, value)?, anchor)
+impl<'a> Builder<'a> {
+    fn new(budget: &'a Budget) -> Self {
+        Self {
+            budget,
+            open: Vec::new(),
+            anchors: HashMap::new(),
+            root: None,
+        }
+    }
+
+    /// Builds the first document. The inner error is a syntax error.
+    fn build(mut self, text: &str) -> Result<Result<Document, ScanError>, ConvertError> {
+        let mut events = Parser::new_from_str(text);
+        for event in events.by_ref() {
+            match event {
+                Ok((Event::DocumentEnd, _)) if self.root.is_some() => break,
+                Ok((event, span)) => self.add(event, span.start.line())?,
+                Err(error) => return Ok(Err(error)),
             }
-            Event::SequenceStart(anchor, _) => self.begin(line, Value::List(Vec::new()), anchor),
-            Event::MappingStart(anchor, _) => self.begin(line, Value::Map(Vec::new()), anchor),
+        }
+        let trailing = events.find_map(|event| match event {
+            Ok((Event::MappingStart(..) | Event::SequenceStart(..), span)) => {
+                Some(span.start.line())
+            }
+            Ok(_) => None,
+            Err(error) => Some(error.marker().line()),
+        });
+        let trailing = trailing.map(|line| {
+            Remark::new(
+                line,
+                "only the first YAML document is converted, because Envoy reads no others",
+                "to convert another document, put it in its own file",
+            )
+        });
+        let root = self.root.ok_or_else(|| {
+            ConvertError::new(1, "the file is empty", "specify Envoy's configuration file")
+        })?;
+        Ok(Ok(Document { root, trailing }))
+    }
+
+    fn add(&mut self, event: Event<'_>, line: usize) -> Result<(), ConvertError> {
+        let is_map = matches!(event, Event::MappingStart(..));
+        let (anchor, start, value) = match event {
+            Event::Scalar(text, style, anchor, tag) => {
+                let tag = tag.as_ref().map(|tag| tag.suffix.as_str());
+                let is_plain = style == ScalarStyle::Plain && tag != Some("str");
+                let value = match text.as_ref() {
+                    // Envoy skips a key with this tag, which is meant to hold anchors.
+                    _ if tag == Some("ignore") => Value::Null,
+                    "" | "~" | "null" | "Null" | "NULL" if is_plain => Value::Null,
+                    text if is_plain => Value::Plain(text.into()),
+                    text => Value::Quoted(text.into()),
+                };
+                (anchor, line, value)
+            }
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                self.open.push(Open {
+                    line,
+                    anchor,
+                    is_map,
+                    children: Vec::new(),
+                });
+                return check_depth(self.open.len(), line);
+            }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some((anchor, Open { line, value, .. })) => {
-                    self.put(YamlNode::new(line, value)?, anchor)
-                }
-                None => Ok(()),
+                Some(open) => (open.anchor, open.line, self.close(open)?),
+                None => return Ok(()),
             },
             Event::Alias(anchor) => {
-                let known = self.anchors.get(&anchor).cloned();
-                let node = known.ok_or_else(|| {
-                    ConvertError::new(
-                        line,
-                        "an alias refers to the value that contains it",
-                        "replace the alias with an explicit value",
-                    )
+                let node = self.anchors.get(&anchor).cloned().ok_or_else(|| {
+                    let what = "an alias refers to the value that contains it";
+                    ConvertError::new(line, what, "replace the alias with an explicit value")
                 })?;
-                self.place(node, line)
+                self.attach(line, node);
+                return Ok(());
             }
-            Event::DocumentStart(_) if self.root.is_some() => Err(ConvertError::new(
-                line,
-                "the file contains a second document",
-                "put each document in its own file, and convert the files separately",
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    fn begin(&mut self, line: usize, value: Value, anchor: usize) -> Result<(), ConvertError> {
-        if self.open.len() >= DEPTH {
-            return Err(too_deep(line));
-        }
-        let key = None;
-        self.open.push((anchor, Open { line, value, key }));
-        Ok(())
-    }
-
-    fn put(&mut self, node: YamlNode, anchor: usize) -> Result<(), ConvertError> {
-        let line = node.line;
-        let node = Rc::new(node);
+            _ => return Ok(()),
+        };
+        let levels = match &value {
+            Value::List(list) => list.iter().map(|node| node.levels + 1).max(),
+            Value::Map(map) => map.iter().map(|entry| entry.node.levels + 1).max(),
+            _ => None,
+        };
+        let node = Rc::new(Node {
+            line: start,
+            value,
+            levels: levels.unwrap_or_default(),
+        });
+        check_depth(node.levels, start)?;
         if anchor > 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
-        self.place(node, line)
+        self.attach(start, node);
+        Ok(())
     }
 
-    /// Puts a whole value where the next one belongs.
-    fn place(&mut self, node: Rc<YamlNode>, line: usize) -> Result<(), ConvertError> {
-        let Some((_, open)) = self.open.last_mut() else {
-            self.root = Some(node);
-            return Ok(());
-        };
-        match (&mut open.value, open.key.take()) {
-            (Value::Map(map), Some(key)) => {
-                if map.iter().any(|(known, _)| *known == key) {
-                    let what = format!("the key {key} appears twice");
-                    return Err(ConvertError::new(line, what, "remove one of the two keys"));
+    fn attach(&mut self, line: usize, node: Rc<Node>) {
+        match self.open.last_mut() {
+            Some(parent) => parent.children.push((line, node)),
+            None => self.root = Some(node),
+        }
+    }
+
+    /// Completes a list or a map, and applies the merge keys (`<<`) of a map.
+    fn close(&self, open: Open) -> Result<Value, ConvertError> {
+        let mut children = open.children.into_iter();
+        if !open.is_map {
+            return Ok(Value::List(children.map(|(_, node)| node).collect()));
+        }
+        let (mut entries, mut merges) = (Vec::new(), Vec::new());
+        while let Some(((line, key), (_, node))) = children.next().zip(children.next()) {
+            let is_mergeable = matches!(node.value, Value::Map(_) | Value::List(_));
+            let key = match &key.value {
+                Value::Null => continue,
+                Value::Plain(key) if &**key == "<<" && is_mergeable => {
+                    merges.push(node);
+                    continue;
                 }
-                map.push((key, node));
-            }
-            (Value::Map(_), None) => match &node.value {
-                Value::Scalar(key) => open.key = Some(snake(key)),
-                _ => {
-                    return Err(ConvertError::new(
-                        line,
-                        "a mapping key is not a string",
-                        "use a string as the key",
-                    ));
-                }
-            },
-            (Value::List(list), _) => list.push(node),
-            (Value::Scalar(_) | Value::Nothing, _) => {}
+                Value::Plain(key) | Value::Quoted(key) => &**key,
+                // This is how a template placeholder such as {{ port }} parses.
+                Value::List(_) | Value::Map(_) => "{...}",
+            };
+            self.budget.spend(key.len());
+            self.budget.check(line)?;
+            let key = key.into();
+            entries.push(Entry { line, key, node });
+        }
+        if !merges.is_empty() {
+            self.merge(&merges, &mut entries)?;
+        }
+        Ok(Value::Map(entries))
+    }
+
+    /// Appends the entries of `sources` whose keys are not yet in `entries`.
+    fn merge(&self, sources: &[Rc<Node>], entries: &mut Vec<Entry>) -> Result<(), ConvertError> {
+        let mut known: HashSet<Rc<str>> = entries.iter().map(|it| Rc::clone(&it.key)).collect();
+        let sources = sources.iter().flat_map(|source| match &source.value {
+            Value::List(list) => list.as_slice(),
+            _ => std::slice::from_ref(source),
+        });
+        for source in sources {
+            let Value::Map(map) = &source.value else {
+                let what = "a merge key (<<) refers to a value that is not a map";
+                return Err(ConvertError::new(source.line, what, "merge only maps"));
+            };
+            let keys: usize = map.iter().map(|entry| entry.key.len()).sum();
+            self.budget.spend(1 + keys + 8 * map.len());
+            self.budget.check(source.line)?;
+            let new = map.iter().filter(|it| known.insert(Rc::clone(&it.key)));
+            entries.extend(new.cloned());
         }
         Ok(())
     }
 }
 
-/// `healthChecks` as `health_checks`: protobuf takes both.
-fn snake(key: &str) -> String {
-    let mut out = String::with_capacity(key.len() + 4);
-    for c in key.chars() {
-        if c.is_ascii_uppercase() && !out.is_empty() && !out.ends_with('_') {
-            out.push('_');
-        }
-        out.push(c.to_ascii_lowercase());
+fn check_depth(depth: usize, line: usize) -> Result<(), ConvertError> {
+    if depth <= DEPTH {
+        return Ok(());
     }
-    out
-}
-
-impl YamlNode {
-    /// What a map has under a key.
-    pub(super) fn get(&self, key: &str) -> Option<&Rc<Self>> {
-        let Value::Map(map) = &self.value else {
-            return None;
-        };
-        let found = map.iter().find(|(known, _)| known == key)?;
-        (!matches!(found.1.value, Value::Nothing)).then_some(&found.1)
-    }
-
-    /// What stands at the end of a path of keys.
-    pub(super) fn at(&self, path: &[&str]) -> Option<&Rc<Self>> {
-        let (first, rest) = path.split_first()?;
-        let next = self.get(first)?;
-        if rest.is_empty() {
-            Some(next)
-        } else {
-            next.at(rest)
-        }
-    }
-
-    /// The members of a list; none of what is no list.
-    pub(super) fn list(&self) -> &[Rc<Self>] {
-        match &self.value {
-            Value::List(list) => list,
-            _ => &[],
-        }
-    }
-
-    pub(super) fn text(&self) -> Option<&str> {
-        match &self.value {
-            Value::Scalar(text) => Some(text),
-            _ => None,
-        }
-    }
-}
-
-/// A map whose keys are taken one by one; what nobody took is told.
-pub(super) struct Fields<'a> {
-    pub(super) node: &'a YamlNode,
-    taken: RefCell<Vec<&'static str>>,
-}
-
-impl<'a> Fields<'a> {
-    pub(super) const fn new(node: &'a YamlNode) -> Self {
-        Self {
-            node,
-            taken: RefCell::new(Vec::new()),
-        }
-    }
-
-    pub(super) fn get(&self, key: &'static str) -> Option<&'a Rc<YamlNode>> {
-        self.taken.borrow_mut().push(key);
-        self.node.get(key)
-    }
-
-    pub(super) fn text(&self, key: &'static str) -> Option<&'a str> {
-        self.get(key)?.text()
-    }
-
-    pub(super) fn list(&self, key: &'static str) -> &'a [Rc<YamlNode>] {
-        self.get(key).map_or(&[], |node| node.list())
-    }
-
-    /// A whole number.
-    pub(super) fn number(&self, key: &'static str) -> Result<Option<u64>, ConvertError> {
-        let Some(node) = self.get(key) else {
-            return Ok(None);
-        };
-        let number = node.text().and_then(|text| text.parse().ok());
-        let error = || {
-            ConvertError::new(
-                node.line,
-                format!("{key} is not a non-negative integer"),
-                "use a non-negative integer",
-            )
-        };
-        number.ok_or_else(error).map(Some)
-    }
-
-    /// What is said and nobody took.
-    pub(super) fn rest(&self, help: &str) -> Vec<Remark> {
-        let Value::Map(map) = &self.node.value else {
-            return Vec::new();
-        };
-        let taken = self.taken.borrow();
-        let left = map.iter().filter(|(key, _)| !taken.contains(&key.as_str()));
-        left.map(|(key, node)| Remark {
-            line: node.line,
-            what: format!("{key} is not converted"),
-            help: help.to_owned(),
-        })
-        .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn yaml_and_json_are_one_and_know_their_lines() {
-        let yaml = "a:\n  healthChecks:\n  - timeout: 1s\n  none: ~\n";
-        let json = "{\"a\":\n{\"health_checks\":\n[{\"timeout\": \"1s\"}], \"none\": null}}";
-        for text in [yaml, json] {
-            let root = read(text).unwrap();
-            let checks = root.at(&["a", "health_checks"]).unwrap();
-            let timeout = checks.list()[0].get("timeout").unwrap();
-            assert_eq!((timeout.text(), timeout.line), (Some("1s"), 3));
-            assert!(root.at(&["a", "none"]).is_none());
-        }
-    }
-
-    /// Each level names the one before ten times: 10^30 values, if they were copied.
-    #[test]
-    fn aliases_of_aliases_take_no_memory() {
-        let mut text = "a0: &a0 [x]\n".to_owned();
-        for level in 1..=30 {
-            let before = format!("*a{}, ", level - 1).repeat(10);
-            text.push_str(&format!("a{level}: &a{level} [{before}]\n"));
-        }
-        assert_eq!(read(&text).unwrap().get("a30").unwrap().list().len(), 10);
-    }
-
-    #[test]
-    fn what_is_broken_has_its_line() {
-        let deep = "[".repeat(DEPTH + 1);
-        let links = (1..=DEPTH + 1).map(|at| format!("- &a{at} [*a{}]\n", at - 1));
-        let chain = format!("- &a0 x\n{}", links.collect::<String>());
-        for (text, line, what) in [
-            ("a: 1\nb: [\n", 3, "neither YAML"),
-            ("a: 1\na: 2\n", 2, "twice"),
-            ("a: 1\n---\nb: 2\n", 2, "second document"),
-            ("", 1, "is empty"),
-            ("a: &a\n- *a\n", 2, "alias"),
-            (&deep, 1, "levels"),
-            (&chain, 102, "levels"),
-        ] {
-            let error = read(text).unwrap_err();
-            assert!(error.what.contains(what), "{text}: {error:?}");
-            assert_eq!(error.line, line, "{text}: {error:?}");
-        }
-    }
+    let what = format!("the document is nested more than {DEPTH} levels deep");
+    let hint = "check that the file is an Envoy configuration";
+    Err(ConvertError::new(line, what, hint))
 }

@@ -1,6 +1,6 @@
-//! The words of VCL, as far as declarations need them.
+//! Splits VCL into tokens.
 
-use super::super::remark::ConvertError;
+use crate::remark::ConvertError;
 
 /// One word and its line.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,8 +42,12 @@ pub(super) fn read(text: &str) -> Result<Vec<Token>, ConvertError> {
             continue;
         } else if reader.rest.starts_with("\"\"\"") {
             Text::Quoted(reader.until(3, "\"\"\"", "a string")?.to_owned())
-        } else if reader.rest.starts_with("{\"") {
-            Text::Quoted(reader.until(2, "\"}", "a string")?.to_owned())
+        } else if let Some(delimiter) = long_string_delimiter(reader.rest) {
+            let end = format!("\"{delimiter}}}");
+            Text::Quoted(reader.until(end.len(), &end, "a string")?.to_owned())
+        } else if let Some(length) = blob_length(reader.rest) {
+            reader.skip(length);
+            Text::Sign(':')
         } else if c == '"' {
             let found = reader.until(1, "\"", "a string")?;
             if found.contains('\n') {
@@ -64,6 +68,22 @@ pub(super) fn read(text: &str) -> Result<Vec<Token>, ConvertError> {
         tokens.push(Token { line, text });
     }
     Ok(tokens)
+}
+
+/// Returns the delimiter of a long string, which is empty in `{"` and `END` in Fastly's `{END"`.
+fn long_string_delimiter(text: &str) -> Option<&str> {
+    let rest = text.strip_prefix('{')?;
+    let after = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    after
+        .starts_with('"')
+        .then(|| &rest[..rest.len() - after.len()])
+}
+
+/// Returns the length of a Base64 literal such as `:AA//:`, whose slashes start no comment.
+fn blob_length(text: &str) -> Option<usize> {
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
+    let after = text.strip_prefix(':')?.trim_start_matches(is_base64);
+    after.starts_with(':').then(|| text.len() - after.len() + 1)
 }
 
 fn is_word(c: char) -> bool {

@@ -6,7 +6,7 @@
 //!
 //! | difference | reason |
 //! | --- | --- |
-//! | The headers in [`CLIENT_DEFAULTS`] | Each client adds them by itself, and no configuration sets these values. |
+//! | The headers in [`CLIENT_DEFAULTS`] | Each client adds them by itself. They identify the client or frame the request, and the body itself is compared. |
 //! | The order of headers, the case of their names, and whether repeated headers are joined | HTTP defines these forms as equivalent. |
 //! | The addresses in a PROXY protocol header | They contain an ephemeral port. |
 //! | TLS versions, cipher suites and the ALPN offer | They depend on the TLS library. The HTTP version that results is compared. |
@@ -29,7 +29,7 @@ const CLIENT_DEFAULTS: [(&str, &str); 7] = [
     ("accept", "*/*"),
     ("connection", "close"),
     ("connection", "keep-alive"),
-    ("content-length", "0"),
+    ("content-length", "..."),
     ("grpc-timeout", "..."),
 ];
 
@@ -163,7 +163,10 @@ fn describe_http(request_line: &str, headers: &[(&str, &str)], body: &[u8]) -> S
         let (name, value) = (name.to_ascii_lowercase(), value.trim());
         let is_default = |&(known, default): &(&str, &str)| {
             let prefix = default.strip_suffix("...");
-            known == name && prefix.map_or(value == default, |prefix| value.starts_with(prefix))
+            known == name
+                && prefix.map_or(value.eq_ignore_ascii_case(default), |prefix| {
+                    value.starts_with(prefix)
+                })
         };
         if !CLIENT_DEFAULTS.iter().any(is_default) {
             sorted.entry(name).or_default().push(value);

@@ -18,6 +18,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 2s
+      no_traffic_interval: 1s
       unhealthy_threshold: 2
       healthy_threshold: 2
       http_health_check:

@@ -11,6 +11,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 1s
+      no_traffic_interval: 1s
       unhealthy_threshold: 3
       healthy_threshold: 1
       http_health_check:
@@ -26,6 +27,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 1s
+      no_traffic_interval: 1s
       unhealthy_threshold: 3
       healthy_threshold: 1
       http_health_check: { path: /204 }

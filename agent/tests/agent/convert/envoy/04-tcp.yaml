@@ -10,7 +10,7 @@ static_resources:
         - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: ${REDIS} } } }
         - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: ${CLOSED} } } }
     health_checks:
-    - { timeout: 1s, interval: 1s, unhealthy_threshold: 2, healthy_threshold: 1, tcp_health_check: {} }
+    - { timeout: 1s, interval: 1s, no_traffic_interval: 1s, unhealthy_threshold: 2, healthy_threshold: 1, tcp_health_check: {} }
   - name: talks
     connect_timeout: 1s
     load_assignment:
@@ -22,6 +22,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 1s
+      no_traffic_interval: 1s
       unhealthy_threshold: 2
       healthy_threshold: 1
       tcp_health_check:

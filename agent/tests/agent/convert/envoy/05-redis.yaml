@@ -11,6 +11,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 5s
+      no_traffic_interval: 1s
       unhealthy_threshold: 1
       healthy_threshold: 1
       custom_health_check:

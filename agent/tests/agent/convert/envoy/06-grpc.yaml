@@ -15,6 +15,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 5s
+      no_traffic_interval: 1s
       unhealthy_threshold: 2
       healthy_threshold: 2
       grpc_health_check:

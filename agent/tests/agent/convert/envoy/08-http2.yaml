@@ -12,6 +12,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 1s
+      no_traffic_interval: 1s
       unhealthy_threshold: 2
       healthy_threshold: 1
       http_health_check: { path: /, codec_client_type: HTTP2 }

@@ -18,4 +18,4 @@ static_resources:
         - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: ${CLOSED} } } }
           health_status: DRAINING
     health_checks:
-    - { timeout: 1s, interval: 1s, unhealthy_threshold: 2, healthy_threshold: 1, tcp_health_check: {} }
+    - { timeout: 1s, interval: 1s, no_traffic_interval: 1s, unhealthy_threshold: 2, healthy_threshold: 1, tcp_health_check: {} }

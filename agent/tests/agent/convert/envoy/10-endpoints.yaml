@@ -16,6 +16,7 @@ static_resources:
     health_checks:
     - timeout: 1s
       interval: 1s
+      no_traffic_interval: 1s
       unhealthy_interval: 5s
       unhealthy_threshold: 2
       healthy_threshold: 1

@@ -1,0 +1,342 @@
+//! Converts one cluster: combines its checks with its endpoints and transport sockets.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use super::budget::Budget;
+use super::check::Check;
+use super::field::{Field, Scope, Unknown};
+use super::resources::Resources;
+use super::transport::{Binding, Transports};
+use crate::converted::{Converted, ConvertedOrigin};
+use crate::keys::{KeyValues, join};
+use crate::remark::ConvertError;
+
+/// The budget that one check of one origin costs.
+const CHECK_WORK: usize = 100;
+
+/// The fields of a cluster that affect only traffic, statistics or the timing of DNS queries.
+const UNRELATED: &[&str] = &[
+    "@type",
+    "alt_stat_name",
+    "circuit_breakers",
+    "cleanup_interval",
+    "close_connections_on_host_health_failure",
+    "common_http_protocol_options",
+    "common_lb_config",
+    "connect_timeout",
+    "connection_pool_per_downstream_connection",
+    "dns_failure_refresh_rate",
+    "dns_jitter",
+    "dns_lookup_family",
+    "dns_refresh_rate",
+    "drain_connections_on_host_removal",
+    "http2_protocol_options",
+    "http_protocol_options",
+    "ignore_health_on_host_removal",
+    "lb_policy",
+    "lb_subset_config",
+    "least_request_lb_config",
+    "load_balancing_policy",
+    "lrs_report_endpoint_metrics",
+    "lrs_server",
+    "maglev_lb_config",
+    "max_requests_per_connection",
+    "metadata",
+    "original_dst_lb_config",
+    "per_connection_buffer_high_watermark_timeout",
+    "per_connection_buffer_limit_bytes",
+    "preconnect_policy",
+    "protocol_selection",
+    "queuing_policies",
+    "respect_dns_ttl",
+    "ring_hash_lb_config",
+    "round_robin_lb_config",
+    "stats_matcher",
+    "track_cluster_stats",
+    "track_timeout_budgets",
+    "typed_extension_protocol_options",
+    "upstream_config",
+    "upstream_connection_options",
+    "upstream_http_protocol_options",
+    "use_tcp_for_dns_lookups",
+    "wait_for_warm_on_init",
+];
+
+const TYPES: &[&str] = &["STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST"];
+const HEALTH_STATUSES: &[&str] = &[
+    "UNKNOWN",
+    "HEALTHY",
+    "UNHEALTHY",
+    "DRAINING",
+    "TIMEOUT",
+    "DEGRADED",
+];
+
+/// What the endpoints of a cluster have in common.
+struct Cluster<'a> {
+    name: &'a str,
+    checks: Vec<Check>,
+    transports: Transports,
+    binding: Binding,
+    /// Whether each address of a host name is a separate endpoint.
+    checks_each_address: bool,
+    /// Whether `health_status` includes the result of Envoy's own checks.
+    has_live_status: bool,
+    /// The reason to comment out all origins of the cluster.
+    off: Option<String>,
+    budget: &'a Rc<Budget>,
+}
+
+pub(super) fn convert(
+    cluster: Field<'_>,
+    resources: &Resources<'_>,
+    budget: &Rc<Budget>,
+    out: &mut Converted,
+) -> Result<(), ConvertError> {
+    let (general, probing) = (Scope::new(budget), Scope::new(budget));
+    let field = cluster.within(&general);
+    let Some(name) = field.text("name") else {
+        let what = "the cluster has no name, so no origin was created";
+        out.remark(field.line, what, "add a name, which Envoy also requires");
+        return Ok(());
+    };
+    let checks = field.list("health_checks");
+    if checks.is_empty() {
+        out.remark(
+            field.line,
+            format!("cluster {name} has no health check, so no origin was created"),
+            "no action is needed if its endpoints should always count as healthy",
+        );
+        return Ok(());
+    }
+    field.ignore(UNRELATED);
+    report_unsupported(field);
+    let (checks_each_address, is_eds) = read_discovery(field, cluster);
+    let service = field.get("eds_cluster_config").and_then(|_| {
+        // The untracked field is used, because the source of the endpoints is irrelevant.
+        cluster.get("eds_cluster_config")?.text("service_name")
+    });
+    let discovered = resources.assignments.get(service.unwrap_or(name)).copied();
+    let inline = field
+        .get("load_assignment")
+        .filter(|_| !is_eds || discovered.is_none());
+    let assignment = inline.or(discovered).map(|it| it.within(&general));
+    let mut members = assignment.map(read_members).unwrap_or_default();
+    // The v2 API lists addresses in `hosts`.
+    members.extend(field.list("hosts").into_iter().map(|it| (it, None)));
+    if members.is_empty() {
+        out.remark(
+            field.line,
+            format!("the endpoints of cluster {name} are not in this file"),
+            "convert the output of /config_dump?include_eds from Envoy's admin interface instead",
+        );
+    }
+    let bind_config = field.get("upstream_bind_config").or(resources.bind_config);
+    let checks = checks
+        .iter()
+        .map(|it| Check::read(it.within(&probing), name));
+    let mut shared = Cluster {
+        name,
+        checks: checks.collect(),
+        transports: Transports::read(field, resources, budget, out),
+        binding: (bind_config.map(|it| Binding::read(it.within(&probing)))).unwrap_or_default(),
+        checks_each_address,
+        has_live_status: resources.is_dump && inline.is_none(),
+        off: None,
+        budget,
+    };
+    shared.off =
+        (probing.finish(Unknown::Disables, out)).or(general.finish(Unknown::IsReported, out));
+    for (member, locality) in members {
+        shared.add_endpoint(member, locality.as_deref().map(Vec::as_slice), out)?;
+        budget.check(member.line)?;
+    }
+    Ok(())
+}
+
+fn report_unsupported(cluster: Field<'_>) {
+    const RESOLVER: &str = "if the endpoints are host names, check that the agent resolves them \
+                            to the same addresses";
+    for (name, help) in [
+        (
+            "outlier_detection",
+            "no action is needed: Watchfire uses only active probes, and Envoy can keep its \
+             outlier detection",
+        ),
+        (
+            "filters",
+            "check that the origin accepts connections without these network filters",
+        ),
+        ("dns_resolvers", RESOLVER),
+        ("dns_resolution_config", RESOLVER),
+        ("typed_dns_resolver_config", RESOLVER),
+    ] {
+        if let Some(field) = cluster.get(name) {
+            field.remark(format!("{name} is not converted"), help);
+        }
+    }
+}
+
+/// Returns whether each address of a host name is an endpoint, and whether the cluster uses EDS.
+fn read_discovery(cluster: Field<'_>, untracked: Field<'_>) -> (bool, bool) {
+    let kind = cluster.choice("type", TYPES);
+    let Some(custom) = cluster.get("cluster_type") else {
+        return (kind == Some("STRICT_DNS"), kind == Some("EDS"));
+    };
+    let config = untracked.at(&["cluster_type", "typed_config"]);
+    let dns = config.filter(|config| config.type_name() == Some("DnsCluster"));
+    if dns.is_none() {
+        custom.remark(
+            "cluster_type is not converted, so only the endpoints in this file become origins",
+            "add origins for the endpoints that Envoy discovers at run time",
+        );
+    }
+    let each = dns.is_some_and(|dns| dns.flag("all_addresses_in_single_endpoint").is_none());
+    (each, false)
+}
+
+/// An `LbEndpoint` with the transport socket metadata of its locality, or a v2 `Address`.
+type Member<'a> = (Field<'a>, Option<Rc<Vec<String>>>);
+
+fn read_members(assignment: Field<'_>) -> Vec<Member<'_>> {
+    assignment.ignore(&["@type", "cluster_name", "policy"]);
+    let mut members = Vec::new();
+    for locality in assignment.list("endpoints") {
+        locality.ignore(&["locality", "load_balancing_weight", "priority", "proximity"]);
+        let metadata = Rc::new(match_metadata(locality));
+        let endpoints = locality.list("lb_endpoints").into_iter();
+        members.extend(endpoints.map(|it| (it, Some(Rc::clone(&metadata)))));
+    }
+    members
+}
+
+/// Returns the metadata with which an endpoint or a locality selects a transport socket.
+fn match_metadata(owner: Field<'_>) -> Vec<String> {
+    let metadata = owner.get("metadata");
+    metadata.inspect(|it| it.ignore(&["typed_filter_metadata"]));
+    let namespaces = metadata.and_then(|it| it.get("filter_metadata"));
+    let pairs = namespaces.and_then(|namespaces| {
+        let mut entries = namespaces.entries().iter();
+        let entry = entries.rfind(|it| &*it.key == "envoy.transport_socket_match")?;
+        Some(namespaces.child(entry, "filter_metadata").pairs())
+    });
+    pairs.unwrap_or_default()
+}
+
+/// Returns the host and port of an `Address`, if it is a TCP address.
+fn read_address(address: Field<'_>) -> Option<(&str, u16)> {
+    address.ignore(&["pipe", "envoy_internal_address"]);
+    let socket = address.get("socket_address")?;
+    socket.ignore(&["ipv4_compat"]);
+    // Envoy connects over TCP whatever this field specifies.
+    socket.choice("protocol", &["TCP", "UDP"]);
+    let (host, port) = (socket.text("address"), socket.port("port_value"));
+    host.zip(port)
+}
+
+impl Cluster<'_> {
+    fn add_endpoint(
+        &self,
+        member: Field<'_>,
+        locality: Option<&[String]>,
+        out: &mut Converted,
+    ) -> Result<(), ConvertError> {
+        self.budget.spend(self.name.len());
+        let scope = Scope::new(self.budget);
+        let origin = self.read_endpoint(member.within(&scope), locality);
+        let off = scope.finish(Unknown::Disables, out);
+        let Some(mut origin) = origin else {
+            return Ok(());
+        };
+        origin.off = self.off.clone().or(origin.off).or(off);
+        out.add(origin)
+    }
+
+    fn read_endpoint(
+        &self,
+        member: Field<'_>,
+        locality: Option<&[String]>,
+    ) -> Option<ConvertedOrigin> {
+        member.ignore(&["load_balancing_weight"]);
+        let metadata = match_metadata(member);
+        let status = member.choice("health_status", HEALTH_STATUSES);
+        let endpoint = locality.map_or(Some(member), |_| member.get("endpoint"));
+        endpoint.inspect(|it| it.ignore(&["additional_addresses", "observability_name"]));
+        let hostname = endpoint.and_then(|it| it.text("hostname"));
+        let config = endpoint.and_then(|it| it.get("health_check_config"));
+        let check_address = config.and_then(|it| read_address(it.get("address")?));
+        let check_port = config.and_then(|it| it.port("port_value"));
+        let check_host = config.and_then(|it| it.text("hostname"));
+        let disabled = config.and_then(|it| it.flag("disable_active_health_check"));
+        let address = locality.map_or(endpoint, |_| endpoint?.get("address"));
+        let Some((host, port)) = address.and_then(read_address) else {
+            member.remark(
+                format!(
+                    "an endpoint of cluster {} has no TCP address and port, so no origin was created",
+                    self.name
+                ),
+                "add an origin with an address and port that every server in the POP can reach",
+            );
+            return None;
+        };
+        // Envoy reports an IPv6 address in its canonical form, and looks up the origin by that.
+        let ip = host.parse::<IpAddr>().ok();
+        let name = format!(
+            "{}/{}",
+            self.name,
+            join(&ip.map_or(host.into(), |it| it.to_string()), port)
+        );
+        if let Some(field) = disabled {
+            field.remark(
+                format!("active health checks are disabled for {name}, so no origin was created"),
+                "no action is needed if the endpoint should always count as healthy",
+            );
+            return None;
+        }
+        // Envoy's own failed check is no reason to stop checking the endpoint.
+        let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
+        if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
+            let help = "uncomment the origin when the endpoint returns to service";
+            member.disable(format!("{name} has health_status {status}"), help);
+        }
+        let (target, target_port) = check_address.unwrap_or((host, port));
+        let mut origin = ConvertedOrigin {
+            name,
+            line: member.line,
+            keys: KeyValues::default(),
+            checks: Vec::new(),
+            off: None,
+        };
+        let target_ip = target.parse::<IpAddr>().ok();
+        origin
+            .keys
+            .set("address", join(target, check_port.unwrap_or(target_port)));
+        if target_ip.is_none() && self.checks_each_address {
+            origin.keys.set("addresses", "each");
+        }
+        self.binding.write(target_ip, &mut origin.keys);
+        let hostname = hostname.or(ip.is_none().then_some(host));
+        for check in self
+            .checks
+            .iter()
+            .take_while(|_| self.budget.spend(CHECK_WORK))
+        {
+            let metadata = check.match_criteria.as_deref().unwrap_or(&metadata);
+            let transport = self
+                .transports
+                .select(metadata, locality.unwrap_or_default());
+            let mut keys = transport.apply(check, hostname, target_ip, member);
+            if let Some(host) = check_host.filter(|_| check.has_host()) {
+                keys.set("host", host);
+            }
+            origin.off = origin.off.take().or_else(|| transport.off.clone());
+            origin.checks.push(keys);
+        }
+        if let [only] = origin.checks.as_slice() {
+            origin.keys.extend(only);
+            origin.checks = Vec::new();
+        }
+        Some(origin)
+    }
+}

@@ -1,0 +1,208 @@
+//! Converts a probe, independently of the backends that use it.
+
+use std::time::Duration;
+
+use toml::Table;
+use watchfire_probe_core::limits::WINDOW_MAX;
+
+use super::syntax::Block;
+use crate::converted::Converted;
+use crate::envoy::findings::Findings;
+use crate::keys::{KeyValues, Timing, add_header};
+use crate::remark::ConvertError;
+
+/// The number of distinct headers after which `.request` is not read further. A check accepts
+/// fewer, so such an origin is commented out.
+const HEADERS_READ: usize = 64;
+
+pub(super) struct Probe {
+    pub(super) keys: KeyValues,
+    /// Whether the probe only connects.
+    pub(super) is_tcp_only: bool,
+    /// The reason to comment out the origins that use this probe.
+    pub(super) off: Option<String>,
+}
+
+impl Probe {
+    pub(super) fn read(
+        block: &Block<'_>,
+        is_fastly: bool,
+        out: &mut Converted,
+    ) -> Result<Self, ConvertError> {
+        let (mut keys, mut findings) = (KeyValues::default(), Findings::default());
+        let is_tcp_only = block.boolean("tcponly")? == Some(true);
+        let waits_for_close = block.boolean("expect_close")?.unwrap_or(!is_fastly);
+        if let (Some(true), Some(dummy)) = (block.boolean("dummy")?, block.get("dummy")) {
+            findings.disable(
+                dummy.line,
+                "with .dummy = true, Fastly only resolves the host name and sends no request",
+                "uncomment the origin if it answers this request",
+            );
+        }
+        if is_tcp_only {
+            block.ignore(&["url", "request", "expected_response"]);
+        } else {
+            let source = block.get("request").or_else(|| block.get("url"));
+            let line = source.map_or(block.line, |it| it.line);
+            let texts = source.map(|it| block.texts(it.name)).transpose()?.flatten();
+            if is_fastly && texts.iter().flatten().any(|text| text.contains('%')) {
+                let what =
+                    "Fastly decodes percent escapes in strings, which the converter does not";
+                findings.disable(line, what, "replace each escape with its character");
+            }
+            match block.texts("request")? {
+                Some(lines) => {
+                    read_request(&lines, line, waits_for_close, &mut keys, &mut findings)
+                }
+                None => keys.set("path", block.text("url")?.unwrap_or("/")),
+            }
+            // In every attribute, Varnish replaces 0 with the default.
+            let status = block.number("expected_response")?.filter(|it| *it > 0);
+            keys.set("expect", status.unwrap_or(200).to_string());
+        }
+        let duration = |name, default| {
+            let duration = block.duration(name)?.filter(|it| !it.is_zero());
+            Ok::<_, ConvertError>(duration.unwrap_or(Duration::from_secs(default)))
+        };
+        let timing = Timing {
+            interval: duration("interval", 5)?,
+            timeout: duration("timeout", 2)?,
+            fast: None,
+            down: None,
+        };
+        keys.set_pace(&timing, block.line, &mut findings.remarks);
+        read_window(block, &mut keys, &mut findings)?;
+        block.report_unread(&mut findings);
+        Ok(Self {
+            keys,
+            is_tcp_only,
+            off: findings.finish(out),
+        })
+    }
+}
+
+/// Converts `.request`. Varnish ends each of its `strings` with CRLF, and appends another CRLF.
+fn read_request(
+    strings: &[&str],
+    line: usize,
+    waits_for_close: bool,
+    keys: &mut KeyValues,
+    findings: &mut Findings,
+) {
+    const HELP: &str = "set method, path, host, headers and body by hand";
+    let request = strings.join("\r\n") + "\r\n\r\n";
+    // A long string can contain line breaks of its own.
+    let mut lines = request.split_inclusive('\n');
+    let words: Vec<&str> = lines
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
+    let [method, path, version @ ("HTTP/1.0" | "HTTP/1.1")] = words[..] else {
+        let what = ".request does not start with an HTTP/1.0 or HTTP/1.1 request line";
+        return findings.disable(line, what, HELP);
+    };
+    keys.set("method", method);
+    keys.set("path", path);
+    let mut closes = version == "HTTP/1.0";
+    if closes {
+        keys.set("version", "1.0");
+        keys.set("host", "");
+    }
+    let (mut headers, mut length) = (Table::new(), None);
+    for header in lines.by_ref().take_while(|it| !it.trim().is_empty()) {
+        let Some((name, value)) = header
+            .split_once(':')
+            .filter(|_| headers.len() < HEADERS_READ)
+        else {
+            return findings.disable(
+                line,
+                format!("the header {:?} is not converted", header.trim()),
+                HELP,
+            );
+        };
+        let value = value.trim();
+        match name.to_ascii_lowercase().as_str() {
+            "host" => keys.set("host", value),
+            "content-length" => length = Some(value.parse().unwrap_or(usize::MAX)),
+            "connection" => closes = value.eq_ignore_ascii_case("close"),
+            "transfer-encoding" => {
+                findings.disable(line, "Transfer-Encoding is not converted", HELP)
+            }
+            _ => add_header(&mut headers, name.to_owned(), value.to_owned()),
+        }
+    }
+    if !headers.is_empty() {
+        keys.set("headers", headers);
+    }
+    let rest: String = lines.collect();
+    let (body, excess) = rest
+        .split_at_checked(length.unwrap_or(0))
+        .unwrap_or(("", "?"));
+    if !excess.trim().is_empty() {
+        findings.disable(
+            line,
+            "the body of .request does not match its Content-Length",
+            HELP,
+        );
+    } else if !body.is_empty() {
+        keys.set("body", body);
+    }
+    if keys.get("host").is_none() {
+        findings.remark(
+            line,
+            ".request has no Host header, but an HTTP/1.1 probe always sends one",
+            "to omit the header, set version = \"1.0\" and host = \"\"",
+        );
+    }
+    if !closes && waits_for_close {
+        findings.remark(
+            line,
+            ".request lacks Connection: close, so Varnish fails the probe if the origin keeps the \
+             connection open; the converted check does not",
+            "no action is needed if the backend is healthy in Varnish",
+        );
+    }
+}
+
+fn read_window(
+    block: &Block<'_>,
+    keys: &mut KeyValues,
+    findings: &mut Findings,
+) -> Result<(), ConvertError> {
+    let limit = u32::from(WINDOW_MAX);
+    let line = |name| block.get(name).map_or(block.line, |it| it.line);
+    let (window, threshold) = (block.number("window")?, block.number("threshold")?);
+    let implied = threshold.map(|threshold| threshold.saturating_add(1).min(limit));
+    if window.is_none() && threshold == Some(limit) {
+        findings.remark(
+            line("threshold"),
+            format!("the implied window of {} was changed to {limit}", limit + 1),
+            "no action is needed, because Varnish also stores only that many results",
+        );
+    }
+    let window = window.or(implied).filter(|it| *it > 0).unwrap_or(8);
+    let threshold = threshold.filter(|it| *it > 0).unwrap_or(3);
+    if window > limit || threshold > window {
+        findings.disable(
+            line("threshold"),
+            format!("a window of {window} with a threshold of {threshold} is not valid"),
+            &format!(
+                "set the window from 1 to {limit}, and the threshold from 1 to the window size"
+            ),
+        );
+    }
+    keys.set("window", window);
+    keys.set("threshold", threshold);
+    match block.number("initial")? {
+        Some(0) => keys.set("initial", "down"),
+        Some(initial) if initial >= threshold => keys.set("initial", "up"),
+        Some(_) => findings.remark(
+            line("initial"),
+            format!(".initial is not converted; a new origin needs {threshold} passing probes before it is Up"),
+            "no action is needed: verdicts survive restarts, and a new origin is Unknown until its probes decide",
+        ),
+        None => {}
+    }
+    Ok(())
+}
