@@ -1,5 +1,7 @@
 //! What another program's configuration becomes.
 
+use std::collections::HashMap;
+
 use serde::Serialize;
 use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
 
@@ -38,6 +40,10 @@ pub struct Converted {
     pub origins: Vec<ConvertedOrigin>,
     /// In the order of their lines.
     pub remarks: Vec<Remark>,
+    /// Lines that are written as comments at the top of the origins file. They are not remarks.
+    pub(super) comments: Vec<String>,
+    /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
+    pub(super) locations: HashMap<usize, String>,
     /// The size of all names and values. An inherited value counts once for each origin.
     pub(super) expanded_bytes: usize,
 }

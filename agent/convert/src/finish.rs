@@ -19,6 +19,18 @@ const PATH_KEYS: [&str; 4] = [
     "headers_file",
 ];
 
+/// The paths at which distributions keep the system's CA certificates.
+const SYSTEM_CA_PATHS: [&str; 8] = [
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/pki/tls/cert.pem",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+    "/etc/ssl/certs",
+    "/etc/ssl/certs/ca-bundle.crt",
+    "/etc/ssl/certs/ca-certificates.crt",
+];
+
 /// Maximum number of remarks that the error for an empty result lists. The rest are counted.
 const REMARKS_LISTED: usize = 20;
 
@@ -30,6 +42,7 @@ pub(super) fn finish(
 ) -> Result<Converted, ConfigError> {
     rename_duplicates(&mut converted);
     make_paths_absolute(&mut converted, path);
+    use_system_roots(&mut converted);
     comment_out_undecodable(&mut converted);
     validate(&mut converted, program, path)?;
     let mut seen = HashSet::new();
@@ -72,7 +85,7 @@ fn rename_duplicates(converted: &mut Converted) {
     // The value is the highest number that was tried for the name, or 0 before its first use.
     let names = converted.origins.iter().map(|it| (it.name.clone(), 0));
     let mut numbers: HashMap<String, usize> = names.collect();
-    for origin in &mut converted.origins {
+    for (index, origin) in converted.origins.iter_mut().enumerate() {
         let mut number = numbers[&origin.name] + 1;
         if number == 1 {
             numbers.insert(origin.name.clone(), number);
@@ -82,14 +95,16 @@ fn rename_duplicates(converted: &mut Converted) {
             number += 1;
         }
         let renamed = format!("{}-{number}", origin.name);
-        converted.remarks.push(Remark::new(
+        let remark = Remark::new(
             origin.line,
             format!(
                 "the name \"{}\" is already in use, so this origin is named \"{renamed}\"",
                 origin.name
             ),
             "give the two origins distinct names, and make the proxy look up those names",
-        ));
+        );
+        let location = converted.locations.get(&index);
+        converted.remarks.push(locate(remark, location));
         numbers.insert(renamed.clone(), 1);
         numbers.insert(std::mem::replace(&mut origin.name, renamed), number);
     }
@@ -126,9 +141,27 @@ fn make_paths_absolute(converted: &mut Converted, input: &Path) {
     }
 }
 
+/// Removes a `ca_file` that is the system's bundle. A check trusts those certificates by default,
+/// and the bundle has more certificates than `ca_file` accepts.
+fn use_system_roots(converted: &mut Converted) {
+    let is_system = |path: &str| {
+        SYSTEM_CA_PATHS
+            .iter()
+            .any(|it| Path::new(path) == Path::new(it))
+    };
+    for origin in &mut converted.origins {
+        for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
+            let path = keys.get("ca_file").and_then(toml::Value::as_str);
+            if path.is_some_and(is_system) {
+                keys.remove("ca_file");
+            }
+        }
+    }
+}
+
 /// Comments out the origins in which decoding replaced bytes that were not UTF-8.
 fn comment_out_undecodable(converted: &mut Converted) {
-    for origin in converted.origins.iter_mut().filter(|it| it.off.is_none()) {
+    for (index, origin) in active(&mut converted.origins) {
         let key = match origin.name.contains(char::REPLACEMENT_CHARACTER) {
             true => Some("name"),
             false => origin.key_sets().find_map(KeyValues::undecodable),
@@ -136,9 +169,25 @@ fn comment_out_undecodable(converted: &mut Converted) {
         if let Some(key) = key {
             let what = format!("the value of {key} is not valid UTF-8");
             let help = "save the configuration as UTF-8, or correct the value";
-            converted.remarks.push(comment_out(origin, &what, help));
+            let remark = comment_out(origin, &what, help);
+            let location = converted.locations.get(&index);
+            converted.remarks.push(locate(remark, location));
         }
     }
+}
+
+/// Returns the origins that are not commented out, with their indexes.
+fn active(origins: &mut [ConvertedOrigin]) -> impl Iterator<Item = (usize, &mut ConvertedOrigin)> {
+    let all = origins.iter_mut().enumerate();
+    all.filter(|(_, origin)| origin.off.is_none())
+}
+
+/// Starts `remark` with the `location` in an included file, if there is one.
+fn locate(mut remark: Remark, location: Option<&String>) -> Remark {
+    if let Some(location) = location {
+        remark.what = format!("{location}: {}", remark.what);
+    }
+    remark
 }
 
 fn comment_out(origin: &mut ConvertedOrigin, what: &str, help: &str) -> Remark {
@@ -173,7 +222,7 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
     }
     // An oversized value that many origins inherit is parsed only once.
     let mut invalid: HashMap<ValueId, ConfigError> = HashMap::new();
-    for origin in converted.origins.iter_mut().filter(|it| it.off.is_none()) {
+    for (index, origin) in active(&mut converted.origins) {
         let large: Vec<_> = origin.key_sets().flat_map(KeyValues::large).collect();
         let known = large.iter().find_map(|(_, id)| invalid.get(id)).cloned();
         let error = known.or_else(|| {
@@ -189,7 +238,8 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         });
         if let Some(error) = error {
             let remark = comment_out(origin, &error.what, &error.hint);
-            converted.remarks.push(remark);
+            let location = converted.locations.get(&index);
+            converted.remarks.push(locate(remark, location));
         }
     }
     parse_file(converted).map_err(|what| {

@@ -45,6 +45,16 @@ fn names_that_are_the_same_are_told_apart() {
     assert_eq!(lines, [3, 5]);
 }
 
+#[test]
+fn the_system_ca_bundle_needs_no_ca_file() {
+    let (text, converted) = haproxy(
+        "global\nca-base /etc/ssl/certs/\nbackend b\n\
+         server s a:443 check ssl ca-file ca-certificates.crt\n",
+    );
+    assert_eq!(converted.remarks, []);
+    assert!(text.contains("verify = true") && !text.contains("ca_file"));
+}
+
 /// One origin that our own reader refuses would take all others along.
 #[test]
 fn what_our_own_reader_refuses_is_written_as_comments() {
@@ -68,7 +78,7 @@ fn what_our_own_reader_refuses_is_written_as_comments() {
 #[test]
 fn bytes_of_any_kind_stay_on_one_line() {
     let (text, _) = haproxy(
-        "backend b\noption tcp-check\ntcp-check send a\\r\\n\\\"\\'\ntcp-check expect string \\x00\\xff\n\
+        "backend b\noption tcp-check\ntcp-check send a\\r\\n\\\"\\'\ntcp-check expect binary 00ff\n\
          server s a:80 check disabled\nserver \"t\\n[[origin]]\" a:80 check\nserver u a:80 check\n",
     );
     assert_eq!(names(&text), ["b/u"]);

@@ -24,21 +24,28 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
          # The comment on each origin gives its line number in that file.\n",
         program.name()
     );
+    for comment in &converted.comments {
+        let _ = writeln!(text, "# {}", printable(comment));
+    }
     let common = common(&converted.origins);
     if common.iter().next().is_some() {
         text.push_str("\n[defaults]\n");
         append_keys(&common, &mut text);
     }
     let named = NamedChecks::append(&converted.origins, &common, &mut text);
-    for origin in &converted.origins {
+    for (index, origin) in converted.origins.iter().enumerate() {
+        let location = match converted.locations.get(&index) {
+            Some(location) => printable(location),
+            None => format!("{name}:{}", origin.line),
+        };
         text.push('\n');
         let block = table(origin, &common, &named);
         let Some(why) = &origin.off else {
             let (head, rest) = block.split_once('\n').unwrap_or((&block, ""));
-            let _ = write!(text, "{head}  # {name}:{}\n{rest}", origin.line);
+            let _ = write!(text, "{head}  # {location}\n{rest}");
             continue;
         };
-        let _ = writeln!(text, "# {name}:{}: {}", origin.line, printable(why));
+        let _ = writeln!(text, "# {location}: {}", printable(why));
         for line in block.lines() {
             let _ = writeln!(text, "# {line}");
         }

@@ -1,141 +1,184 @@
-//! `expect` rules of `http-check` and `tcp-check`.
+//! The `expect` rules of `http-check` and `tcp-check`.
 
-use super::super::remark::{ConvertError, Remark};
-use super::server::Words;
-use super::words::{Line, Word, shown};
+use watchfire_probe_core::pattern::Pattern;
+
+use super::findings::{Findings, Words};
+use super::format::Formats;
+use crate::remark::Remark;
+
+pub(super) const NEGATED_HELP: &str =
+    "negated rules are not supported; match something that a healthy response contains";
 
 /// One `expect` rule.
-#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Expect {
     pub(super) line: usize,
-    /// What matches is a fail.
-    pub(super) not: bool,
-    /// The matching: `status`, `string`, `hdr` and so on.
-    pub(super) what: String,
-    pub(super) pattern: Word,
-    /// The value of a header, where one is expected.
-    pub(super) value: Option<Match>,
+    /// Whether a match fails the check.
+    pub(super) is_negated: bool,
+    /// The match keyword, such as `status`, `string` or `hdr`.
+    pub(super) kind: String,
+    /// The pattern, or the name of the header.
+    pub(super) pattern: Vec<u8>,
+    /// The expected value of the header.
+    pub(super) value: Option<Comparison>,
 }
 
-/// How a header's value is compared.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Match {
+/// A comparison with a header's name or value.
+pub(super) struct Comparison {
     /// `str`, `beg`, `end`, `sub` or `reg`.
     pub(super) method: String,
     pub(super) text: String,
 }
 
-/// Words that say what is logged, or how much has to come before it is looked at, each
-/// with one that follows.
-const TOLD: [&str; 8] = [
-    "min-recv",
-    "comment",
-    "ok-status",
-    "error-status",
-    "tout-status",
-    "on-success",
-    "on-error",
-    "status-code",
-];
-
 impl Expect {
-    /// Reads `http-check expect ...` or `tcp-check expect ...`.
-    pub(super) fn read(line: &Line) -> Result<Self, ConvertError> {
-        let mut words = Words { line, at: 2 };
-        let (mut not, mut found) = (false, None);
-        while let Some(word) = words.next() {
-            if TOLD.contains(&word) {
-                words.bytes(word)?;
-                continue;
+    /// Reads the words after `expect`.
+    pub(super) fn read(
+        words: &mut Words<'_>,
+        formats: &Formats<'_>,
+        findings: &mut Findings,
+    ) -> Result<Self, Remark> {
+        let (mut is_negated, mut found) = (false, None);
+        while let Some(word) = words.keyword() {
+            let kind = word.trim_start_matches('!');
+            is_negated ^= (word.len() - kind.len()) % 2 == 1;
+            match kind {
+                "" => {}
+                "min-recv" | "comment" | "tout-status" | "on-success" | "on-error"
+                | "status-code" => words.skip(1),
+                "ok-status" | "error-status" => {
+                    if words.text(kind)?.eq_ignore_ascii_case("L7OKC") {
+                        findings.block(words.remark(
+                            format!("{kind} L7OKC, which drains the server, is not converted"),
+                            "use degraded_status or degraded_headers",
+                        ));
+                    }
+                }
+                _ if found.is_some() => words.reject(),
+                "status" | "rstatus" | "string" | "rstring" | "binary" | "rbinary" => {
+                    found = Some((kind, words.bytes(kind)?.to_vec(), None));
+                }
+                "string-lf" | "binary-lf" => {
+                    let pattern = formats.read_constant(kind, words)?.into_bytes();
+                    found = Some((kind.trim_end_matches("-lf"), pattern, None));
+                }
+                "hdr" | "fhdr" => {
+                    let name = read_header_name(words, formats)?;
+                    found = Some((kind, name, read_comparison("value", words, formats)?));
+                }
+                _ => words.reject(),
             }
-            let what = word.trim_start_matches('!');
-            not |= (word.len() - what.len()) % 2 == 1;
-            if what.is_empty() {
-                continue;
-            }
-            let (pattern, value) = match what {
-                "hdr" | "fhdr" => header(&mut words, what)?,
-                _ => (words.bytes(what)?.to_vec(), None),
-            };
-            found = Some((what.to_owned(), pattern, value));
         }
-        let (what, pattern, value) = found.ok_or_else(|| {
-            let hint = "add a match, such as: expect status 200";
-            ConvertError::new(line.number, "the expect rule has no match", hint)
+        let (kind, pattern, value) = found.ok_or_else(|| {
+            let help = "add a match, such as: expect status 200";
+            words.remark("the expect rule has no match", help)
         })?;
         Ok(Self {
-            line: line.number,
-            not,
-            what,
+            line: words.line(),
+            is_negated,
+            kind: kind.to_owned(),
             pattern,
             value,
         })
     }
 
-    /// That it is not carried, and what to do.
-    pub(super) fn lost(&self, help: &str) -> Remark {
-        let not = if self.not { "! " } else { "" };
-        let pattern = shown(&self.pattern);
-        Remark {
-            line: self.line,
-            what: format!("expect {not}{} {pattern} is not converted", self.what),
-            help: help.to_owned(),
-        }
+    pub(super) fn text(&self) -> Result<&str, Remark> {
+        let text = std::str::from_utf8(&self.pattern);
+        text.map_err(|_| self.unsupported("use a pattern that is valid UTF-8"))
+    }
+
+    /// Compiles `regex`, which was derived from this rule.
+    pub(super) fn compile(&self, regex: &str) -> Result<Pattern, Remark> {
+        Pattern::new("expect", regex).map_err(|error| self.unsupported(&error.hint))
+    }
+
+    /// Returns the remark that this rule is not converted.
+    pub(super) fn unsupported(&self, help: &str) -> Remark {
+        let not = if self.is_negated { "! " } else { "" };
+        let pattern = String::from_utf8_lossy(&self.pattern);
+        let what = format!("expect {not}{} {pattern} is not converted", self.kind);
+        Remark::new(self.line, what, help)
     }
 }
 
-/// An expression of PCRE's, whose `$` is also before a newline that ends all, in words of
-/// the regex crate, whose `$` is not.
-pub(super) fn of_pcre(pattern: &str) -> String {
-    let mut said = String::with_capacity(pattern.len() + 4);
-    let (mut escaped, mut in_class) = (false, false);
-    for c in pattern.chars() {
-        match c {
-            '$' if !escaped && !in_class => said.push_str(r"\n?"),
-            '[' if !escaped => in_class = true,
-            ']' if !escaped => in_class = false,
-            _ => {}
-        }
-        escaped = c == '\\' && !escaped;
-        said.push(c);
+fn read_header_name(words: &mut Words<'_>, formats: &Formats<'_>) -> Result<Vec<u8>, Remark> {
+    match read_comparison("name", words, formats)? {
+        Some(Comparison { method, text }) if method == "str" => Ok(text.into_bytes()),
+        _ => Err(words.remark(
+            "the expect rule does not give an exact header name, so it is not converted",
+            "use an exact name, as in: expect hdr name X-Ready value yes",
+        )),
     }
-    said
 }
 
-/// `name [-m METHOD] NAME [value [-m METHOD] VALUE]`. A name that is not compared as a
-/// whole is given back as the empty one, which no header has.
-fn header(words: &mut Words<'_>, what: &str) -> Result<(Word, Option<Match>), ConvertError> {
-    let part = |words: &mut Words<'_>| -> Result<Option<Match>, ConvertError> {
-        let Some("name" | "name-lf" | "value" | "value-lf") = words.peek() else {
-            return Ok(None);
-        };
-        words.next();
-        let mut method = "str".to_owned();
-        if words.peek() == Some("-m") {
-            words.next();
-            method = words.text("-m")?;
-        }
-        let text = words.text(what)?;
-        Ok(Some(Match { method, text }))
+/// Reads `PART [-m METHOD] TEXT`, where `PART` is `part` with an optional `-lf`.
+fn read_comparison(
+    part: &str,
+    words: &mut Words<'_>,
+    formats: &Formats<'_>,
+) -> Result<Option<Comparison>, Remark> {
+    let is_format = words.accept(&format!("{part}-lf"));
+    if !is_format && !words.accept(part) {
+        return Ok(None);
+    }
+    let method = match words.accept("-m") {
+        true => words.text("-m")?,
+        false => "str".to_owned(),
     };
-    let name = part(words)?.ok_or_else(|| {
-        let hint = "add a header name, as in: expect hdr name X-Ready value yes";
-        ConvertError::new(
-            words.line.number,
-            format!("expect {what} has no header name"),
-            hint,
-        )
-    })?;
-    let value = part(words)?;
-    let whole = name.method == "str";
-    Ok((
-        if whole {
-            name.text.into_bytes()
-        } else {
-            Word::new()
-        },
-        value,
-    ))
+    let text = match is_format {
+        true => formats.read_constant(part, words)?,
+        false => words.text(part)?,
+    };
+    Ok(Some(Comparison { method, text }))
+}
+
+/// Rewrites the parts of a PCRE expression that mean something else in the regex crate.
+pub(super) fn from_pcre(pattern: &str) -> String {
+    let mut regex = String::with_capacity(pattern.len() + 4);
+    let mut in_class = false;
+    let mut rest = pattern;
+    while let Some(first) = rest.chars().next() {
+        let after = &rest[first.len_utf8()..];
+        let (replacement, length) = match (first, in_class) {
+            // In PCRE, `\<` and `\>` are literals and not word boundaries.
+            ('\\', _) if after.starts_with(['<', '>']) => (Some(&after[..1]), 2),
+            ('\\', _) if after.starts_with("x{") => (None, 3),
+            ('\\', _) => (None, 1 + after.chars().next().map_or(0, char::len_utf8)),
+            // In PCRE, `$` also matches before a final newline.
+            ('$', false) => (Some(r"\n?$"), 1),
+            ('{', false) if !starts_repetition(after) => (Some(r"\{"), 1),
+            ('[', false) => {
+                in_class = true;
+                let members = after.strip_prefix('^').unwrap_or(after);
+                let members = members.strip_prefix(']').unwrap_or(members);
+                (None, rest.len() - members.len())
+            }
+            ('[', true) => match posix_class_length(after) {
+                Some(length) => (None, 1 + length),
+                None => (Some(r"\["), 1),
+            },
+            (']', true) => {
+                in_class = false;
+                (None, 1)
+            }
+            ('&', true) => (Some(r"\&"), 1),
+            ('~', true) => (Some(r"\~"), 1),
+            _ => (None, first.len_utf8()),
+        };
+        regex.push_str(replacement.unwrap_or(&rest[..length]));
+        rest = &rest[length..];
+    }
+    regex
+}
+
+fn starts_repetition(text: &str) -> bool {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
+    text.starts_with(|c: char| c.is_ascii_digit()) && rest.starts_with('}')
+}
+
+/// Returns the length of `:name:]` at the start of `text`.
+fn posix_class_length(text: &str) -> Option<usize> {
+    let name = text.strip_prefix(':')?;
+    let rest = name.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '^');
+    Some(text.len() - rest.strip_prefix(":]")?.len())
 }
 
 #[cfg(test)]
@@ -143,15 +186,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_pcre_is_before_a_last_newline_too() {
-        for (theirs, ours) in [
-            ("^ok$", r"^ok\n?$"),
-            ("a$|b$", r"a\n?$|b\n?$"),
-            (r"5\$", r"5\$"),
-            (r"a\\$", r"a\\\n?$"),
-            ("[$]x", "[$]x"),
+    fn pcre_syntax_keeps_its_meaning() {
+        for (pcre, matching, other) in [
+            ("^ok$", "ok\n", "ok!"),
+            (r"5\$", "5$", "5"),
+            (r"a\\$", "a\\\n", "a$"),
+            ("[$]x", "$x", "x"),
+            (r#"{"up":[0-9]{2}}"#, r#"{"up":12}"#, r#"{"up":1}"#),
+            (r"\<b\>", "<b>", "b"),
+            ("^[[a]b", "[b", "b"),
+            ("^[]$]$", "]", "n"),
+            ("^[[:digit:]&&x]$", "&", "a"),
         ] {
-            assert_eq!(of_pcre(theirs), ours);
+            let pattern = Pattern::new("expect", &from_pcre(pcre)).unwrap();
+            assert!(pattern.is_match(matching.as_bytes()), "{pcre}");
+            assert!(!pattern.is_match(other.as_bytes()), "{pcre}");
         }
     }
 }

@@ -1,295 +1,280 @@
-//! An HTTP check: `option httpchk` and the `http-check` rules of one connection.
+//! HTTP checks: `option httpchk` and the `http-check` rules of one connection.
 
 use toml::{Table, Value as Toml};
-use watchfire_probe_core::pattern::Pattern;
+use watchfire_probe_core::limits::HEADERS_SENT;
 
-use super::super::converted::Converted;
-use super::super::keys::{KeyValues, add_header, literally, statuses};
-use super::super::remark::{ConvertError, Remark};
-use super::expect::{Expect, Match, of_pcre};
-use super::server::Words;
-use super::words::{Line, shown};
+use super::expect::{Comparison, Expect, NEGATED_HELP, from_pcre};
+use super::findings::{Findings, Words};
+use super::format::Formats;
+use crate::keys::{KeyValues, add_header, literally, statuses};
+use crate::remark::Remark;
 
-/// What is sent. HAProxy's defaults are those of `option httpchk` alone.
-#[derive(Clone, Debug)]
-pub(super) struct HttpchkRequest {
-    line: usize,
-    method: String,
-    path: String,
-    version: String,
+/// The parts of a request that `option httpchk` or `http-check send` specifies.
+#[derive(Default)]
+pub(super) struct Request {
+    pub(super) line: usize,
+    method: Option<String>,
+    path: Option<String>,
+    version: Option<String>,
     headers: Vec<(String, String)>,
-    body: Vec<u8>,
+    body: Option<String>,
 }
 
-impl HttpchkRequest {
-    fn new(line: usize) -> Self {
-        Self {
-            line,
-            method: "OPTIONS".to_owned(),
-            path: "/".to_owned(),
-            version: "HTTP/1.0".to_owned(),
-            headers: Vec::new(),
-            body: Vec::new(),
-        }
-    }
-
-    /// `option httpchk [[METHOD] PATH [VERSION]]`. Headers and a body may hide behind
-    /// the version, as they had to before `http-check send`.
-    pub(super) fn of_option(line: &Line) -> Self {
-        let mut request = Self::new(line.number);
-        let words: Vec<String> = (2..5)
-            .filter_map(|at| Some(line.word(at)?.to_owned()))
-            .collect();
-        match words.as_slice() {
-            [] => {}
-            [path] => path.clone_into(&mut request.path),
-            [method, path, rest @ ..] => {
-                method.clone_into(&mut request.method);
-                path.clone_into(&mut request.path);
-                if let Some(hidden) = rest.first() {
-                    request.take_hidden(hidden);
-                }
+impl Request {
+    /// Reads `[[METHOD] PATH [VERSION [HOST]]]` after `option httpchk`.
+    pub(super) fn read_option(
+        words: &mut Words<'_>,
+        formats: &Formats<'_>,
+    ) -> Result<Self, Remark> {
+        let mut next = || words.peek().map(|_| words.text("httpchk")).transpose();
+        let (first, second, version) = (next()?, next()?, next()?);
+        let mut request = Self {
+            line: words.line(),
+            ..Self::default()
+        };
+        (request.method, request.path) = match second {
+            Some(path) => (first, Some(path)),
+            None => (None, first),
+        };
+        let Some(version) = version else {
+            return Ok(request);
+        };
+        // Before `http-check send` existed, headers and a body were appended to the version.
+        let (head, body) = version.split_once("\r\n\r\n").unwrap_or((&version, ""));
+        let mut lines = head.lines();
+        request.version = lines.next().map(str::to_owned);
+        request.body = (!body.is_empty()).then(|| body.to_owned());
+        for header in lines {
+            let (name, value) = header.split_once(':').ok_or_else(|| {
+                let what = format!("the header \"{header}\" has no colon");
+                words.remark(what, "use http-check send hdr NAME VALUE")
+            })?;
+            let value = formats.require(value.trim(), words)?;
+            // Unlike `http-check send`, this form sends the framing headers as they are written.
+            if name.eq_ignore_ascii_case("transfer-encoding")
+                || name.eq_ignore_ascii_case("content-length") && value.parse() != Ok(body.len())
+            {
+                let what = format!("the header \"{header}\" does not match a plain body");
+                return Err(words.remark(what, "remove the header"));
             }
+            request.headers.push((name.to_owned(), value));
         }
-        request
+        if words.peek().is_some() && !version.contains('\n') {
+            let host = formats.read("the version", words)?;
+            request.headers.push(("Host".to_owned(), host));
+        }
+        Ok(request)
     }
 
-    fn take_hidden(&mut self, text: &str) {
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
-        let mut lines = head.split("\r\n");
-        lines
-            .next()
-            .unwrap_or_default()
-            .clone_into(&mut self.version);
-        self.body = body.as_bytes().to_vec();
-        let headers = lines.filter_map(|line| line.split_once(':'));
-        let owned = |(name, value): (&str, &str)| (name.to_owned(), value.trim().to_owned());
-        self.headers = headers.map(owned).collect();
-    }
-
-    /// `http-check send`, over what `option httpchk` said.
-    pub(super) fn of_rule(
-        before: Option<Self>,
-        line: &Line,
-        said: &mut Converted,
-    ) -> Result<Self, ConvertError> {
-        let mut request = before.unwrap_or_else(|| Self::new(line.number));
-        request.line = line.number;
-        let mut words = Words { line, at: 2 };
-        while let Some(word) = words.next() {
-            let mut fixed = |text: &str, what: &str| match literal(text) {
-                Some(text) => text,
-                None => {
-                    said.remark(
-                        line.number,
-                        format!(
-                            "{what} is computed at run time (\"{text}\"), but the converted \
-                            check sends this text literally"
-                        ),
-                        "replace the text with a fixed value",
-                    );
-                    text.to_owned()
-                }
-            };
-            match word {
-                "meth" => request.method = words.text(word)?,
-                "uri" => request.path = words.text(word)?,
-                "uri-lf" => request.path = fixed(&words.text(word)?, "the path"),
-                "ver" => request.version = words.text(word)?,
+    /// Reads the words after `http-check send`.
+    pub(super) fn read_rule(words: &mut Words<'_>, formats: &Formats<'_>) -> Result<Self, Remark> {
+        let mut request = Self {
+            line: words.line(),
+            ..Self::default()
+        };
+        while let Some(keyword) = words.keyword() {
+            match keyword {
+                "meth" => request.method = Some(words.text(keyword)?),
+                "uri" => request.path = Some(words.text(keyword)?),
+                "uri-lf" => request.path = Some(formats.read(keyword, words)?),
+                "ver" => request.version = Some(words.text(keyword)?),
                 "hdr" => {
-                    let name = words.text(word)?;
-                    let value = fixed(&words.text(&name)?, &name);
+                    let name = words.text(keyword)?;
+                    let value = formats.read(&name, words)?;
                     request.headers.push((name, value));
                 }
-                "body" => request.body = words.bytes(word)?.to_vec(),
-                "body-lf" => request.body = fixed(&words.text(word)?, "the body").into_bytes(),
-                "comment" => {
-                    words.bytes(word)?;
-                }
-                _ => {
-                    let what = format!("http-check send has no parameter {word}");
-                    return Err(ConvertError::new(
-                        line.number,
-                        what,
-                        "correct or remove the parameter",
-                    ));
-                }
+                "body" => request.body = Some(words.text(keyword)?),
+                "body-lf" => request.body = Some(formats.read(keyword, words)?),
+                "comment" => words.skip(1),
+                _ => words.reject(),
             }
         }
         Ok(request)
     }
 
-    fn write(self, keys: &mut KeyValues, said: &mut Converted) {
-        keys.set("method", self.method);
-        if self.path == "*" {
-            said.remark(
-                self.line,
-                "the request target \"*\" was changed to \"/\"",
-                "check that the origin responds to a request for \"/\"",
-            );
+    /// Merges two lines as HAProxy does: each part of the later line replaces that of the earlier.
+    pub(super) fn merge(self, other: Self, findings: &mut Findings) -> Self {
+        let (earlier, later) = match self.line < other.line {
+            true => (self, other),
+            false => (other, self),
+        };
+        if !earlier.headers.is_empty() && !later.headers.is_empty() {
+            findings.warn(Remark::new(
+                earlier.line,
+                format!(
+                    "these headers are not sent, because HAProxy replaces them with those in \
+                     line {}",
+                    later.line
+                ),
+                "put all headers in one http-check send rule",
+            ));
         }
-        keys.set("path", if self.path == "*" { "/" } else { &self.path });
-        match self.version.strip_prefix("HTTP/") {
-            Some(version @ ("1.0" | "1.1")) => keys.set("version", version),
-            _ => said.remark(
-                self.line,
-                format!("the version {} was changed to HTTP/1.1", self.version),
-                "to use HTTP/2, set kind = \"h2\" or \"h2-tls\"",
-            ),
+        Self {
+            line: later.line,
+            method: later.method.or(earlier.method),
+            path: later.path.or(earlier.path),
+            version: later.version.or(earlier.version),
+            headers: match later.headers.is_empty() {
+                true => earlier.headers,
+                false => later.headers,
+            },
+            body: later.body.or(earlier.body),
+        }
+    }
+
+    /// Returns the keys of the request. They have no `host` if HAProxy sends no Host header.
+    pub(super) fn into_keys(self, findings: &mut Findings) -> KeyValues {
+        let remark = |what: String, help: &str| Remark::new(self.line, what, help);
+        let mut keys = KeyValues::default();
+        let method = self.method.as_deref().unwrap_or("OPTIONS");
+        if method.bytes().any(|byte| byte.is_ascii_lowercase()) {
+            findings.block(remark(
+                format!("HAProxy sends the method \"{method}\" without changing it to upper case"),
+                "write the method in upper case",
+            ));
+        }
+        keys.set("method", method);
+        self.set_target(&mut keys, findings);
+        let version = self.version.as_deref().unwrap_or("HTTP/1.0");
+        match version {
+            "HTTP/1.0" => keys.set("version", "1.0"),
+            // The connection, not this version, selects HTTP/2.
+            "HTTP/1.1" | "HTTP/2" | "HTTP/2.0" => keys.set("version", "1.1"),
+            _ => findings.block(remark(
+                format!("the HTTP version \"{version}\" is not understood"),
+                "use HTTP/1.0, HTTP/1.1 or HTTP/2",
+            )),
         }
         let mut headers = Table::new();
-        for (name, value) in self.headers {
+        // HAProxy omits a header whose value is empty.
+        for (name, value) in self.headers.iter().filter(|it| !it.1.is_empty()) {
+            let dropped =
+                |help| remark(format!("the header {name}: {value} is not converted"), help);
             match name.to_ascii_lowercase().as_str() {
-                "host" => keys.set("host", value),
-                // Those follow from the body, at HAProxy too.
+                "host" => keys.set("host", value.as_str()),
+                // HAProxy also derives these from the body.
                 "content-length" | "transfer-encoding" => {}
-                "connection" => said.remark(
-                    self.line,
-                    format!("the header Connection: {value} is not converted"),
-                    "to keep connections open, set connection = \"reuse\"",
-                ),
-                _ => add_header(&mut headers, name, value),
-            }
-        }
-        if keys.get("host").is_none() {
-            match self.version.as_str() {
-                // It sends none where nobody wrote one, and servers tell the two apart.
-                "HTTP/1.0" => keys.set("host", ""),
-                _ => said.remark(
-                    self.line,
-                    "HAProxy sends no Host header here, but HTTP/1.1 requires one, so the \
-                     converted check sends the origin's address",
-                    "if the origin requires a specific host, set `host`",
-                ),
+                "connection" => match value.to_ascii_lowercase().as_str() {
+                    "close" => {}
+                    "keep-alive" => findings.warn(dropped(
+                        "to keep connections open, set connection = \"reuse\"",
+                    )),
+                    _ => findings.block(dropped("check a path that needs no protocol upgrade")),
+                },
+                _ if headers.len() > HEADERS_SENT => {}
+                _ => add_header(&mut headers, name.clone(), value.clone()),
             }
         }
         if !headers.is_empty() {
             keys.set("headers", headers);
         }
-        match String::from_utf8(self.body) {
-            Ok(body) if body.is_empty() => {}
-            Ok(body) => keys.set("body", body),
-            Err(_) => said.remark(
+        if let Some(body) = self.body.filter(|body| !body.is_empty()) {
+            keys.set("body", body);
+        }
+        keys
+    }
+
+    fn set_target(&self, keys: &mut KeyValues, findings: &mut Findings) {
+        let target = self.path.as_deref().filter(|it| !it.is_empty());
+        let target = target.unwrap_or("/");
+        let absolute = target
+            .split_once("://")
+            .filter(|_| !target.starts_with('/'));
+        if let Some((_, rest)) = absolute {
+            let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+            keys.set(
+                "path",
+                format!("/{}", path.strip_prefix('/').unwrap_or(path)),
+            );
+            keys.set("host", host);
+            findings.warn(Remark::new(
                 self.line,
-                "the request body is not UTF-8 text, so it is not converted",
-                "use a request body that is valid UTF-8",
-            ),
+                format!("the absolute URI {target} was converted to a path and a Host header"),
+                "no action is needed unless the origin is a forward proxy",
+            ));
+        } else if target == "*" {
+            keys.set("path", "/");
+            findings.block(Remark::new(
+                self.line,
+                "the request target \"*\" was changed to \"/\"",
+                "uncomment the origins if they give the same response for \"/\"",
+            ));
+        } else {
+            keys.set("path", target);
         }
     }
 }
 
-/// A text that is a format and has nothing to fill in.
-pub(super) fn literal(format: &str) -> Option<String> {
-    let rest = format.replace("%%", "");
-    (!rest.contains('%')).then(|| format.replace("%%", "%"))
-}
-
-/// The keys of one request and what is expected of its response.
-pub(super) fn keys(
-    request: HttpchkRequest,
+/// Adds the keys for `expects` to `keys`. Returns whether the rules require a status other than
+/// 200 and accept 400, which is the usual response to a request without a Host header.
+pub(super) fn set_expectations(
+    keys: &mut KeyValues,
     expects: &[Expect],
-    disable_on_404: Option<usize>,
-    said: &mut Converted,
-) -> KeyValues {
-    let mut keys = KeyValues::default();
-    request.write(&mut keys, said);
-    let passes = expected_statuses(expects, said);
-    if let Some(line) = disable_on_404 {
-        keys.set("degraded_status", "404");
-        said.remark(
-            line,
-            "disable-on-404 was converted to degraded_status, so a 404 response marks the \
-             origin degraded",
-            "no action is needed if the proxy should then prefer other servers. Unlike in \
-             HAProxy, a 404 also counts as a pass for an origin that is Down",
-        );
-    }
-    let expect = statuses(|status| passes(status) || (disable_on_404.is_some() && status == 404));
-    keys.set("expect", expect);
-    let mut headers = Table::new();
+    passes_404: bool,
+    findings: &mut Findings,
+) -> bool {
+    let by_default = |status| !expects.is_empty() || (200..400).contains(&status);
+    let mut passing: Vec<u16> = (100..=999).filter(|it| by_default(*it)).collect();
+    let (mut headers, mut body) = (Table::new(), KeyValues::default());
     for expect in expects {
-        match expect.what.as_str() {
-            "status" | "rstatus" => {}
-            "hdr" | "fhdr" => match header(expect, &headers) {
-                Ok((name, want)) => {
-                    headers.insert(name, want);
-                }
-                Err(lost) => said.remarks.push(lost),
-            },
-            _ => said.remarks.extend(body(expect, &mut keys).err()),
+        let result = match expect.kind.as_str() {
+            "status" | "rstatus" => retain_statuses(expect, &mut passing),
+            _ if expect.is_negated => Err(expect.unsupported(NEGATED_HELP)),
+            "hdr" | "fhdr" => add_expected_header(expect, &mut headers),
+            _ => add_expected_body(expect, &mut body),
+        };
+        if let Err(remark) = result {
+            findings.block(remark);
         }
     }
+    let passes = |status| passing.binary_search(&status).is_ok();
+    keys.set(
+        "expect",
+        statuses(|it| passes(it) || passes_404 && it == 404),
+    );
+    if passes_404 {
+        keys.set("degraded_status", "404");
+    }
+    keys.extend(&body);
     if !headers.is_empty() {
         keys.set("expect_headers", headers);
     }
-    keys
+    passes(400) && !passes(200)
 }
 
-/// The statuses that pass: 200 to 399, unless rules say what is expected.
-fn expected_statuses<'a>(
-    expects: &'a [Expect],
-    said: &mut Converted,
-) -> impl Fn(u16) -> bool + use<'a> {
-    let mut rules: Vec<Box<dyn Fn(u16) -> bool + 'a>> = Vec::new();
-    if expects.is_empty() {
-        rules.push(Box::new(|status| (200..400).contains(&status)));
+fn retain_statuses(expect: &Expect, passing: &mut Vec<u16>) -> Result<(), Remark> {
+    let text = expect.text()?;
+    if expect.kind == "rstatus" {
+        let pattern = expect.compile(&from_pcre(text))?;
+        passing.retain(|it| pattern.is_match(it.to_string().as_bytes()) != expect.is_negated);
+        return Ok(());
     }
-    for expect in expects {
-        let text = shown(&expect.pattern).into_owned();
-        let not = expect.not;
-        match expect.what.as_str() {
-            "status" => rules.push(Box::new(move |status| in_list(&text, status) != not)),
-            "rstatus" => match Pattern::new("expect", &text) {
-                Ok(pattern) => rules.push(Box::new(move |status| {
-                    pattern.is_match(status.to_string().as_bytes()) != not
-                })),
-                Err(_) => said.remarks.push(expect.lost(REGEX)),
-            },
-            _ => {}
-        }
-    }
-    move |status| rules.iter().all(|rule| rule(status))
-}
-
-/// Whether a status is in a list like `200,201,300-310`.
-fn in_list(list: &str, status: u16) -> bool {
-    list.split(',').any(|part| {
+    let range = |part: &str| {
         let (low, high) = part.split_once('-').unwrap_or((part, part));
-        let bounds = low
-            .trim()
-            .parse::<u16>()
-            .ok()
-            .zip(high.trim().parse::<u16>().ok());
-        bounds.is_some_and(|(low, high)| (low..=high).contains(&status))
-    })
+        Some(low.parse::<u16>().ok()?..=high.parse().ok()?)
+    };
+    let ranges: Option<Vec<_>> = text.split_terminator(',').map(range).collect();
+    let ranges = ranges.ok_or_else(|| expect.unsupported("use a list such as 200,300-310"))?;
+    passing.retain(|it| ranges.iter().any(|range| range.contains(it)) != expect.is_negated);
+    Ok(())
 }
 
-const REGEX: &str = "rewrite the expression in the syntax of Rust's regex crate, which does not support \
-    look-around or backreferences";
-const NEGATED: &str =
-    "negated rules are not supported; match something that a healthy response contains";
-
-/// What a header must be, in the words of `expect_headers`.
-fn header(expect: &Expect, known: &Table) -> Result<(String, Toml), Remark> {
-    let name = shown(&expect.pattern).into_owned();
-    if expect.not {
-        return Err(expect.lost(NEGATED));
+fn add_expected_header(expect: &Expect, headers: &mut Table) -> Result<(), Remark> {
+    let name = expect.text()?;
+    if headers.len() > HEADERS_SENT || headers.keys().any(|it| it.eq_ignore_ascii_case(name)) {
+        return Err(expect.unsupported("combine the rules, so that each header has one rule"));
     }
-    if name.is_empty() || known.contains_key(&name) {
-        return Err(
-            expect.lost("add the rule to expect_headers, which takes each exact header name once")
-        );
-    }
-    let Some(Match { method, text }) = &expect.value else {
-        return Ok((name, Toml::Boolean(true)));
+    let Some(Comparison { method, text }) = &expect.value else {
+        headers.insert(name.to_owned(), true.into());
+        return Ok(());
     };
-    // `hdr` looks at each part between commas, `fhdr` at the whole value.
-    let (start, end) = match expect.what.as_str() {
+    // `hdr` compares each comma-separated element, and `fhdr` compares the whole value.
+    let (start, end) = match expect.kind.as_str() {
         "hdr" => ("(^|,)[ \\t]*", "[ \\t]*(,|$)"),
         _ => ("^", "$"),
     };
     let plain = literally(text);
-    let pattern = match method.as_str() {
+    let regex = match method.as_str() {
         "str" => format!("{start}{plain}{end}"),
         "beg" => format!("{start}{plain}"),
         "end" => format!("{plain}{end}"),
@@ -299,41 +284,32 @@ fn header(expect: &Expect, known: &Table) -> Result<(String, Toml), Remark> {
             let open = bare.strip_suffix('$').filter(|rest| !rest.ends_with('\\'));
             let first = if bare.len() < text.len() { start } else { "" };
             let last = if open.is_some() { end } else { "" };
-            format!("{first}{}{last}", open.unwrap_or(bare))
+            format!("{first}{}{last}", from_pcre(open.unwrap_or(bare)))
         }
-        _ => return Err(expect.lost("add an equivalent rule to expect_headers")),
+        _ => return Err(expect.unsupported(&format!("replace the unknown method {method}"))),
     };
-    match Pattern::new("expect_headers", &pattern) {
-        Ok(_) => Ok((name, Toml::String(format!("~{pattern}")))),
-        Err(_) => Err(expect.lost(REGEX)),
-    }
+    expect.compile(&regex)?;
+    headers.insert(name.to_owned(), Toml::String(format!("~{regex}")));
+    Ok(())
 }
 
-/// What the body must hold: one text, and one expression.
-fn body(expect: &Expect, keys: &mut KeyValues) -> Result<(), Remark> {
-    if expect.not {
-        return Err(expect.lost(NEGATED));
-    }
-    let text = std::str::from_utf8(&expect.pattern)
-        .map_err(|_| expect.lost("use a pattern that is valid UTF-8"))?;
-    let (text, is_pattern) = match expect.what.as_str() {
-        "string" => (text.to_owned(), false),
-        "string-lf" => (
-            literal(text).ok_or_else(|| expect.lost("use a fixed string"))?,
-            false,
-        ),
-        "rstring" => (of_pcre(text), true),
-        _ => return Err(expect.lost("rewrite the rule with the origin's expect keys")),
+/// A check can expect one string and one regular expression in the body.
+fn add_expected_body(expect: &Expect, keys: &mut KeyValues) -> Result<(), Remark> {
+    let text = expect.text()?;
+    let regex = match expect.kind.as_str() {
+        "string" if keys.get("expect_body").is_none() => {
+            keys.set("expect_body", text);
+            return Ok(());
+        }
+        "string" => literally(text),
+        "rstring" => from_pcre(text),
+        _ => return Err(expect.unsupported("use string or rstring in an HTTP check")),
     };
-    if !is_pattern && keys.get("expect_body").is_none() {
-        keys.set("expect_body", text);
-        return Ok(());
-    }
     if keys.get("expect_body_regex").is_some() {
-        return Err(expect.lost("combine the body rules into one expression in expect_body_regex"));
+        let help = "combine the body rules into one expression in expect_body_regex";
+        return Err(expect.unsupported(help));
     }
-    let pattern = if is_pattern { text } else { literally(&text) };
-    Pattern::new("expect_body_regex", &pattern).map_err(|_| expect.lost(REGEX))?;
-    keys.set("expect_body_regex", pattern);
+    expect.compile(&regex)?;
+    keys.set("expect_body_regex", regex);
     Ok(())
 }

@@ -1,240 +1,302 @@
-//! How the servers of a section are checked: connections one after the other, and what
-//! is said on each.
+//! Converts the rules of a section to a list of connections, each with its own exchange.
 
-use super::super::converted::Converted;
-use super::super::keys::KeyValues;
-use super::super::remark::ConvertError;
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use watchfire_config::limits::CHECKS_PER_ORIGIN;
+
 use super::expect::Expect;
-use super::http::{self, HttpchkRequest};
-use super::sections::Rules;
-use super::server::{Words, port};
-use super::tcp_check::{Talk, ready_made};
-use super::words::Line;
+use super::findings::{Findings, Words};
+use super::format::{self, Formats};
+use super::http::{self, Request};
+use super::lexer::Line;
+use super::tcp_check::{self, Steps};
+use super::variables::Env;
+use crate::keys::KeyValues;
+use crate::remark::Remark;
 
-/// One connection of a check.
-#[derive(Debug)]
-pub(super) struct Leg {
+/// The `option` (or `type`) line that selects a check, and the rules that belong to it. Sections
+/// that inherit a rule set share it, so it is converted only once.
+pub(super) struct RuleSet {
+    /// The name of the option, such as `httpchk`.
+    pub(super) option: Rc<str>,
+    /// The option's line, unless the section's own rules have replaced it, followed by the rules.
+    lines: Vec<Rc<Line>>,
+    /// The plan without and with `disable-on-404`.
+    plans: [OnceCell<Plan>; 2],
+}
+
+impl RuleSet {
+    pub(super) fn new(option: Rc<str>, lines: Vec<Rc<Line>>) -> Self {
+        Self {
+            option,
+            lines,
+            plans: Default::default(),
+        }
+    }
+
+    pub(super) fn plan(&self, passes_404: bool, env: Env<'_>) -> &Plan {
+        self.plans[usize::from(passes_404)].get_or_init(|| Plan::new(self, passes_404, env))
+    }
+}
+
+/// The connections of a check. All of them must pass.
+pub(super) struct Plan {
+    pub(super) connections: Vec<Connection>,
+    /// Whether the keys contain the name of the server or the backend.
+    pub(super) uses_names: bool,
+    pub(super) findings: Findings,
+}
+
+pub(super) struct Connection {
     pub(super) connect: Connect,
-    pub(super) talk: Spoken,
+    pub(super) exchange: Exchange,
 }
 
-/// What is said on a connection, with the keys that say it.
-#[derive(Debug)]
-pub(super) enum Spoken {
-    /// Nothing: that it stands is enough.
-    Nothing,
-    Http(KeyValues),
-    Steps(KeyValues),
-    /// A handshake of TLS, whatever the server's traffic is.
+/// The data that a check exchanges on a connection.
+pub(super) enum Exchange {
+    None,
+    /// A TLS handshake, even if the server's traffic does not use TLS.
     Handshake,
+    Steps(KeyValues),
+    Http {
+        keys: KeyValues,
+        /// The line of the request.
+        line: usize,
+        /// Whether the check expects the origin to reject the request as invalid.
+        expects_400: bool,
+    },
 }
 
-/// A `connect` rule: what differs from the server's own line.
-#[derive(Clone, Debug, Default)]
+/// A `connect` rule.
+#[derive(Default)]
 pub(super) struct Connect {
-    /// What the server's line says of TLS and the PROXY header counts.
-    pub(super) as_server: bool,
+    /// The line of the rule, or `None` for the implicit connection.
     pub(super) line: Option<usize>,
+    /// Whether the rule has the keyword `default`.
+    is_default: bool,
     pub(super) port: Option<u16>,
-    pub(super) addr: Option<String>,
+    pub(super) addr: Option<Rc<str>>,
     pub(super) ssl: bool,
-    pub(super) sni: Option<String>,
-    pub(super) alpn: Option<String>,
-    pub(super) proto: Option<String>,
+    pub(super) sni: Option<Rc<str>>,
+    pub(super) alpn: Option<Rc<str>>,
+    pub(super) proto: Option<Rc<str>>,
     pub(super) send_proxy: bool,
+    pub(super) via_socks4: bool,
+    pub(super) linger: bool,
 }
 
 impl Connect {
-    /// Where no rule says how to connect.
-    fn implied() -> Self {
-        Self {
-            as_server: true,
-            ..Self::default()
-        }
+    /// Returns whether the server's settings for TLS and the PROXY protocol apply.
+    pub(super) const fn uses_server_settings(&self) -> bool {
+        self.is_default || self.line.is_none()
     }
 
-    fn read(line: &Line, said: &mut Converted) -> Result<Self, ConvertError> {
-        let mut connect = Self {
-            line: Some(line.number),
-            ..Self::default()
-        };
-        let mut words = Words { line, at: 2 };
-        while let Some(word) = words.next() {
-            match word {
-                "default" => connect.as_server = true,
-                "ssl" => connect.ssl = true,
-                "send-proxy" => connect.send_proxy = true,
-                "linger" => {}
-                "addr" => connect.addr = Some(words.text(word)?),
-                "sni" => connect.sni = Some(words.text(word)?),
-                "alpn" => connect.alpn = Some(words.text(word)?),
-                "proto" => connect.proto = Some(words.text(word)?),
-                "comment" => {
-                    words.bytes(word)?;
+    fn read(&mut self, words: &mut Words<'_>, formats: &Formats<'_>) -> Result<(), Remark> {
+        self.line = Some(words.line());
+        while let Some(keyword) = words.keyword() {
+            match keyword {
+                "default" => self.is_default = true,
+                "ssl" => self.ssl = true,
+                "send-proxy" => self.send_proxy = true,
+                "via-socks4" => self.via_socks4 = true,
+                "linger" => self.linger = true,
+                "addr" => self.addr = Some(words.address(keyword)?),
+                "sni" => self.sni = Some(words.setting(keyword)?),
+                "alpn" => self.alpn = Some(words.setting(keyword)?),
+                "proto" => self.proto = Some(words.setting(keyword)?),
+                "comment" => words.skip(1),
+                "port" if words.peek().is_some_and(|it| it.contains('(')) => {
+                    let text = words.text(keyword)?;
+                    let port = formats.expression(&text).and_then(|it| it.parse().ok());
+                    self.port = Some(port.ok_or_else(|| format::computed(&text, words))?);
                 }
-                "port" => match words.text(word)?.parse() {
-                    Ok(number) => connect.port = Some(port(number, line.number)?),
-                    Err(_) => said.remark(
-                        line.number,
-                        "the port is computed at run time, so the converted check uses \
-                         the server's port",
-                        "put the correct port in the origin's address",
-                    ),
-                },
-                _ => said.remark(
-                    line.number,
-                    format!("connect {word} is not converted"),
-                    "probe the origin from servers that can reach it directly",
-                ),
+                "port" => self.port = Some(words.port(keyword)?),
+                _ => words.reject(),
             }
         }
-        Ok(connect)
-    }
-}
-
-/// The connections of a section's check; none if only HAProxy can do it.
-///
-/// # Errors
-///
-/// A rule that HAProxy refuses, too.
-pub(super) fn legs(rules: &Rules, said: &mut Converted) -> Result<Vec<Leg>, ConvertError> {
-    let one = |talk| {
-        Ok(vec![Leg {
-            connect: Connect::implied(),
-            talk,
-        }])
-    };
-    let Some(option) = &rules.option else {
-        return one(Spoken::Nothing);
-    };
-    match option.word(1).unwrap_or_default() {
-        "httpchk" | "tcp-check" => {}
-        "ssl-hello-chk" => {
-            said.remark(
-                option.number,
-                "ssl-hello-chk was converted to a full handshake with TLS 1.2 or later",
-                "no action is needed unless the origin supports only TLS 1.1 or older",
-            );
-            return one(Spoken::Handshake);
-        }
-        name => {
-            let Some(keys) = ready_made(option, said)? else {
-                said.remark(
-                    option.number,
-                    format!(
-                        "option {name} has no equivalent in Watchfire, so its origins are \
-                        commented out"
-                    ),
-                    "choose a kind of check that suits these origins",
-                );
-                return Ok(Vec::new());
-            };
-            return one(Spoken::Steps(keys));
-        }
-    }
-    let (options, others): (Vec<_>, Vec<_>) =
-        (rules.in_force().iter()).partition(|line| line.word(0) == Some("option"));
-    let mut legs = Vec::new();
-    let mut part = Part::new(Connect::implied());
-    part.request = options.last().map(|line| HttpchkRequest::of_option(line));
-    for line in others {
-        if line.word(1) == Some("connect") {
-            let next = Part::new(Connect::read(line, said)?);
-            let done = std::mem::replace(&mut part, next);
-            // `option httpchk` belongs to the first connection, wherever it stands.
-            if done.is_empty() {
-                part.request = done.request;
-            } else {
-                legs.push(done);
-            }
-        } else {
-            part.take(line, said)?;
-        }
-    }
-    legs.push(part);
-    let is_http = option.word(1) == Some("httpchk");
-    let mut finished = Vec::new();
-    for part in legs {
-        match part.finish(is_http, rules.disable_on_404, said) {
-            Some(leg) => finished.push(leg),
-            None => return Ok(Vec::new()),
-        }
-    }
-    Ok(finished)
-}
-
-/// The rules of one connection, as they are read.
-struct Part {
-    connect: Connect,
-    request: Option<HttpchkRequest>,
-    expects: Vec<Expect>,
-    talk: Talk,
-    /// Whether a rule says what to do on it.
-    said: bool,
-    line: usize,
-}
-
-impl Part {
-    fn new(connect: Connect) -> Self {
-        Self {
-            line: connect.line.unwrap_or_default(),
-            connect,
-            request: None,
-            expects: Vec::new(),
-            talk: Talk::default(),
-            said: false,
-        }
-    }
-
-    /// Whether nothing but `option httpchk` was said, on a connection that is implied.
-    const fn is_empty(&self) -> bool {
-        !self.said && self.connect.line.is_none()
-    }
-
-    fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), ConvertError> {
-        self.line = line.number;
-        match (line.word(0), line.word(1)) {
-            (Some("tcp-check"), _) => self.talk.take(line, said)?,
-            (_, Some("send")) => {
-                self.request = Some(HttpchkRequest::of_rule(self.request.take(), line, said)?);
-            }
-            (_, Some("expect")) => self.expects.push(Expect::read(line)?),
-            (_, Some("comment")) => return Ok(()),
-            _ => said.remark(
-                line.number,
-                format!("{} is not converted", line.shown(0)),
-                "put the required values directly in the origin's request keys",
-            ),
-        }
-        self.said = true;
         Ok(())
     }
+}
 
-    /// The connection's check; nothing if HAProxy's own never passes.
-    fn finish(
-        self,
-        is_http: bool,
-        disable_on_404: Option<usize>,
-        said: &mut Converted,
-    ) -> Option<Leg> {
-        let talk = if !is_http {
-            let keys = self.talk.keys(self.line, said);
-            keys.map_or(Spoken::Nothing, Spoken::Steps)
-        } else if let Some(request) = self.request {
-            Spoken::Http(http::keys(request, &self.expects, disable_on_404, said))
-        } else {
-            said.remark(
-                self.line,
-                "HAProxy sends no request here, because a section's rules replace all \
-                 rules from its defaults, including `option httpchk`; the origins are \
-                 commented out",
-                "add `option httpchk` to this section, and convert again",
-            );
-            return None;
+impl Plan {
+    /// Returns a plan with one implicit connection.
+    pub(super) fn single(exchange: Exchange, findings: Findings) -> Self {
+        let connect = Connect::default();
+        Self {
+            connections: vec![Connection { connect, exchange }],
+            uses_names: false,
+            findings,
+        }
+    }
+
+    fn new(rules: &RuleSet, passes_404: bool, env: Env<'_>) -> Self {
+        let mut findings = Findings::default();
+        let name = &*rules.option;
+        if let ("httpchk" | "tcp-check", _) | (_, None) = (name, rules.lines.first()) {
+            return Self::from_rules(rules, passes_404, env);
+        }
+        let exchange = findings.read(&rules.lines[0], 2, |words, findings| {
+            if name != "ssl-hello-chk" {
+                return tcp_check::read_built_in(name, words, findings).map(Exchange::Steps);
+            }
+            findings.warn(words.remark(
+                "ssl-hello-chk was converted to a full handshake with TLS 1.2 or later",
+                "no action is needed unless the origin supports only TLS 1.1 or older",
+            ));
+            Ok(Exchange::Handshake)
+        });
+        Self::single(exchange.unwrap_or(Exchange::None), findings)
+    }
+
+    fn from_rules(rules: &RuleSet, passes_404: bool, env: Env<'_>) -> Self {
+        let mut findings = Findings::default();
+        let mut builder = Builder {
+            is_http: &*rules.option == "httpchk",
+            formats: Formats::new(env),
+            option: None,
+            finished: Vec::new(),
+            current: Draft::default(),
         };
-        Some(Leg {
+        for line in &rules.lines {
+            findings.read(line, 1, |words, findings| builder.read(words, findings));
+        }
+        let mut drafts = builder.finished;
+        drafts.push(builder.current);
+        if let Some(extra) = drafts.get(CHECKS_PER_ORIGIN) {
+            findings.block(Remark::new(
+                extra.line,
+                format!("the check has more than {CHECKS_PER_ORIGIN} connections"),
+                "divide the connections between several origins",
+            ));
+            drafts.truncate(CHECKS_PER_ORIGIN);
+        }
+        // `option httpchk` belongs to the first connection, wherever its line is.
+        drafts[0].request = match (drafts[0].request.take(), builder.option) {
+            (Some(rule), Some(option)) => Some(rule.merge(option, &mut findings)),
+            (rule, option) => rule.or(option),
+        };
+        let finish = |draft: Draft| draft.finish(builder.is_http, passes_404, &mut findings);
+        let connections: Vec<_> = drafts.into_iter().map(finish).collect();
+        let uses_names = connections.iter().any(|it| match &it.exchange {
+            Exchange::Steps(keys) | Exchange::Http { keys, .. } => format::uses_names(keys),
+            Exchange::None | Exchange::Handshake => false,
+        });
+        Self {
+            connections,
+            uses_names,
+            findings,
+        }
+    }
+}
+
+struct Builder<'a> {
+    is_http: bool,
+    formats: Formats<'a>,
+    /// The request of `option httpchk`.
+    option: Option<Request>,
+    finished: Vec<Draft>,
+    current: Draft,
+}
+
+impl Builder<'_> {
+    /// Reads a rule or an option, starting at its second word.
+    fn read(&mut self, words: &mut Words<'_>, findings: &mut Findings) -> Result<(), Remark> {
+        let action = words
+            .keyword()
+            .ok_or_else(|| words.remark("the rule has no action", "add connect, send or expect"))?;
+        match action {
+            "httpchk" if self.is_http => {
+                // The request exists even if its line is invalid.
+                self.option.get_or_insert_default();
+                self.option = Some(Request::read_option(words, &self.formats)?);
+            }
+            "tcp-check" if !self.is_http => {}
+            "comment" => words.skip(1),
+            "connect" => {
+                if self.current.line > 0 {
+                    self.finished.push(std::mem::take(&mut self.current));
+                }
+                self.current.line = words.line();
+                self.current.connect.read(words, &self.formats)?;
+            }
+            "send" if self.is_http => {
+                self.current.line = words.line();
+                if self.current.request.is_some() || !self.current.expects.is_empty() {
+                    return Err(words.remark(
+                        "a request cannot follow another request or an expect rule on the same \
+                         connection",
+                        "add http-check connect before this rule, which HAProxy also requires",
+                    ));
+                }
+                self.current.request = Some(Request::default());
+                self.current.request = Some(Request::read_rule(words, &self.formats)?);
+            }
+            "send" | "send-lf" | "send-binary" | "send-binary-lf" if !self.is_http => {
+                self.current.line = words.line();
+                self.current.steps.read_send(action, words, &self.formats)?;
+            }
+            "expect" => {
+                self.current.line = words.line();
+                let expect = Expect::read(words, &self.formats, findings)?;
+                match self.is_http {
+                    true => self.current.expects.push(expect),
+                    false => self.current.steps.expect(&expect, findings)?,
+                }
+            }
+            _ if self.formats.read_action(action, words)? => {}
+            _ => words.reject(),
+        }
+        Ok(())
+    }
+}
+
+/// The rules of one connection.
+#[derive(Default)]
+struct Draft {
+    /// The line of the last rule, or 0 before the first rule.
+    line: usize,
+    connect: Connect,
+    request: Option<Request>,
+    expects: Vec<Expect>,
+    steps: Steps,
+}
+
+impl Draft {
+    fn finish(self, is_http: bool, passes_404: bool, findings: &mut Findings) -> Connection {
+        let exchange = match self.request {
+            Some(request) => {
+                let line = request.line.max(1);
+                let mut keys = request.into_keys(findings);
+                Exchange::Http {
+                    expects_400: http::set_expectations(
+                        &mut keys,
+                        &self.expects,
+                        passes_404,
+                        findings,
+                    ),
+                    keys,
+                    line,
+                }
+            }
+            // HAProxy passes a connection without a request or an expect rule once it is open.
+            None if is_http && !self.expects.is_empty() => {
+                findings.block(Remark::new(
+                    self.line,
+                    "HAProxy 2.2 and later send no request here, because a section's rules \
+                     replace all rules from its defaults, including `option httpchk`",
+                    "add `option httpchk` to this section, and convert again",
+                ));
+                Exchange::None
+            }
+            None => {
+                let keys = self.steps.into_keys(findings);
+                keys.map_or(Exchange::None, Exchange::Steps)
+            }
+        };
+        Connection {
             connect: self.connect,
-            talk,
-        })
+            exchange,
+        }
     }
 }

@@ -1,13 +1,69 @@
-//! What a `server` or `default-server` line says of a server's check (configuration
-//! manual, 5.2).
+//! The keywords of `server` and `default-server` lines (configuration manual, section 5.2).
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use super::super::remark::{ConvertError, Remark};
-use super::words::{Line, keyword};
+use super::findings::{Findings, Words, leading_number};
+use super::keywords::unrelated_server_values;
+use super::lexer::Line;
+use crate::remark::Remark;
 
-/// What is known of a server: `default-server`'s, and then its own line's.
-#[derive(Clone, Debug, Default)]
+/// A `server` or `server-template` line.
+pub(super) struct Server {
+    pub(super) line: usize,
+    pub(super) name: Rc<str>,
+    /// The first and the last number that a template appends to the name.
+    pub(super) slots: Option<(u64, u64)>,
+    pub(super) address: Rc<str>,
+    pub(super) settings: Settings,
+}
+
+impl Server {
+    /// Reads `line`. Returns `None` if the name or the address is unusable, and then records the
+    /// reason in `unusable`.
+    pub(super) fn read(line: &Line, defaults: &Settings, unusable: &mut Findings) -> Option<Self> {
+        let mut settings = defaults.clone();
+        let mut findings = std::mem::take(&mut settings.findings);
+        let head = findings.read(line, 1, |words, findings| {
+            let name = words.setting("server");
+            let slots = (line.word(0) == "server-template").then(|| slots(words));
+            let address = words.address("the server's name");
+            settings.read_keywords(words, findings);
+            Ok(name.and_then(|name| Ok((name, slots.transpose()?, address?))))
+        });
+        settings.findings = findings;
+        match head? {
+            Ok((name, slots, address)) => Some(Self {
+                line: line.number,
+                name,
+                slots,
+                address,
+                settings,
+            }),
+            Err(error) => {
+                let what = format!("no origin was created for this server: {}", error.what);
+                unusable.warn(Remark::new(error.line, what, error.help));
+                None
+            }
+        }
+    }
+}
+
+/// Reads the slots of a template: `3` for 1 to 3, or `5-7`.
+fn slots(words: &mut Words<'_>) -> Result<(u64, u64), Remark> {
+    let text = words.text("the template's prefix")?;
+    let range = leading_number(&text).and_then(|(first, rest)| match rest.strip_prefix('-') {
+        Some(rest) => Some((first, leading_number(rest)?.0)),
+        None => Some((1, first)),
+    });
+    range.filter(|(low, high)| low <= high).ok_or_else(|| {
+        let what = format!("{text} is neither a number of servers nor a range");
+        words.remark(what, "use a count such as 5, or a range such as 1-5")
+    })
+}
+
+/// The settings of a server, including those that it inherits from `default-server`.
+#[derive(Clone, Default)]
 pub(super) struct Settings {
     pub(super) check: bool,
     pub(super) disabled: bool,
@@ -16,340 +72,290 @@ pub(super) struct Settings {
     pub(super) down_inter: Option<Duration>,
     pub(super) rise: Option<u64>,
     pub(super) fall: Option<u64>,
-    /// The check's own port and address.
+    /// The port and the address of the check, if they differ from those of the traffic.
     pub(super) port: Option<u16>,
-    pub(super) addr: Option<String>,
-    /// `[backend/]server` whose state is taken.
-    pub(super) track: Option<String>,
-    /// The traffic's TLS, and that of checks where it is said.
-    pub(super) ssl: bool,
-    pub(super) check_ssl: Option<bool>,
-    pub(super) check_sni: Option<String>,
-    pub(super) check_alpn: Option<String>,
-    pub(super) verify: Option<bool>,
-    pub(super) verify_host: Option<String>,
-    pub(super) ca_file: Option<String>,
-    pub(super) certificate: Option<String>,
-    pub(super) tls13_only: bool,
-    pub(super) no_resumption: bool,
-    /// The traffic's PROXY header, its version, and the same for checks.
+    pub(super) addr: Option<Rc<str>>,
+    /// The `[backend/]server` whose state this server follows.
+    pub(super) track: Option<Rc<str>>,
+    /// The name of the `healthcheck` section that replaces the rules of the backend.
+    pub(super) healthcheck: Option<Rc<str>>,
+    pub(super) resolvers: Option<Rc<str>>,
     pub(super) send_proxy: bool,
     pub(super) proxy_v2: bool,
     pub(super) check_send_proxy: bool,
-    /// The protocol of connections, and of those of checks.
-    pub(super) proto: Option<String>,
-    pub(super) check_proto: Option<String>,
-    pub(super) source: Option<From>,
-    /// What is said of the check and cannot be carried.
-    pub(super) lost: Vec<Remark>,
+    /// The line of `check-via-socks4`.
+    pub(super) via_socks4: Option<usize>,
+    pub(super) proto: Option<Rc<str>>,
+    pub(super) check_proto: Option<Rc<str>>,
+    pub(super) source: Option<SourceAddress>,
+    pub(super) tls: Tls,
+    pub(super) findings: Findings,
 }
 
-/// `source`: where connections come from.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct From {
-    pub(super) address: Option<String>,
-    pub(super) interface: Option<String>,
-}
-
-/// Words that say nothing of checks, with the number of words that follow each.
-const OTHERS: &[(&str, usize)] = &[
-    ("allow-0rtt", 0),
-    ("alpn", 1),
-    ("backup", 0),
-    ("ciphers", 1),
-    ("ciphersuites", 1),
-    ("client-sigalgs", 1),
-    ("cookie", 1),
-    ("curves", 1),
-    ("force-sslv3", 0),
-    ("force-tlsv10", 0),
-    ("force-tlsv11", 0),
-    ("force-tlsv12", 0),
-    ("guid", 1),
-    ("hash-key", 1),
-    ("id", 1),
-    ("idle-ping", 1),
-    ("init-addr", 1),
-    ("log-bufsize", 1),
-    ("log-proto", 1),
-    ("max-reuse", 1),
-    ("maxconn", 1),
-    ("maxqueue", 1),
-    ("minconn", 1),
-    ("no-agent-check", 0),
-    ("no-backup", 0),
-    ("no-sslv3", 0),
-    ("no-tfo", 0),
-    ("no-tls-tickets", 0),
-    ("no-tlsv10", 0),
-    ("no-tlsv11", 0),
-    ("no-tlsv13", 0),
-    ("no-verifyhost", 0),
-    ("non-stick", 0),
-    ("npn", 1),
-    ("pool-conn-name", 1),
-    ("pool-low-conn", 1),
-    ("pool-max-conn", 1),
-    ("pool-purge-delay", 1),
-    ("proxy-v2-options", 1),
-    ("redir", 1),
-    ("resolve-net", 1),
-    ("resolve-opts", 1),
-    ("resolve-prefer", 1),
-    ("resolvers", 1),
-    ("set-proxy-v2-tlv-fmt", 1),
-    ("shard", 1),
-    ("sigalgs", 1),
-    ("sni", 1),
-    ("ssl-max-ver", 1),
-    ("stick", 0),
-    ("tcp-ut", 1),
-    ("tfo", 0),
-    ("tls-tickets", 0),
-    ("weight", 1),
-    ("ws", 1),
-];
-
-/// Words that are of health and have no like here, the number of words that follow
-/// each, and what to do instead.
-const LOST: &[(&str, usize, &str)] = &[
-    ("agent-addr", 1, AGENT),
-    ("agent-check", 0, AGENT),
-    ("agent-inter", 1, AGENT),
-    ("agent-port", 1, AGENT),
-    ("agent-send", 1, AGENT),
+/// Keywords that have no equivalent, the number of values of each, whether the check would give
+/// wrong verdicts without it, and the remedy.
+const UNSUPPORTED: &[(&str, usize, bool, &str)] = &[
+    ("agent-addr", 1, false, AGENT_HELP),
+    ("agent-check", 0, false, AGENT_HELP),
+    ("agent-inter", 1, false, AGENT_HELP),
+    ("agent-port", 1, false, AGENT_HELP),
+    ("agent-send", 1, false, AGENT_HELP),
+    ("error-limit", 1, false, PASSIVE_HELP),
+    ("observe", 1, false, PASSIVE_HELP),
+    ("on-error", 1, false, PASSIVE_HELP),
     (
-        "check-via-socks4",
+        "check-reuse-pool",
         0,
-        "probe the origin from servers that can reach it directly",
+        false,
+        "to keep connections open between probes, set connection = \"reuse\"",
     ),
     (
-        "crl-file",
+        "init-state",
         1,
-        "monitor certificate revocation with another tool",
+        false,
+        "keep this setting in HAProxy; a new origin is Unknown until its probes decide",
     ),
-    ("error-limit", 1, TRAFFIC),
+    (
+        "resolve-net",
+        1,
+        false,
+        "for a verdict per address, set addresses = \"each\"",
+    ),
     (
         "namespace",
         1,
+        true,
         "run the agent in that network namespace, or set interface = \"...\"",
     ),
-    ("observe", 1, TRAFFIC),
-    ("on-error", 1, TRAFFIC),
-    ("on-marked-down", 1, PROXY),
-    ("on-marked-up", 1, PROXY),
-    ("slowstart", 1, PROXY),
     (
-        "socks4",
+        "tcp-md5sig",
         1,
-        "probe the origin from servers that can reach it directly",
+        true,
+        "check a port that does not require TCP MD5 signatures",
     ),
 ];
 
-const AGENT: &str = "no action is needed if the agent check reports load; if it reports health, add a \
-    separate check";
-const TRAFFIC: &str = "no action is needed: Watchfire uses only active probes, and interval controls how \
-    quickly it detects a failure";
-const PROXY: &str =
-    "keep this setting in HAProxy, because it controls how the proxy reacts to a state change";
+const AGENT_HELP: &str = "no action is needed if the agent check reports load; if it reports \
+    health, add a separate check";
+const PASSIVE_HELP: &str =
+    "keep this setting in HAProxy, because Watchfire does not observe traffic";
 
 impl Settings {
-    /// Takes the words of a line from `at` on.
-    pub(super) fn take(&mut self, line: &Line, at: usize) -> Result<(), ConvertError> {
-        let mut words = Words { line, at };
-        while let Some(word) = words.next() {
-            self.take_one(word, &mut words)?;
-        }
-        Ok(())
+    /// Reads a `default-server` line.
+    pub(super) fn read_defaults(&mut self, line: &Line) {
+        let mut findings = std::mem::take(&mut self.findings);
+        findings.read(line, 1, |words, findings| {
+            self.read_keywords(words, findings);
+            Ok(())
+        });
+        self.findings = findings;
     }
 
-    fn take_one(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), ConvertError> {
-        match word {
-            "check" => self.check = true,
-            "no-check" => self.check = false,
-            "disabled" => self.disabled = true,
-            "enabled" => self.disabled = false,
-            "inter" => self.inter = Some(words.span(word)?),
-            "fastinter" => self.fast_inter = Some(words.span(word)?),
-            "downinter" => self.down_inter = Some(words.span(word)?),
-            "rise" => self.rise = Some(words.number(word)?),
-            "fall" => self.fall = Some(words.number(word)?),
-            "port" => self.port = Some(port(words.number(word)?, words.line.number)?),
-            "addr" => self.addr = Some(words.text(word)?),
-            "track" => self.track = Some(words.text(word)?),
-            "ssl" => self.ssl = true,
-            "no-ssl" => self.ssl = false,
-            "check-ssl" => self.check_ssl = Some(true),
-            "no-check-ssl" => self.check_ssl = Some(false),
-            "check-sni" => self.check_sni = Some(words.text(word)?),
-            "check-alpn" => self.check_alpn = Some(words.text(word)?),
-            "verify" => self.verify = Some(words.text(word)? != "none"),
-            "verifyhost" => self.verify_host = Some(words.text(word)?),
-            "ca-file" => self.ca_file = Some(words.text(word)?),
-            "crt" => self.certificate = Some(words.text(word)?),
-            "force-tlsv13" | "no-tlsv12" => self.tls13_only = true,
-            "ssl-min-ver" => self.tls13_only = words.text(word)? == "TLSv1.3",
-            "no-ssl-reuse" => self.no_resumption = true,
-            "ssl-reuse" => self.no_resumption = false,
+    /// Returns whether the check inherits TLS and the PROXY protocol from the traffic.
+    pub(super) const fn check_follows_traffic(&self) -> bool {
+        self.port.is_none() && self.addr.is_none()
+    }
+
+    /// Continues after an invalid value, because a later keyword can still enable the check.
+    fn read_keywords(&mut self, words: &mut Words<'_>, findings: &mut Findings) {
+        while let Some(keyword) = words.keyword() {
+            if let Err(error) = self.read_keyword(keyword, words, findings) {
+                findings.block(error);
+            }
+        }
+    }
+
+    fn read_keyword(
+        &mut self,
+        keyword: &str,
+        words: &mut Words<'_>,
+        findings: &mut Findings,
+    ) -> Result<(), Remark> {
+        match keyword {
+            "check" | "no-check" => self.check = keyword == "check",
+            "disabled" | "enabled" => self.disabled = keyword == "disabled",
+            "inter" => self.inter = Some(words.duration(keyword)?),
+            "fastinter" => self.fast_inter = Some(words.duration(keyword)?),
+            "downinter" => self.down_inter = Some(words.duration(keyword)?),
+            "rise" => self.rise = Some(words.number(keyword)?),
+            "fall" => self.fall = Some(words.number(keyword)?),
+            "port" => self.port = Some(words.port(keyword)?),
+            "addr" => self.addr = Some(words.address(keyword)?),
+            "track" => self.track = Some(words.setting(keyword)?),
+            "healthcheck" => self.healthcheck = Some(words.setting(keyword)?),
+            "resolvers" => self.resolvers = Some(words.setting(keyword)?),
             "send-proxy" => self.send_proxy = true,
             "send-proxy-v2" | "send-proxy-v2-ssl" | "send-proxy-v2-ssl-cn" => {
                 (self.send_proxy, self.proxy_v2) = (true, true);
             }
-            "no-send-proxy"
-            | "no-send-proxy-v2"
-            | "no-send-proxy-v2-ssl"
-            | "no-send-proxy-v2-ssl-cn" => (self.send_proxy, self.proxy_v2) = (false, false),
+            "no-send-proxy" => self.send_proxy = self.proxy_v2,
+            "no-send-proxy-v2" | "no-send-proxy-v2-ssl" | "no-send-proxy-v2-ssl-cn" => {
+                self.send_proxy &= !self.proxy_v2;
+                self.proxy_v2 = false;
+            }
             "check-send-proxy" => self.check_send_proxy = true,
             "no-check-send-proxy" => self.check_send_proxy = false,
-            "proto" => self.proto = Some(words.text(word)?),
-            "check-proto" => self.check_proto = Some(words.text(word)?),
-            "source" => {
-                let (source, lost) = From::take(words)?;
-                self.source = Some(source);
-                self.lost.extend(lost);
-            }
-            _ => self.pass_over(word, words)?,
+            "check-via-socks4" => self.via_socks4 = Some(words.line()),
+            "proto" => self.proto = Some(words.setting(keyword)?),
+            "check-proto" => self.check_proto = Some(words.setting(keyword)?),
+            "source" => self.source = Some(SourceAddress::read(words, findings)?),
+            _ if self.tls.read_keyword(keyword, words)? => {}
+            _ => skip_keyword(keyword, words, findings),
         }
-        Ok(())
-    }
-
-    fn pass_over(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), ConvertError> {
-        let line = words.line.number;
-        if let Some((_, follow)) = OTHERS.iter().find(|(name, _)| *name == word) {
-            return words.skip(word, *follow);
-        }
-        let (what, help) = match LOST.iter().find(|(name, ..)| *name == word) {
-            Some((_, follow, help)) => {
-                words.skip(word, *follow)?;
-                (format!("{word} is not converted"), *help)
-            }
-            None => (
-                format!("the unknown keyword \"{word}\" was ignored"),
-                "check whether the keyword affects the server's health check",
-            ),
-        };
-        self.lost.push(Remark {
-            line,
-            what,
-            help: help.to_owned(),
-        });
         Ok(())
     }
 }
 
-impl From {
-    /// Takes the words that follow `source`.
-    pub(super) fn take(words: &mut Words<'_>) -> Result<(Self, Option<Remark>), ConvertError> {
-        let address = words.text("source")?;
-        // A port or a range of ports is the proxy's need, for many connections.
-        let address = super::address::split(&address).0.to_owned();
+fn skip_keyword(keyword: &str, words: &mut Words<'_>, findings: &mut Findings) {
+    if let Some(values) = unrelated_server_values(keyword) {
+        return words.skip(values);
+    }
+    let Some((_, values, blocks, help)) = UNSUPPORTED.iter().find(|it| it.0 == keyword) else {
+        return words.reject();
+    };
+    words.skip(*values);
+    let remark = words.remark(format!("{keyword} is not converted"), *help);
+    match blocks {
+        true => findings.block(remark),
+        false => findings.warn(remark),
+    }
+}
+
+/// The TLS settings of a server.
+#[derive(Clone, Default)]
+pub(super) struct Tls {
+    /// Whether the traffic uses TLS.
+    pub(super) ssl: bool,
+    pub(super) check_ssl: Option<bool>,
+    pub(super) check_sni: Option<Rc<str>>,
+    pub(super) check_sni_auto: Option<bool>,
+    pub(super) check_alpn: Option<Rc<str>>,
+    pub(super) verify: Option<bool>,
+    pub(super) verify_host: Option<Rc<str>>,
+    pub(super) ca_file: Option<Rc<str>>,
+    pub(super) certificate: Option<Rc<str>>,
+    pub(super) requires_tls13: Option<bool>,
+    pub(super) resumption: Option<bool>,
+    /// The findings that matter only if the check uses TLS.
+    pub(super) findings: Findings,
+}
+
+impl Tls {
+    /// Reads the values of `keyword`. Returns `false` if it is not a TLS keyword.
+    pub(super) fn read_keyword(
+        &mut self,
+        keyword: &str,
+        words: &mut Words<'_>,
+    ) -> Result<bool, Remark> {
+        match keyword {
+            "ssl" | "no-ssl" => self.ssl = keyword == "ssl",
+            "check-ssl" | "no-check-ssl" => self.check_ssl = Some(keyword == "check-ssl"),
+            "check-sni" => self.check_sni = Some(words.setting(keyword)?),
+            "check-sni-auto" => self.check_sni_auto = Some(true),
+            "no-check-sni-auto" => self.check_sni_auto = Some(false),
+            "check-alpn" => self.check_alpn = Some(words.setting(keyword)?),
+            "verify" => self.verify = Some(read_verify(words)?),
+            "verifyhost" => self.verify_host = Some(words.setting(keyword)?),
+            "no-verifyhost" => self.verify_host = None,
+            "ca-file" => self.ca_file = self.read_path(keyword, words),
+            "crt" => self.certificate = self.read_path(keyword, words),
+            "ssl-reuse" | "no-ssl-reuse" => self.resumption = Some(keyword == "ssl-reuse"),
+            "force-tlsv13" | "no-tlsv12" => self.requires_tls13 = Some(true),
+            "ssl-min-ver" | "ssl-max-ver" => {
+                let version = words.text(keyword)?;
+                self.read_version(keyword, &version, words);
+            }
+            "force-tlsv12" | "no-tlsv13" => self.warn(keyword, words),
+            "force-sslv3" | "force-tlsv10" | "force-tlsv11" => self.block(keyword, words),
+            "ciphers" | "ciphersuites" | "curves" | "sigalgs" | "client-sigalgs" => {
+                words.skip(1);
+                self.warn(keyword, words);
+            }
+            "crl-file" => {
+                words.skip(1);
+                self.findings.warn(words.remark(
+                    "crl-file is not converted, so a revoked certificate passes the check",
+                    "monitor certificate revocation with another tool",
+                ));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn read_path(&mut self, keyword: &str, words: &mut Words<'_>) -> Option<Rc<str>> {
+        let path = words.setting(keyword);
+        path.map_err(|error| self.findings.block(error)).ok()
+    }
+
+    fn read_version(&mut self, keyword: &str, version: &str, words: &mut Words<'_>) {
+        let setting = format!("{keyword} {version}");
+        let is_minimum = keyword == "ssl-min-ver";
+        if is_minimum {
+            self.requires_tls13 = Some(version == "TLSv1.3");
+        }
+        match (version, is_minimum) {
+            ("TLSv1.3", _) | ("TLSv1.2", true) => {}
+            ("TLSv1.2", false) | ("SSLv3" | "TLSv1.0" | "TLSv1.1", true) => {
+                self.warn(&setting, words);
+            }
+            ("SSLv3" | "TLSv1.0" | "TLSv1.1", false) => self.block(&setting, words),
+            _ => words.reject(),
+        }
+    }
+
+    pub(super) fn warn(&mut self, setting: &str, words: &Words<'_>) {
+        self.findings.warn(words.remark(
+            format!("{setting} is not converted"),
+            "no action is needed if the origin supports TLS 1.2 or 1.3 with common ciphers",
+        ));
+    }
+
+    fn block(&mut self, setting: &str, words: &Words<'_>) {
+        self.findings.block(words.remark(
+            format!("{setting} is not converted, because Watchfire requires TLS 1.2 or later"),
+            "uncomment the origins if they support TLS 1.2; otherwise use kind = \"tcp\"",
+        ));
+    }
+}
+
+/// Reads `none` or `required`, and returns whether certificates are verified.
+pub(super) fn read_verify(words: &mut Words<'_>) -> Result<bool, Remark> {
+    let value = words.text("verify")?;
+    if !["none", "required"].contains(&value.as_str()) {
+        words.reject();
+    }
+    Ok(value != "none")
+}
+
+/// The local end of a connection, from `source`.
+#[derive(Clone, Default)]
+pub(super) struct SourceAddress {
+    pub(super) address: Option<Rc<str>>,
+    pub(super) interface: Option<Rc<str>>,
+}
+
+impl SourceAddress {
+    pub(super) fn read(words: &mut Words<'_>, findings: &mut Findings) -> Result<Self, Remark> {
+        let address = words.address("source")?;
+        // A port range exists for the proxy's many connections, and probes do not need it.
+        let host = super::address::split(&address).0;
         let mut source = Self {
-            address: (!["", "*", "0.0.0.0", "::"].contains(&address.as_str())).then_some(address),
+            address: (!super::address::is_wildcard(host)).then(|| host.into()),
             interface: None,
         };
-        let mut lost = None;
-        while let Some(word @ ("usesrc" | "interface")) = words.peek() {
-            let word = word.to_owned();
-            words.at += 1;
-            let value = words.text(&word)?;
-            if word == "interface" {
-                source.interface = Some(value);
+        loop {
+            if words.accept("interface") {
+                source.interface = Some(words.setting("interface")?);
+            } else if words.accept("usesrc") {
+                let value = words.address("usesrc")?;
+                findings.warn(words.remark(
+                    format!("usesrc {value} is not converted"),
+                    "no action is needed if the origin accepts probes from the agents' addresses",
+                ));
             } else {
-                lost = Some(Remark {
-                    line: words.line.number,
-                    what: format!("usesrc {value} is not converted"),
-                    help: "no action is needed, because a probe has no client address to use"
-                        .to_owned(),
-                });
+                return Ok(source);
             }
         }
-        Ok((source, lost))
     }
-}
-
-/// The words of a line, taken one after the other.
-pub(super) struct Words<'a> {
-    pub(super) line: &'a Line,
-    pub(super) at: usize,
-}
-
-impl<'a> Words<'a> {
-    pub(super) fn next(&mut self) -> Option<&'a str> {
-        let word = self.peek()?;
-        self.at += 1;
-        Some(word)
-    }
-
-    pub(super) fn peek(&self) -> Option<&'a str> {
-        self.line.words.get(self.at).map(|word| keyword(word))
-    }
-
-    /// The bytes of the next word, which `after` needs.
-    pub(super) fn bytes(&mut self, after: &str) -> Result<&'a [u8], ConvertError> {
-        let word = self.line.words.get(self.at).ok_or_else(|| {
-            ConvertError::new(
-                self.line.number,
-                format!("expected a value after {after}"),
-                "add the value, which HAProxy also requires",
-            )
-        })?;
-        self.at += 1;
-        Ok(word)
-    }
-
-    pub(super) fn text(&mut self, after: &str) -> Result<String, ConvertError> {
-        Ok(keyword(self.bytes(after)?).to_owned())
-    }
-
-    fn number(&mut self, after: &str) -> Result<u64, ConvertError> {
-        let text = self.text(after)?;
-        text.parse().map_err(|_| {
-            let what = format!("{after} {text}: the value is not a number");
-            ConvertError::new(self.line.number, what, "use a non-negative integer")
-        })
-    }
-
-    /// A duration: milliseconds unless it has a unit (2.5).
-    pub(super) fn span(&mut self, after: &str) -> Result<Duration, ConvertError> {
-        let text = self.text(after)?;
-        span(&text).ok_or_else(|| {
-            let what = format!("{after} {text}: the value is not a valid duration");
-            let hint = "use a number followed by us, ms, s, m, h or d; the default unit is ms";
-            ConvertError::new(self.line.number, what, hint)
-        })
-    }
-
-    fn skip(&mut self, after: &str, count: usize) -> Result<(), ConvertError> {
-        for _ in 0..count {
-            self.bytes(after)?;
-        }
-        Ok(())
-    }
-}
-
-fn span(text: &str) -> Option<Duration> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let count: u64 = text[..text.len() - unit.len()].parse().ok()?;
-    let micros = match unit {
-        "us" => 1,
-        "ms" | "" => 1_000,
-        "s" => 1_000_000,
-        "m" => 60_000_000,
-        "h" => 3_600_000_000,
-        "d" => 86_400_000_000,
-        _ => return None,
-    };
-    Some(Duration::from_micros(count.checked_mul(micros)?))
-}
-
-/// A port that can be connected to.
-pub(super) fn port(number: u64, line: usize) -> Result<u16, ConvertError> {
-    let port = u16::try_from(number).ok().filter(|port| *port > 0);
-    port.ok_or_else(|| {
-        ConvertError::new(
-            line,
-            format!("{number} is not a valid port"),
-            "use a port from 1 to 65535",
-        )
-    })
 }

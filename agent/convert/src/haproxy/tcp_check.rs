@@ -1,120 +1,146 @@
-//! Checks that speak another protocol than HTTP: the `tcp-check` rules of one
-//! connection, and the ready-made ones, each as steps of `send-expect`.
+//! Checks of protocols other than HTTP: `tcp-check` rules, and HAProxy's built-in protocol checks.
 
 use toml::Value as Toml;
-use watchfire_probe_core::pattern::Pattern;
 
-use super::super::converted::Converted;
-use super::super::keys::{KeyValues, hex, step};
-use super::super::remark::{ConvertError, Remark};
-use super::expect::{Expect, of_pcre};
-use super::http::literal;
-use super::server::Words;
-use super::words::{Line, shown};
+use super::expect::{Expect, NEGATED_HELP, from_pcre};
+use super::findings::{Findings, Words};
+use super::format::Formats;
+use crate::keys::{KeyValues, hex, literally, step};
+use crate::remark::Remark;
 
-/// The steps of one connection, as they are read.
-#[derive(Debug, Default)]
-pub(super) struct Talk {
+/// The `send-expect` steps of one connection.
+#[derive(Default)]
+pub(super) struct Steps {
     steps: Vec<Toml>,
-    /// Whether something is expected, in all and since the last bytes were sent.
-    expects: bool,
-    expects_again: bool,
+    /// The line of the last `send` rule.
+    last_send: usize,
+    expects_anything: bool,
+    reply: Reply,
 }
 
-impl Talk {
-    /// Takes a `tcp-check` rule that is no `connect`.
-    pub(super) fn take(&mut self, line: &Line, said: &mut Converted) -> Result<(), ConvertError> {
-        let word = line.word(1).unwrap_or_default();
-        let mut words = Words { line, at: 2 };
-        match word {
-            "comment" => {}
-            "expect" => {
-                let expect = Expect::read(line)?;
-                said.remarks
-                    .extend(self.expect(&expect, said_order(self, line)).err());
-            }
-            "send" | "send-lf" | "send-binary" | "send-binary-lf" => {
-                let bytes = words.bytes(word)?;
-                match sent(word, bytes) {
-                    Some(bytes) => self.send(&bytes),
-                    None => said.remark(
-                        line.number,
-                        format!("{word} {} is not converted", shown(bytes)),
-                        "send fixed data; send-binary requires pairs of hexadecimal digits",
-                    ),
-                }
-            }
-            _ => said.remark(
-                line.number,
-                format!("tcp-check {} is not converted", line.shown(1)),
-                "put the required values directly in the origin's steps",
-            ),
+/// The `expect` rules since the last `send` rule. HAProxy matches each against the whole reply,
+/// whereas a step continues after the previous match.
+#[derive(Default)]
+enum Reply {
+    #[default]
+    Unmatched,
+    /// One rule, with its pattern as an unanchored regular expression.
+    Combinable(String),
+    Complete,
+}
+
+impl Steps {
+    /// Reads the data of the rule `action`, which is `send` or one of its variants.
+    pub(super) fn read_send(
+        &mut self,
+        action: &str,
+        words: &mut Words<'_>,
+        formats: &Formats<'_>,
+    ) -> Result<(), Remark> {
+        let mut bytes = match action {
+            "send-lf" => formats.read(action, words)?.into_bytes(),
+            "send-binary-lf" => formats.read_constant(action, words)?.into_bytes(),
+            _ => words.bytes(action)?.to_vec(),
+        };
+        if action.starts_with("send-binary") {
+            bytes = hex(&bytes).ok_or_else(|| {
+                let what = format!("the data of {action} is not hexadecimal");
+                words.remark(what, "use pairs of hexadecimal digits")
+            })?;
+        }
+        if words.accept("comment") {
+            words.skip(1);
+        }
+        if !bytes.is_empty() {
+            // Names are filled into text only, so `send-lf` is never written as hexadecimal.
+            self.steps.push(match action {
+                "send-lf" => table("send", &String::from_utf8_lossy(&bytes)),
+                _ => step("send", &bytes),
+            });
+            (self.last_send, self.reply) = (words.line(), Reply::Unmatched);
         }
         Ok(())
     }
 
-    fn send(&mut self, bytes: &[u8]) {
-        if !bytes.is_empty() {
-            self.steps.push(step("send", bytes));
-            self.expects_again = false;
-        }
-    }
-
-    fn expect(&mut self, expect: &Expect, order: Option<Remark>) -> Result<(), Remark> {
-        if expect.not {
-            return Err(expect.lost(
-                "negated rules are not supported; match something that a healthy reply \
-                    contains",
-            ));
-        }
-        let found = match expect.what.as_str() {
-            "string" => step("expect", &expect.pattern),
-            "string-lf" => {
-                let text = literal(&shown(&expect.pattern));
-                let text = text.ok_or_else(|| expect.lost("use a fixed string"))?;
-                step("expect", text.as_bytes())
+    pub(super) fn expect(
+        &mut self,
+        expect: &Expect,
+        findings: &mut Findings,
+    ) -> Result<(), Remark> {
+        let (step, regex) = self.convert(expect)?;
+        self.expects_anything = true;
+        match (std::mem::replace(&mut self.reply, Reply::Complete), regex) {
+            (Reply::Unmatched, regex) => {
+                self.steps.push(step);
+                self.reply = regex.map_or(Reply::Complete, Reply::Combinable);
             }
-            "binary" => {
-                let bytes = hex(&expect.pattern);
-                let bytes = bytes.ok_or_else(|| expect.lost("use pairs of hexadecimal digits"))?;
-                step("expect", &bytes)
-            }
-            "rstring" => {
-                let text = shown(&expect.pattern);
-                // HAProxy looks at the answer alone. Here the rest of what came before
-                // it may stand in front, up to the end of its line.
-                let text = if self.expects && text.starts_with('^') {
-                    format!("(?m){text}")
-                } else {
-                    of_pcre(&text)
-                };
-                let help = "rewrite the expression in the syntax of Rust's regex crate, or match \
-                    bytes with expect_hex";
-                Pattern::new("steps", &text).map_err(|_| expect.lost(help))?;
-                regex(&text)
-            }
-            _ => {
-                return Err(expect.lost(
-                    "rewrite the rule as { expect_regex = \"...\" }, where \\x00 matches \
-                        a byte",
+            (Reply::Combinable(a), Some(b)) => {
+                let both = format!("(?:{a})(?s:.*)(?:{b})|(?:{b})(?s:.*)(?:{a})");
+                expect.compile(&both)?;
+                self.steps.pop();
+                self.steps.push(table("expect_regex", &both));
+                findings.warn(Remark::new(
+                    expect.line,
+                    "this rule was combined with the previous rule into one expression",
+                    "no action is needed unless the two matches overlap in the reply",
                 ));
             }
-        };
-        self.steps.push(found);
-        (self.expects, self.expects_again) = (true, true);
-        order.map_or(Ok(()), Err)
+            _ => {
+                self.steps.push(step);
+                return Err(Remark::new(
+                    expect.line,
+                    "the converted rule searches only the data after the previous rule's match",
+                    "uncomment the origins if the rules are in the order of the data in the reply",
+                ));
+            }
+        }
+        Ok(())
     }
 
-    /// The keys; nothing if no step expects anything, for then the connection is all.
-    pub(super) fn keys(self, line: usize, said: &mut Converted) -> Option<KeyValues> {
-        if !self.expects {
+    /// Returns the step for `expect`, and its pattern as an unanchored expression if possible.
+    fn convert(&self, expect: &Expect) -> Result<(Toml, Option<String>), Remark> {
+        match expect.kind.as_str() {
+            _ if expect.is_negated => Err(expect.unsupported(NEGATED_HELP)),
+            "string" => Ok((
+                step("expect", &expect.pattern),
+                expect.text().ok().map(literally),
+            )),
+            "binary" => {
+                let bytes = hex(&expect.pattern);
+                let help = "use pairs of hexadecimal digits";
+                let bytes = bytes.ok_or_else(|| expect.unsupported(help))?;
+                Ok((step("expect", &bytes), None))
+            }
+            "rstring" => {
+                let text = expect.text()?;
+                let mut regex = from_pcre(text);
+                // HAProxy discards the previous reply, whereas a step sees the rest of it.
+                if self.expects_anything && text.starts_with('^') {
+                    regex.insert_str(0, "(?m)");
+                }
+                expect.compile(&regex)?;
+                let is_anchored = text.replace("[^", "").contains(['^', '$']);
+                Ok((
+                    table("expect_regex", &regex),
+                    (!is_anchored).then_some(regex),
+                ))
+            }
+            _ => Err(expect.unsupported(
+                "rewrite the rule as { expect_regex = \"...\" }, where \\x00 matches a byte",
+            )),
+        }
+    }
+
+    /// Returns the keys, or `None` if the check only connects.
+    pub(super) fn into_keys(self, findings: &mut Findings) -> Option<KeyValues> {
+        if !self.expects_anything {
             if !self.steps.is_empty() {
-                said.remark(
-                    line,
-                    "the check expects no reply, so it was converted to a connection \
-                     check that sends no data",
+                findings.warn(Remark::new(
+                    self.last_send,
+                    "the check expects no reply, so it was converted to a connection check that \
+                     sends no data",
                     "to send the data, also specify the expected reply",
-                );
+                ));
             }
             return None;
         }
@@ -124,114 +150,78 @@ impl Talk {
     }
 }
 
-/// A second `expect` for one answer looks at all of it there, and here at what follows
-/// the first.
-fn said_order(talk: &Talk, line: &Line) -> Option<Remark> {
-    talk.expects_again.then(|| Remark {
-        line: line.number,
-        what: "the converted rule searches only the data after the previous rule's match"
-            .to_owned(),
-        help: "put the expect rules in the order in which the origin sends the data".to_owned(),
-    })
+fn table(key: &str, text: &str) -> Toml {
+    Toml::Table([(key.to_owned(), text.into())].into_iter().collect())
 }
 
-fn regex(pattern: &str) -> Toml {
-    Toml::Table(
-        [("expect_regex".to_owned(), pattern.into())]
-            .into_iter()
-            .collect(),
-    )
-}
-
-/// The bytes that a `send` rule sends.
-fn sent(word: &str, bytes: &[u8]) -> Option<Vec<u8>> {
-    let plain = if word.ends_with("-lf") {
-        literal(std::str::from_utf8(bytes).ok()?)?.into_bytes()
-    } else {
-        bytes.to_vec()
-    };
-    if word.starts_with("send-binary") {
-        hex(&plain)
-    } else {
-        Some(plain)
-    }
-}
-
-/// A ready-made check: `option redis-check` and its kin. Nothing for one that only
-/// HAProxy can do.
-pub(super) fn ready_made(
-    line: &Line,
-    said: &mut Converted,
-) -> Result<Option<KeyValues>, ConvertError> {
+/// Reads the words after `option NAME` for a built-in protocol check, and returns its keys.
+pub(super) fn read_built_in(
+    name: &str,
+    words: &mut Words<'_>,
+    findings: &mut Findings,
+) -> Result<KeyValues, Remark> {
     let mut keys = KeyValues::default();
-    let recipe = match line.word(1).unwrap_or_default() {
-        "redis-check" => "redis",
-        "ldap-check" => "ldap",
-        "mysql-check" if line.word(2).is_none() => "mysql",
-        "smtpchk" => {
-            keys.set("steps", smtp(line));
-            return Ok(Some(keys));
-        }
+    match name {
+        "redis-check" => keys.set("recipe", "redis"),
+        "ldap-check" => keys.set("recipe", "ldap"),
+        "smtpchk" => keys.set("steps", read_smtp(words)?),
         "mysql-check" => {
-            if line.word(4) == Some("pre-41") {
-                said.remark(
-                    line.number,
-                    "pre-41 is not converted; the check uses the login protocol of MySQL \
-                     4.1 and later",
-                    "no action is needed unless the server is older than MySQL 4.1",
-                );
+            if words.accept("user") {
+                keys.set("user", words.text("user")?);
             }
-            keys.set("user", String::from_utf8_lossy(&user(line)?).as_ref());
-            "mysql"
+            if !words.accept("post-41") && words.accept("pre-41") {
+                findings.warn(words.remark(
+                    "pre-41 is not converted; the check uses the login protocol of MySQL 4.1 and \
+                     later",
+                    "no action is needed unless the server is older than MySQL 4.1",
+                ));
+            }
+            keys.set("recipe", "mysql");
+        }
+        "pgsql-check" if words.accept("user") => {
+            keys.set("steps", postgresql(words.bytes("user")?))
         }
         "pgsql-check" => {
-            keys.set("steps", postgresql(&user(line)?));
-            return Ok(Some(keys));
+            let help = "add user followed by the user name";
+            return Err(words.remark("pgsql-check has no user", help));
         }
-        _ => return Ok(None),
-    };
-    keys.set("recipe", recipe);
-    Ok(Some(keys))
-}
-
-/// The name behind `user`.
-fn user(line: &Line) -> Result<Vec<u8>, ConvertError> {
-    let mut words = Words { line, at: 3 };
-    if line.word(2) != Some("user") {
-        let what = format!("{} has no user", line.shown(1));
-        return Err(ConvertError::new(
-            line.number,
-            what,
-            "add user followed by the user name",
-        ));
+        _ => {
+            return Err(words.remark(
+                format!("option {name} has no equivalent in Watchfire"),
+                "choose a kind of check that suits these origins",
+            ));
+        }
     }
-    Ok(words.bytes("user")?.to_vec())
+    Ok(keys)
 }
 
-/// A greeting, an answer to the greeting, a farewell.
-fn smtp(line: &Line) -> Vec<Toml> {
-    let hello = match (line.word(2), line.word(3)) {
-        (Some(hello @ ("HELO" | "EHLO")), Some(domain)) => format!("{hello} {domain}\r\n"),
-        _ => "HELO localhost\r\n".to_owned(),
+/// Reads `[HELO|EHLO DOMAIN]`, and returns the steps of an SMTP session.
+fn read_smtp(words: &mut Words<'_>) -> Result<Vec<Toml>, Remark> {
+    let verb = ["HELO", "EHLO"].into_iter().find(|it| words.accept(it));
+    let hello = match verb.zip(words.peek()) {
+        Some((verb, _)) => format!("{verb} {}\r\n", words.text(verb)?),
+        None => "HELO localhost\r\n".to_owned(),
     };
-    vec![
-        regex("^2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
+    let regex = |text| table("expect_regex", text);
+    Ok(vec![
+        regex("^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
         step("send", hello.as_bytes()),
         regex("^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
         step("send", b"QUIT\r\n"),
         regex("^2[0-9][0-9]"),
-    ]
+    ])
 }
 
-/// A session of this user, as far as the server asks for the password.
+/// Returns the steps of a PostgreSQL session for `user`, up to the authentication request.
 fn postgresql(user: &[u8]) -> Vec<Toml> {
     let start = [b"\x00\x03\x00\x00user\x00", user, b"\x00\x00"].concat();
-    let length = u32::try_from(start.len() + 4)
-        .unwrap_or_default()
-        .to_be_bytes();
+    let length = u32::try_from(start.len() + 4).unwrap_or_default();
     vec![
-        step("send", &[&length, start.as_slice()].concat()),
-        regex("(?s)^R\\x00\\x00\\x00.\\x00\\x00\\x00[\\x00\\x02-\\x07\\x09\\x0a]"),
+        step("send", &[&length.to_be_bytes(), start.as_slice()].concat()),
+        table(
+            "expect_regex",
+            "(?s)^R\\x00\\x00\\x00.\\x00\\x00\\x00[\\x00\\x02-\\x07\\x09\\x0a]",
+        ),
         step("send", b"X\x00\x00\x00\x04"),
     ]
 }

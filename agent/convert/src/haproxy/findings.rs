@@ -1,0 +1,284 @@
+//! Tracks which words of a line were consumed, and collects what could not be converted.
+//!
+//! [`Findings::read`] is the only source of a [`Words`] cursor, and it reports every word that the
+//! reader leaves behind. A reader therefore cannot skip input silently.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::lexer::{Line, Word};
+use crate::converted::Converted;
+use crate::remark::Remark;
+
+/// Maximum length of a name, an address or a path, in bytes. A longer value is not converted.
+const SETTING_BYTES: usize = 1_024;
+
+/// The remarks about one scope, such as a section or a server, including those that it inherits.
+///
+/// A remark is reported only if an origin depends on its scope, and only once. Clones share their
+/// remarks, so inheritance takes constant time.
+#[derive(Clone, Default)]
+pub(super) struct Findings {
+    last: Option<Rc<Node>>,
+    /// The first remark that would make the converted check give wrong verdicts.
+    blocker: Option<Rc<Remark>>,
+}
+
+struct Node {
+    remark: Cell<Option<Box<Remark>>>,
+    previous: Option<Rc<Node>>,
+}
+
+impl Drop for Node {
+    /// Drops the list iteratively, because recursion would overflow the stack.
+    fn drop(&mut self) {
+        let mut previous = self.previous.take();
+        while let Some(mut node) = previous.and_then(Rc::into_inner) {
+            previous = node.previous.take();
+        }
+    }
+}
+
+impl Findings {
+    /// Records a difference that leaves the origins usable.
+    pub(super) fn warn(&mut self, remark: Remark) {
+        self.last = Some(Rc::new(Node {
+            remark: Cell::new(Some(Box::new(remark))),
+            previous: self.last.take(),
+        }));
+    }
+
+    /// Records a difference that could give wrong verdicts, which comments the origins out.
+    pub(super) fn block(&mut self, mut remark: Remark) {
+        self.blocker.get_or_insert_with(|| Rc::new(remark.clone()));
+        remark.what += "; the affected origins are commented out";
+        self.warn(remark);
+    }
+
+    pub(super) fn blocker(&self) -> Option<&Remark> {
+        self.blocker.as_deref()
+    }
+
+    /// Moves the unreported remarks to `out`. Returns the reason to comment an origin out, if any.
+    pub(super) fn report(&self, out: &mut Converted) -> Option<String> {
+        let nodes = std::iter::successors(self.last.as_deref(), |it| it.previous.as_deref());
+        let start = out.remarks.len();
+        out.remarks
+            .extend(nodes.map_while(|node| node.remark.take()).map(|it| *it));
+        out.remarks[start..].reverse();
+        let blocker = self.blocker()?;
+        Some(format!("{} (line {})", blocker.what, blocker.line))
+    }
+
+    /// Passes the words of `line` after the first `skip` to `reader`, and returns its result.
+    /// Records a blocker if `reader` fails, rejects a word or leaves a word unread.
+    pub(super) fn read<'a, T>(
+        &mut self,
+        line: &'a Line,
+        skip: usize,
+        reader: impl FnOnce(&mut Words<'a>, &mut Self) -> Result<T, Remark>,
+    ) -> Option<T> {
+        if let Some(doubt) = line.doubt {
+            doubt.record(self);
+        }
+        if let Some(error) = &line.error {
+            self.block(error.clone());
+        }
+        let mut words = Words {
+            line,
+            at: skip.min(line.words.len()),
+            rejected: Vec::new(),
+            unexpanded: None,
+        };
+        let result = reader(&mut words, self);
+        if result.is_ok() {
+            words.rejected.extend(&line.words[words.at..]);
+        }
+        let (unset, unknown): (Vec<&Word>, Vec<&Word>) = (words.rejected.iter())
+            .filter(|word| !word.is_empty())
+            .partition(|word| word.unset.is_some());
+        for name in unset.iter().filter_map(|word| word.unset.as_ref()) {
+            self.block(words.unset_error(name));
+        }
+        if !unknown.is_empty() {
+            let unknown: Vec<_> = unknown.iter().map(|word| word.text()).collect();
+            self.block(words.remark(
+                format!(
+                    "\"{}\" in this {} line is not understood",
+                    unknown.join(" "),
+                    line.word(0)
+                ),
+                "correct the line; if the text does not affect the check, uncomment the origins",
+            ));
+        }
+        if let Some(word) = words.unexpanded {
+            self.warn(words.remark(
+                format!(
+                    "{} is used literally, because HAProxy does not expand unquoted variables here",
+                    word.text()
+                ),
+                "to expand the variable, put it in double quotes",
+            ));
+        }
+        result.map_err(|error| self.block(error)).ok()
+    }
+}
+
+/// A cursor that consumes the words of a line.
+pub(super) struct Words<'a> {
+    line: &'a Line,
+    at: usize,
+    rejected: Vec<&'a Word>,
+    /// A consumed value that looks like a variable.
+    unexpanded: Option<&'a Word>,
+}
+
+impl<'a> Words<'a> {
+    pub(super) const fn line(&self) -> usize {
+        self.line.number
+    }
+
+    pub(super) fn remark(&self, what: impl Into<String>, help: impl Into<String>) -> Remark {
+        Remark::new(self.line.number, what, help)
+    }
+
+    fn unset_error(&self, name: &str) -> Remark {
+        self.remark(
+            format!("the environment variable {name} is not set"),
+            format!(
+                "set the variable to the value that HAProxy uses: {name}=... watchfire config \
+                 convert ..."
+            ),
+        )
+    }
+
+    /// Returns the next word without consuming it. As in HAProxy, an empty word ends the line.
+    pub(super) fn peek(&self) -> Option<&'a str> {
+        let word = self.line.words.get(self.at).filter(|it| !it.is_empty())?;
+        Some(word.unset.as_ref().map_or(word.keyword(), |_| "$"))
+    }
+
+    /// Consumes the next word. The caller must call [`Self::reject`] if it is not a known keyword.
+    pub(super) fn keyword(&mut self) -> Option<&'a str> {
+        let word = self.peek()?;
+        self.at += 1;
+        Some(word)
+    }
+
+    /// Consumes the next word if it is `keyword`.
+    pub(super) fn accept(&mut self, keyword: &str) -> bool {
+        let is_next = self.peek() == Some(keyword);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Marks the word that was consumed last as not understood.
+    pub(super) fn reject(&mut self) {
+        self.rejected.push(&self.line.words[self.at - 1]);
+    }
+
+    /// Consumes up to `count` values that do not affect the check.
+    pub(super) fn skip(&mut self, count: usize) {
+        self.at = self.line.words.len().min(self.at.saturating_add(count));
+    }
+
+    fn next_word(&mut self, after: &str) -> Result<&'a Word, Remark> {
+        if self.keyword().is_none() {
+            let what = format!("expected a value after {after}");
+            return Err(self.remark(what, "add the value, which HAProxy also requires"));
+        }
+        self.expanded(&self.line.words[self.at - 1])
+    }
+
+    fn expanded(&self, word: &'a Word) -> Result<&'a Word, Remark> {
+        let unset = word.unset.as_ref();
+        unset.map_or(Ok(word), |name| Err(self.unset_error(name)))
+    }
+
+    /// Consumes the value of the keyword `after`.
+    pub(super) fn bytes(&mut self, after: &str) -> Result<&'a [u8], Remark> {
+        let word = self.next_word(after)?;
+        if word.as_address.is_some() && word.bytes.windows(2).any(|pair| pair == b"${") {
+            self.unexpanded = Some(word);
+        }
+        Ok(&word.bytes)
+    }
+
+    pub(super) fn text(&mut self, after: &str) -> Result<String, Remark> {
+        Ok(String::from_utf8_lossy(self.bytes(after)?).into_owned())
+    }
+
+    /// Consumes a short value that many servers can inherit.
+    pub(super) fn setting(&mut self, after: &str) -> Result<Rc<str>, Remark> {
+        let text = self.text(after)?;
+        self.limited(&text, after)
+    }
+
+    /// Consumes an address, in which HAProxy also expands unquoted variables.
+    pub(super) fn address(&mut self, after: &str) -> Result<Rc<str>, Remark> {
+        let word = self.next_word(after)?;
+        let word = self.expanded(word.as_address.as_deref().unwrap_or(word))?;
+        self.limited(&word.text(), after)
+    }
+
+    fn limited(&self, text: &str, after: &str) -> Result<Rc<str>, Remark> {
+        if text.len() > SETTING_BYTES {
+            let what = format!("the value after {after} is longer than {SETTING_BYTES} bytes");
+            return Err(self.remark(what, "use a shorter value"));
+        }
+        Ok(text.into())
+    }
+
+    /// Consumes a positive number.
+    pub(super) fn number(&mut self, after: &str) -> Result<u64, Remark> {
+        let text = self.text(after)?;
+        let number = leading_number(text.strip_prefix('+').unwrap_or(&text));
+        let number = number.map(|(number, _)| number).filter(|it| *it > 0);
+        number.ok_or_else(|| {
+            let what = format!("{after} {text}: the value is not a positive number");
+            self.remark(what, "use a positive integer")
+        })
+    }
+
+    pub(super) fn port(&mut self, after: &str) -> Result<u16, Remark> {
+        let number = self.number(after)?;
+        u16::try_from(number).map_err(|_| {
+            let what = format!("{number} is not a valid port");
+            self.remark(what, "use a port from 1 to 65535")
+        })
+    }
+
+    /// Consumes a duration (configuration manual, section 2.5).
+    pub(super) fn duration(&mut self, after: &str) -> Result<Duration, Remark> {
+        let text = self.text(after)?;
+        duration(&text).ok_or_else(|| {
+            self.remark(
+                format!("{after} {text}: the value is not a valid duration"),
+                "use a number followed by us, ms, s, m, h or d; the default unit is ms",
+            )
+        })
+    }
+}
+
+/// Splits `text` after its leading digits. Like C's `atoi`, HAProxy ignores text after a number.
+pub(super) fn leading_number(text: &str) -> Option<(u64, &str)> {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    Some((text[..text.len() - rest.len()].parse().ok()?, rest))
+}
+
+/// HAProxy reads only the start of a unit, so `2sec` and `1min` are valid. It rounds up to whole
+/// milliseconds.
+fn duration(text: &str) -> Option<Duration> {
+    let (count, unit) = leading_number(text)?;
+    let millis = match unit.as_bytes() {
+        [b'u', b's', ..] => count.div_ceil(1_000),
+        [] | [b'm', b's', ..] => count,
+        [b's', ..] => count.checked_mul(1_000)?,
+        [b'm', ..] => count.checked_mul(60_000)?,
+        [b'h', ..] => count.checked_mul(3_600_000)?,
+        [b'd', ..] => count.checked_mul(86_400_000)?,
+        _ => return None,
+    };
+    Some(Duration::from_millis(millis))
+}

@@ -1,0 +1,93 @@
+//! The keywords of HAProxy 1.4 to 3.4 that are known not to affect health checks.
+//!
+//! A keyword that is neither listed here nor converted produces a remark.
+
+use std::collections::HashSet;
+use std::sync::LazyLock;
+
+use super::lexer::Line;
+
+const SECTIONS: &str = "acme backend cache crt-store defaults fcgi-app frontend global \
+    healthcheck http-errors listen log-forward log-profile mailers peers program resolvers ring \
+    traces userlist";
+
+/// Directives of `defaults`, `backend` and `listen` sections. The `external-check` directives
+/// matter only with `option external-check`, which has its own remark.
+const DIRECTIVES: &str = "acl appsession backlog balance be-unpublished bind bind-process block \
+    capture clitcpka-cnt clitcpka-idle clitcpka-intvl clitimeout compression cookie declare \
+    default_backend description dispatch dynamic-cookie-key email-alert error-log-format \
+    errorfile errorfiles errorloc errorloc302 errorloc303 external-check filter filter-sequence \
+    force-be-switch force-persist fullconn grace guid hash-balance-factor hash-preserve-affinity \
+    hash-type http-after-response http-error http-request http-response http-reuse \
+    http-send-name-header id ignore-persist load-server-state-from-file log log-format \
+    log-format-sd log-steps log-tag max-keep-alive-queue max-session-srv-conns maxconn mode \
+    monitor monitor-net monitor-uri persist quic-initial rate-limit redirect redisp redispatch \
+    reqadd reqallow reqdel reqdeny reqiallow reqidel reqideny reqipass reqirep reqisetbe \
+    reqitarpit reqpass reqrep reqsetbe reqtarpit retries retry-on rspadd rspdel rspdeny rspidel \
+    rspideny rspirep rsprep server-state-file-name srvtcpka-cnt srvtcpka-idle srvtcpka-intvl \
+    srvtimeout ssl-f-use stats stick stick-table tcp-request tcp-response transparent \
+    unique-id-format unique-id-header use-fcgi-app use-server use_backend";
+
+const OPTIONS: &str = "abortonclose accept-invalid-http-request \
+    accept-unsafe-violations-in-http-request allbackups checkcache clitcpka contstats \
+    disable-h2-upgrade dontlog-normal dontlognull forceclose forwarded forwardfor \
+    h1-case-adjust-bogus-client h1-case-adjust-bogus-server http-buffer-request \
+    http-drop-request-trailers http-drop-response-trailers http-ignore-probes http-keep-alive \
+    http-no-delay http-pretend-keepalive http-restrict-req-hdr-names http-server-close \
+    http-tunnel http-use-htx http-use-proxy-header http_proxy httpclose httplog httpslog \
+    idle-close-on-response independant-streams independent-streams log-health-checks \
+    log-separate-errors logasap nolinger originalto persist prefer-last-server redispatch \
+    socket-stats splice-auto splice-request splice-response srvtcpka tcp-smart-accept \
+    tcp-smart-connect tcpka tcplog transparent use-small-buffers";
+
+const TIMEOUTS: &str = "client client-fin client-hs clitimeout http-keep-alive http-request \
+    queue server server-fin srvtimeout tarpit tunnel";
+
+/// Server keywords without a value.
+const SERVER_FLAGS: &str = "allow-0rtt backup no-agent-check no-backup no-check-reuse-pool \
+    no-renegotiate no-sni-auto no-sslv3 no-tfo no-tls-tickets no-tlsv10 no-tlsv11 non-stick \
+    renegotiate sni-auto stick strict-maxconn tfo tls-tickets";
+
+/// Server keywords with one value.
+const SERVER_SETTINGS: &str = "alpn cc check-pool-conn-name cookie guid hash-key id idle-ping \
+    init-addr ktls log-bufsize log-proto max-reuse maxconn maxqueue minconn npn on-marked-down \
+    on-marked-up pool-conn-name pool-low-conn pool-max-conn pool-purge-delay proxy-v2-options \
+    quic-cc-algo redir resolve-opts resolve-prefer set-proxy-v2-tlv-fmt shard slowstart sni \
+    socks4 tcp-ut weight ws";
+
+/// Returns whether a word is in a space-separated list.
+macro_rules! contains {
+    ($list:ident, $word:expr) => {{
+        static SET: LazyLock<HashSet<&str>> = LazyLock::new(|| $list.split(' ').collect());
+        SET.contains($word)
+    }};
+}
+
+pub(super) fn is_section(word: &str) -> bool {
+    contains!(SECTIONS, word)
+}
+
+/// Returns whether `line` is a directive of a proxy section that cannot affect a check.
+pub(super) fn is_unrelated(line: &Line) -> bool {
+    let start = usize::from(matches!(line.word(0), "no" | "default"));
+    match line.word(start) {
+        "option" => contains!(OPTIONS, line.word(start + 1)),
+        "timeout" => contains!(TIMEOUTS, line.word(start + 1)),
+        directive => contains!(DIRECTIVES, directive),
+    }
+}
+
+/// Returns the number of values of a server keyword that cannot affect a check.
+pub(super) fn unrelated_server_values(keyword: &str) -> Option<usize> {
+    let keyword = keyword.split('(').next().unwrap_or_default();
+    if contains!(SERVER_FLAGS, keyword) {
+        return Some(0);
+    }
+    contains!(SERVER_SETTINGS, keyword).then_some(1)
+}
+
+/// Returns whether `word` looks like part of a health check directive.
+pub(super) fn mentions_checks(word: &str) -> bool {
+    let word = word.to_ascii_lowercase();
+    ["check", "chk"].iter().any(|part| word.contains(part))
+}

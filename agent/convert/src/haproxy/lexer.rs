@@ -1,0 +1,357 @@
+//! Splits a configuration into lines of words, and applies quotes, escapes, variables and
+//! conditional blocks (configuration manual, sections 2.2 to 2.4).
+
+use std::borrow::Cow;
+
+use super::conditions::{Blocks, Doubt};
+use super::keywords::is_section;
+use super::variables::{Env, Variables};
+use crate::remark::{ConvertError, Remark};
+
+/// One word of a line.
+#[derive(Debug, Default)]
+pub(super) struct Word {
+    pub(super) bytes: Vec<u8>,
+    /// The name of a variable in the word that is not set.
+    pub(super) unset: Option<String>,
+    /// The word with its unquoted variables expanded, if it has any. HAProxy expands them only in
+    /// addresses.
+    pub(super) as_address: Option<Box<Self>>,
+}
+
+impl Word {
+    /// Returns the word as text, with U+FFFD for bytes that are not UTF-8.
+    pub(super) fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.bytes)
+    }
+
+    /// Returns the word for comparison with a keyword.
+    pub(super) fn keyword(&self) -> &str {
+        std::str::from_utf8(&self.bytes).unwrap_or("\u{fffd}")
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.bytes.is_empty() && self.unset.is_none()
+    }
+}
+
+/// A line with at least one word.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    /// Counted from 1.
+    pub(super) number: usize,
+    pub(super) words: Vec<Word>,
+    pub(super) is_indented: bool,
+    /// The syntax error that ended the line early. It matters only if the line affects a check.
+    pub(super) error: Option<Remark>,
+    /// The condition that the line depends on, if its result is uncertain.
+    pub(super) doubt: Option<Doubt>,
+    /// Whether the line is in a branch that was assumed not to apply.
+    pub(super) is_skipped: bool,
+}
+
+impl Line {
+    /// Returns the word at `index`, or an empty string after the last word.
+    pub(super) fn word(&self, index: usize) -> &str {
+        self.words.get(index).map_or("", Word::keyword)
+    }
+
+    pub(super) fn contains(&self, keyword: &str) -> bool {
+        self.words.iter().any(|word| word.keyword() == keyword)
+    }
+}
+
+/// Passes each line of `text` to `accept`, except for the lines that certainly do not apply.
+///
+/// # Errors
+///
+/// The conditional blocks are unbalanced, or the variables expand beyond their limit.
+pub(super) fn read(
+    text: &str,
+    env: Env<'_>,
+    mut accept: impl FnMut(Line),
+) -> Result<(), ConvertError> {
+    let mut variables = Variables::new(env);
+    let mut blocks = Blocks::default();
+    for (index, text) in text.lines().enumerate() {
+        let mut line = split(text, index + 1, &variables);
+        variables.check_limit(line.number)?;
+        if line.words.is_empty() || blocks.apply(&line, &variables)? {
+            continue;
+        }
+        let branch = blocks.current();
+        line.is_skipped = !branch.value;
+        if line.is_skipped && branch.doubt.is_none() {
+            continue;
+        }
+        line.doubt = line.doubt.max(branch.doubt);
+        variables.apply(&line);
+        if is_section(line.word(0)) && !line.is_skipped {
+            variables.enter_section(line.word(line.words.len().min(2) - 1));
+        }
+        accept(line);
+    }
+    blocks.finish()
+}
+
+fn split(text: &str, number: usize, variables: &Variables<'_>) -> Line {
+    let mut lexer = Lexer {
+        rest: text.as_bytes(),
+        variables,
+        line: Line {
+            number,
+            is_indented: text.starts_with([' ', '\t']),
+            ..Line::default()
+        },
+        word: None,
+    };
+    lexer.line.error = lexer.read_words().err();
+    lexer.end_word();
+    lexer.line
+}
+
+struct Lexer<'a> {
+    rest: &'a [u8],
+    variables: &'a Variables<'a>,
+    line: Line,
+    /// The current word. A pair of quotes starts a word even if it stays empty.
+    word: Option<Word>,
+}
+
+impl Lexer<'_> {
+    fn read_words(&mut self) -> Result<(), Remark> {
+        let mut quote = None;
+        while let Some(byte) = self.next_byte() {
+            match (byte, quote) {
+                (b'\'' | b'"', None) => {
+                    quote = Some(byte);
+                    self.word.get_or_insert_default();
+                }
+                (_, Some(open)) if byte == open => quote = None,
+                (b'\r', _) => {
+                    return Err(self.error(
+                        "the line contains a carriage return",
+                        "use the same line end throughout the file",
+                    ));
+                }
+                (_, Some(b'\'')) => self.push(byte),
+                (b'#', None) => break,
+                (b'\\', _) => self.read_escape(quote.is_some())?,
+                (b'$', Some(_)) => self.read_variable()?,
+                (b' ' | b'\t' | 0x0b | 0x0c, None) => self.end_word(),
+                _ => self.push(byte),
+            }
+        }
+        match quote {
+            Some(_) => Err(self.error("a quote is not closed", "close the quote on the same line")),
+            None => Ok(()),
+        }
+    }
+
+    fn next_byte(&mut self) -> Option<u8> {
+        let (&byte, rest) = self.rest.split_first()?;
+        self.rest = rest;
+        Some(byte)
+    }
+
+    fn push(&mut self, byte: u8) {
+        self.word.get_or_insert_default().bytes.push(byte);
+    }
+
+    fn end_word(&mut self) {
+        let Some(mut word) = self.word.take() else {
+            return;
+        };
+        // HAProxy stores a word as a C string.
+        if let Some(end) = word.bytes.iter().position(|byte| *byte == 0) {
+            word.bytes.truncate(end);
+        }
+        if word.bytes.contains(&b'$') {
+            word.as_address = self.expand_address(&word.bytes).map(Box::new);
+        }
+        self.line.words.push(word);
+    }
+
+    fn expand_address(&mut self, bytes: &[u8]) -> Option<Word> {
+        if bytes.windows(3).any(|bytes| bytes == b"[*]") {
+            return None;
+        }
+        let mut lexer = Lexer {
+            rest: bytes,
+            variables: self.variables,
+            line: Line::default(),
+            word: None,
+        };
+        while let Some(byte) = lexer.next_byte() {
+            match byte {
+                b'$' => lexer.read_variable().ok()?,
+                _ => lexer.push(byte),
+            }
+        }
+        self.line.doubt = self.line.doubt.max(lexer.line.doubt);
+        lexer.word
+    }
+
+    /// Reads the bytes after a backslash. An unknown escape such as `\d` keeps its backslash.
+    fn read_escape(&mut self, is_quoted: bool) -> Result<(), Remark> {
+        let (byte, length) = match self.rest {
+            [b't', ..] => (b'\t', 1),
+            [b'n', ..] => (b'\n', 1),
+            [b'r', ..] => (b'\r', 1),
+            [b'$', ..] if is_quoted => (b'$', 1),
+            [byte @ (b' ' | b'\\' | b'#' | b'\'' | b'"'), ..] => (*byte, 1),
+            [b'x', rest @ ..] => {
+                let digit = |at: usize| rest.get(at).and_then(|&d| char::from(d).to_digit(16));
+                let (Some(high), Some(low)) = (digit(0), digit(1)) else {
+                    let help = "follow \\x with two hexadecimal digits";
+                    return Err(self.error("\\x is not followed by two digits", help));
+                };
+                (u8::try_from(high * 16 + low).unwrap_or_default(), 3)
+            }
+            _ => (b'\\', 0),
+        };
+        self.push(byte);
+        self.rest = &self.rest[length..];
+        Ok(())
+    }
+
+    /// Reads `$NAME`, `${NAME}`, `${NAME-default}`, or `${NAME[*]}`, which expands to several words.
+    fn read_variable(&mut self) -> Result<(), Remark> {
+        let has_braces = self.skip(b"{");
+        let dot = if self.skip(b".") { "." } else { "" };
+        let name = self.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if name.is_empty() {
+            let help = "use \\$ for a literal dollar sign inside double quotes";
+            return Err(self.error("a dollar sign is not followed by a variable name", help));
+        }
+        let name = format!("{dot}{name}");
+        let is_list = has_braces && self.skip(b"[*]");
+        let has_default = has_braces && self.skip(b"-");
+        let default = has_default.then(|| self.take_while(|byte| byte != b'}'));
+        if has_braces && !self.skip(b"}") {
+            let help = "add the closing brace";
+            return Err(self.error("the brace of a variable is not closed", help));
+        }
+        self.line.doubt = self.line.doubt.max(self.variables.doubt(&name));
+        let value = match name.as_str() {
+            ".LINE" => Some(self.line.number.to_string()),
+            _ => self.variables.get(&name).or(default),
+        };
+        let word = self.word.get_or_insert_default();
+        let Some(value) = value else {
+            word.unset = Some(self.variables.missing(name));
+            return Ok(());
+        };
+        for byte in value.bytes() {
+            if is_list && byte.is_ascii_whitespace() {
+                self.end_word();
+            } else {
+                self.push(byte);
+            }
+        }
+        Ok(())
+    }
+
+    fn skip(&mut self, prefix: &[u8]) -> bool {
+        let rest = self.rest.strip_prefix(prefix);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
+    }
+
+    fn take_while(&mut self, accept: impl Fn(u8) -> bool) -> String {
+        let end = self.rest.iter().position(|byte| !accept(*byte));
+        let (taken, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
+        self.rest = rest;
+        String::from_utf8_lossy(taken).into_owned()
+    }
+
+    fn error(&self, what: &str, help: &str) -> Remark {
+        Remark::new(self.line.number, what, help)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn last_line(text: &str) -> Line {
+        let env = |name: &str| (name == "HOSTS").then(|| "a b".to_owned());
+        let mut last = Line::default();
+        read(text, &env, |line| last = line).unwrap();
+        last
+    }
+
+    fn words(text: &str) -> Vec<String> {
+        let line = last_line(text);
+        line.words.iter().map(|it| it.text().into_owned()).collect()
+    }
+
+    #[test]
+    fn quotes_and_escapes_follow_the_manual() {
+        for (line, expected) in [
+            ("a  b\t c # d", vec!["a", "b", "c"]),
+            ("a\\ b \"a b\" 'a b'", vec!["a b"; 3]),
+            ("\\# \"#\" \"\\#\" '#'", vec!["#"; 4]),
+            ("\\\" '\"' \"\\\"\"", vec!["\""; 3]),
+            ("\\' \"'\" \"\\'\"", vec!["'"; 3]),
+            ("\\\\ \"\\\\\" '\\'", vec!["\\"; 3]),
+            ("\\$ \\x24", vec!["\\$", "$"]),
+            ("\"\\$\" '$'", vec!["$"; 2]),
+            ("a\\r\\nb \"a\\x0d\\x0ab\"", vec!["a\r\nb"; 2]),
+            ("^\\d+ '^\\d+'", vec!["^\\d+"; 2]),
+            ("\"\" ''", vec![""; 2]),
+            ("a\\x00b", vec!["a"]),
+            ("a\"b c\"'d e'f", vec!["ab cd ef"]),
+            ("\"$HOSTS.c\" \"x${HOSTS}\"", vec!["a b.c", "xa b"]),
+            ("\"${HOSTS[*]}\" $HOSTS", vec!["a", "b", "$HOSTS"]),
+            ("\"${NONE-1}:${.LINE}\"", vec!["1:1"]),
+            ("backend shop\n\"${.SECTION}\"", vec!["shop"]),
+        ] {
+            assert_eq!(words(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn directives_set_and_remove_variables_for_later_lines() {
+        for (text, expected) in [
+            ("setenv A /x\n\"$A$HOSTS\"", "/xa b"),
+            (
+                "setenv HOSTS b\npresetenv HOSTS c\npresetenv A d\n\"$HOSTS$A\"",
+                "bd",
+            ),
+            ("setenv A b\nresetenv HOSTS\n\"$HOSTS${A-no}\"", "a bno"),
+        ] {
+            assert_eq!(words(text), [expected], "{text}");
+        }
+        for (text, unset) in [
+            ("unsetenv HOSTS", "HOSTS"),
+            ("resetenv", "HOSTS"),
+            ("setenv HOSTS \"x$NONE\"", "NONE"),
+        ] {
+            let line = last_line(&format!("{text}\n\"$HOSTS\""));
+            assert_eq!(line.words[0].unset.as_deref(), Some(unset), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_syntax_error_stays_with_its_line() {
+        for (line, what) in [
+            ("a 'b", "not closed"),
+            ("a \"b", "not closed"),
+            ("a \\x0", "two digits"),
+            ("\"$\"", "not followed by a variable name"),
+            ("\"${A\"", "brace"),
+        ] {
+            let error = last_line(&format!("\n{line}")).error.unwrap();
+            assert_eq!(error.line, 2, "{line}");
+            assert!(error.what.contains(what), "{line}: {}", error.what);
+        }
+    }
+
+    #[test]
+    fn a_variable_that_doubles_on_each_line_reaches_the_limit() {
+        let text = format!("setenv A a\n{}", "setenv A \"$A$A\"\n".repeat(64));
+        let error = read(&text, &|_| None, drop).unwrap_err();
+        assert!(error.what.contains("variables expand"), "{error:?}");
+    }
+}

@@ -1,0 +1,232 @@
+//! The directives of `defaults`, `backend`, `listen` and `healthcheck` sections.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::findings::Findings;
+use super::keywords::mentions_checks;
+use super::lexer::Line;
+use super::plan::RuleSet;
+use super::server::{Server, Settings, SourceAddress};
+use crate::remark::Remark;
+
+/// The options that select a kind of check.
+const CHECK_OPTIONS: [&str; 11] = [
+    "external-check",
+    "httpchk",
+    "lb-agent-chk",
+    "ldap-check",
+    "mysql-check",
+    "pgsql-check",
+    "redis-check",
+    "smtpchk",
+    "spop-check",
+    "ssl-hello-chk",
+    "tcp-check",
+];
+
+/// The settings of a section. A section starts as a clone of its `defaults`.
+#[derive(Clone, Default)]
+pub(super) struct Proxy {
+    pub(super) name: Rc<str>,
+    pub(super) disabled: bool,
+    /// Without rules, a check only connects.
+    pub(super) rules: Option<Rc<RuleSet>>,
+    pub(super) disable_on_404: bool,
+    pub(super) timeout_check: Option<Duration>,
+    pub(super) timeout_connect: Option<Duration>,
+    pub(super) source: Option<SourceAddress>,
+    default_server: Settings,
+    pub(super) findings: Findings,
+    /// The findings that matter only for an HTTP check.
+    pub(super) http_findings: Findings,
+}
+
+/// A section that is being read.
+pub(super) struct ProxyBuilder {
+    pub(super) proxy: Proxy,
+    servers: Vec<Server>,
+    /// `option` in a proxy section, or `type` in a `healthcheck` section.
+    option_keyword: &'static str,
+    /// The section's last option that selects a check.
+    option: Option<Rc<Line>>,
+    http_rules: Vec<Rc<Line>>,
+    tcp_rules: Vec<Rc<Line>>,
+    has_indentation: bool,
+    /// An unknown directive that looks like the start of a section.
+    unknown_section: Option<Remark>,
+}
+
+impl ProxyBuilder {
+    pub(super) const fn new(proxy: Proxy, option_keyword: &'static str) -> Self {
+        Self {
+            proxy,
+            servers: Vec::new(),
+            option_keyword,
+            option: None,
+            http_rules: Vec::new(),
+            tcp_rules: Vec::new(),
+            has_indentation: false,
+            unknown_section: None,
+        }
+    }
+
+    /// Reads `line`. Remarks that concern no origin go to `general`.
+    pub(super) fn read(&mut self, line: Line, general: &mut Findings) {
+        self.has_indentation |= line.is_indented;
+        if super::keywords::is_unrelated(&line) {
+            return;
+        }
+        let is_server = matches!(line.word(0), "server" | "server-template");
+        if let Some(doubt) = line.doubt.filter(|_| line.is_skipped) {
+            return doubt.record(match is_server {
+                true => general,
+                false => &mut self.proxy.findings,
+            });
+        }
+        let line = Rc::new(line);
+        if is_server {
+            let server = Server::read(&line, &self.proxy.default_server, general);
+            self.servers.extend(server);
+        } else if !self.read_directive(&line) {
+            return self.skip_unknown(&line, general);
+        }
+        if let Some(remark) = self.unknown_section.take() {
+            self.proxy.findings.block(remark);
+        }
+    }
+
+    /// Returns `false` if the directive is unknown.
+    fn read_directive(&mut self, line: &Rc<Line>) -> bool {
+        let proxy = &mut self.proxy;
+        let findings = &mut proxy.findings;
+        let timeout = |findings: &mut Findings, skip| {
+            let duration = findings.read(line, skip, |words, _| words.duration("the timeout"));
+            duration.filter(|it| !it.is_zero())
+        };
+        match (line.word(0), line.word(1)) {
+            ("disabled" | "enabled", _) => {
+                proxy.disabled = line.word(0) == "disabled";
+                findings.read(line, 1, |_, _| Ok(()));
+            }
+            ("timeout", "check") => proxy.timeout_check = timeout(findings, 2),
+            ("timeout", "connect" | "contimeout") => proxy.timeout_connect = timeout(findings, 2),
+            ("contimeout", _) => proxy.timeout_connect = timeout(findings, 1),
+            ("source", _) => proxy.source = findings.read(line, 1, SourceAddress::read),
+            ("default-server", _) => proxy.default_server.read_defaults(line),
+            (first, name) if first == self.option_keyword && CHECK_OPTIONS.contains(&name) => {
+                self.option = Some(Rc::clone(line));
+            }
+            ("http-check", "disable-on-404") => {
+                proxy.disable_on_404 = true;
+                proxy.warn_for_http(
+                    line,
+                    "disable-on-404 was converted to degraded_status, so a 404 response marks the \
+                     origin degraded",
+                    "no action is needed if the proxy should then prefer other servers. Unlike in \
+                     HAProxy, a 404 also counts as a pass for an origin that is Down",
+                );
+            }
+            ("http-check", "send-state") => proxy.warn_for_http(
+                line,
+                "http-check send-state is not converted",
+                "an origin that needs its own state can query an agent's admin API",
+            ),
+            ("option", name) if is_lenient_http(name) => proxy.warn_for_http(
+                line,
+                &format!("option {name} is not converted"),
+                "no action is needed if the responses to the check are valid HTTP",
+            ),
+            ("no", "option") if is_lenient_http(line.word(2)) => {}
+            ("http-check", _) => self.http_rules.push(Rc::clone(line)),
+            ("tcp-check", _) => self.tcp_rules.push(Rc::clone(line)),
+            _ => return false,
+        }
+        true
+    }
+
+    fn skip_unknown(&mut self, line: &Line, general: &mut Findings) {
+        let length = match line.word(0) {
+            "no" | "default" => 3,
+            "option" | "timeout" | "type" => 2,
+            _ => 1,
+        };
+        let words: Vec<_> = line.words.iter().take(length).map(|it| it.text()).collect();
+        let name = words.join(" ");
+        let remark = Remark::new(
+            line.number,
+            format!("the directive \"{name}\" is not understood"),
+            "correct the line; no action is needed if it does not affect health checks",
+        );
+        if self.has_indentation && !line.is_indented {
+            self.unknown_section = Some(Remark::new(
+                line.number,
+                format!("\"{name}\" may start an unknown section that owns the following lines"),
+                "remove the unknown section, and convert again",
+            ));
+        }
+        // A misspelled `server` line must be reported even if the section has no other check.
+        if line.contains("check") {
+            general.warn(remark.clone());
+        }
+        let is_variable = line.words[0].unset.is_some();
+        let is_check = mentions_checks(&name) || mentions_checks(line.word(1));
+        match is_variable || is_check || self.option_keyword == "type" {
+            true => self.proxy.findings.block(remark),
+            false => self.proxy.findings.warn(remark),
+        }
+    }
+
+    /// Returns the section and its servers.
+    pub(super) fn finish(mut self) -> (Proxy, Vec<Server>) {
+        let inherited = self.proxy.rules.as_ref().map(|it| Rc::clone(&it.option));
+        let own: Option<Rc<str>> = self.option.as_ref().map(|line| line.word(1).into());
+        let name = own.or_else(|| inherited.clone());
+        let rules = match name.as_deref() {
+            Some("httpchk") => std::mem::take(&mut self.http_rules),
+            Some("tcp-check") => std::mem::take(&mut self.tcp_rules),
+            _ => Vec::new(),
+        };
+        for (unused, option) in [
+            (&self.http_rules, "httpchk"),
+            (&self.tcp_rules, "tcp-check"),
+        ] {
+            for line in unused {
+                let option = format!("{} {option}", self.option_keyword);
+                self.proxy.findings.warn(Remark::new(
+                    line.number,
+                    format!("HAProxy ignores this rule, because the section does not use {option}"),
+                    format!("to apply the rule, add {option} to its section, and convert again"),
+                ));
+            }
+        }
+        // A section's own option or rules replace all inherited rules. The exception is a
+        // repeated `option tcp-check`, which changes nothing.
+        let is_repeated = name == inherited && name.as_deref() == Some("tcp-check");
+        if let Some(name) = name
+            && (!rules.is_empty() || self.option.is_some() && !is_repeated)
+        {
+            let lines = self.option.into_iter().chain(rules).collect();
+            self.proxy.rules = Some(Rc::new(RuleSet::new(name, lines)));
+        } else if let Some(line) = &self.option {
+            self.proxy.findings.read(line, 2, |_, _| Ok(()));
+        }
+        (self.proxy, self.servers)
+    }
+}
+
+impl Proxy {
+    fn warn_for_http(&mut self, line: &Line, what: &str, help: &str) {
+        self.http_findings.read(line, 2, |words, findings| {
+            findings.warn(words.remark(what, help));
+            Ok(())
+        });
+    }
+}
+
+fn is_lenient_http(option: &str) -> bool {
+    matches!(
+        option,
+        "accept-invalid-http-response" | "accept-unsafe-violations-in-http-response"
+    )
+}

@@ -1,0 +1,154 @@
+//! Input handling that all converters share: encodings, limits, empty results and paths.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use serde_json::Value;
+use watchfire_config::limits::FILE_BYTES;
+
+use crate::support::WATCHFIRE;
+
+/// A small configuration for each program. `@` marks the text of a comment.
+const SAMPLES: [(&str, &str); 4] = [
+    ("haproxy", "# @\nbackend b\n server s 192.0.2.1:80 check\n"),
+    (
+        "varnish",
+        "# @\nbackend b {\n .host = \"192.0.2.1\";\n .probe = { .url = \"/\"; }\n}\n",
+    ),
+    ("nginx", "# @\nupstream b {\n server 192.0.2.1:80;\n}\n"),
+    (
+        "envoy",
+        "# @\nstatic_resources:\n  clusters:\n  - name: b\n    health_checks: [{timeout: 1s, \
+         interval: 2s, healthy_threshold: 1, unhealthy_threshold: 2, tcp_health_check: {}}]\n    \
+         load_assignment: {endpoints: [{lb_endpoints: [{endpoint: {address: {socket_address: \
+         {address: 192.0.2.1, port_value: 80}}}}]}]}\n",
+    ),
+];
+
+/// Runs `config convert --json` in `dir`, with `stdin` on a pipe.
+fn run(program: &str, dir: &Path, file: &str, stdin: &[u8]) -> Output {
+    let mut child = Command::new(WATCHFIRE)
+        .args(["config", "convert", "--json", program, file])
+        .current_dir(dir)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child.stdin.take().unwrap().write_all(stdin).unwrap();
+    child.wait_with_output().unwrap()
+}
+
+fn pipe(program: &str, input: &[u8]) -> Output {
+    run(program, Path::new("/"), "-", input)
+}
+
+fn json(output: &Output) -> Value {
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+fn assert_refused(output: &Output, message: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains(message), "{stderr}");
+}
+
+/// Replaces each `@` in `text` with the Latin-1 byte for an e with an acute accent.
+fn latin1(text: &str) -> Vec<u8> {
+    let replace = |byte| if byte == b'@' { 0xe9 } else { byte };
+    text.bytes().map(replace).collect()
+}
+
+#[test]
+fn line_ends_and_encodings_do_not_change_the_result() {
+    for (program, text) in SAMPLES {
+        let expected = json(&pipe(program, text.as_bytes()));
+        assert_eq!(expected["origins"][0]["keys"]["address"], "192.0.2.1:80");
+        let with_mark = format!("\u{feff}{text}");
+        for variant in [
+            text.replace('\n', "\r\n").into_bytes(),
+            text.replace('\n', "\r").into_bytes(),
+            text.trim_end().into(),
+            with_mark
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect(),
+            with_mark.into_bytes(),
+            latin1(text),
+        ] {
+            assert_eq!(json(&pipe(program, &variant)), expected, "{variant:?}");
+        }
+    }
+}
+
+#[test]
+fn a_value_that_is_not_utf8_comments_its_origin_out() {
+    let text = "backend b\n option httpchk\n http-check expect string caf@\n server s a:80 check\n";
+    let output = pipe("haproxy", &latin1(text));
+    assert_eq!(output.status.code(), Some(1));
+    let reason = "the value of expect_body is not valid UTF-8";
+    assert_eq!(json(&output)["origins"][0]["off"], reason);
+}
+
+#[test]
+fn input_that_yields_nothing_is_an_error() {
+    for (program, _) in SAMPLES {
+        let others = SAMPLES.iter().filter(|(other, _)| *other != program);
+        for text in others.map(|(_, text)| *text).chain(["", "# a comment\n"]) {
+            assert_refused(&pipe(program, text.as_bytes()), "help: ");
+        }
+    }
+    let unchecked = pipe("haproxy", b"backend b\n server s a:80\n server t a:80\n");
+    assert_refused(&unchecked, "-:2: found no HAProxy health check to convert");
+    assert_refused(&unchecked, "line 3: b/t has no check");
+}
+
+#[test]
+fn files_and_pipes_have_the_same_size_limit() {
+    let mut input = SAMPLES[0].1.as_bytes().to_vec();
+    input.resize(usize::try_from(FILE_BYTES).unwrap() + 1, b'#');
+    let dir = tempfile::tempdir().unwrap();
+    let file = fs::File::create(dir.path().join("large")).unwrap();
+    file.set_len(FILE_BYTES + 1).unwrap();
+    for (file, stdin) in [("large", &[][..]), ("-", &input), ("/dev/stdin", &input)] {
+        let output = run("haproxy", dir.path(), file, stdin);
+        assert_refused(&output, "exceeds the size limit of 64 MiB");
+    }
+}
+
+#[test]
+fn a_relative_path_becomes_absolute() {
+    let dir = tempfile::tempdir().unwrap();
+    let etc = dir.path().canonicalize().unwrap().join("etc");
+    fs::create_dir(&etc).unwrap();
+    let text = "backend b\n server s a:443 check ssl ca-file ca.pem\n";
+    fs::write(etc.join("haproxy.cfg"), text).unwrap();
+    for output in [
+        run("haproxy", dir.path(), "etc/haproxy.cfg", b""),
+        run("haproxy", &etc, "-", text.as_bytes()),
+    ] {
+        let ca_file = &json(&output)["origins"][0]["keys"]["ca_file"];
+        assert_eq!(ca_file, etc.join("ca.pem").to_str().unwrap());
+    }
+}
+
+#[test]
+fn a_large_inherited_value_is_written_once() {
+    let body = "x".repeat(4_000);
+    let servers: String = (0..50)
+        .map(|it| format!(" server s{it} a:80 check\n"))
+        .collect();
+    let text = format!(
+        "backend plain\n server s a:80 check\n\
+         defaults\n option httpchk\n http-check send meth POST body {body}\n\
+         backend a\n{servers}backend b\n{servers}"
+    );
+    let output = pipe("haproxy", text.as_bytes());
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let result = json(&output);
+    let toml = result["toml"].as_str().unwrap();
+    assert_eq!(toml.matches(&body).count(), 1);
+    assert_eq!(toml.matches("\nuse = \"shared-1\"").count(), 100);
+}
