@@ -17,7 +17,7 @@ use super::{configurations, convert};
 use crate::support::Pop;
 
 /// The number of configurations per program that must compare both a request and a verdict.
-const CONFIGURATIONS_MIN: usize = 12;
+const CONFIGURATIONS_MIN: usize = 20;
 /// The number of configurations that one program runs at the same time.
 const CONCURRENCY: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -98,8 +98,8 @@ impl Case {
     fn await_agreement(&self, program: &impl Program, table: &Path) -> Result<usize, String> {
         // A filtered run is interactive, and should report a difference soon.
         let timeout = std::env::var_os(FILTER).map_or(90, |_| 20);
-        let deadline = Instant::now() + Duration::from_secs(timeout);
         let running = program.load(&self.theirs.instance);
+        let deadline = Instant::now() + Duration::from_secs(timeout);
         let mut agreed = false;
         loop {
             std::thread::sleep(POLL_INTERVAL);

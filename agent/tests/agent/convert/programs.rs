@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -96,30 +98,59 @@ impl Program for Haproxy {
 
 /// One varnishd, which loads each configuration as a separate VCL.
 pub(super) struct Varnish {
-    home: PathBuf,
+    cli: Cli,
     _child: ProxyProcess,
+}
+
+/// The only connection to Varnish's command line interface. Varnish serves no other connection
+/// while it compiles a VCL, so a concurrent `varnishadm` would time out.
+#[derive(Clone)]
+struct Cli(Arc<Mutex<BufReader<TcpStream>>>);
+
+impl Cli {
+    fn connect(port: u16) -> Self {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(120)))
+            .unwrap();
+        let mut reader = BufReader::new(stream);
+        Self::receive(&mut reader).expect("the banner");
+        Self(Arc::new(Mutex::new(reader)))
+    }
+
+    fn run(&self, command: &str) -> io::Result<String> {
+        let mut reader = self.0.lock().unwrap();
+        reader
+            .get_mut()
+            .write_all(format!("{command}\n").as_bytes())?;
+        Self::receive(&mut reader)
+    }
+
+    /// Reads a line with the status and the length, and then the body and a line break.
+    fn receive(reader: &mut BufReader<TcpStream>) -> io::Result<String> {
+        let mut head = String::new();
+        reader.read_line(&mut head)?;
+        let (status, length) = head.split_once(' ').ok_or(io::ErrorKind::UnexpectedEof)?;
+        let length: usize = length.trim().parse().map_err(io::Error::other)?;
+        let mut body = vec![0; length + 1];
+        reader.read_exact(&mut body)?;
+        let body = String::from_utf8_lossy(&body).into_owned();
+        match status {
+            "200" => Ok(body),
+            _ => Err(io::Error::other(body)),
+        }
+    }
 }
 
 /// A warm VCL.
 pub(super) struct Vcl {
-    home: PathBuf,
+    cli: Cli,
     name: String,
 }
 
 impl Drop for Vcl {
     fn drop(&mut self) {
-        let _ = varnishadm(&self.home, &["vcl.state", &self.name, "cold"]);
-    }
-}
-
-fn varnishadm(home: &Path, arguments: &[&str]) -> Result<String, String> {
-    let mut command = Command::new("varnishadm");
-    command.args(["-t", "90", "-n"]).arg(home).args(arguments);
-    let output = command.output().map_err(|error| error.to_string())?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    match output.status.success() {
-        true => Ok(text),
-        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+        let _ = self.cli.run(&format!("vcl.state {} cold", self.name));
     }
 }
 
@@ -141,9 +172,12 @@ impl Program for Varnish {
             command.args(["-p", parameter]);
         }
         command.arg("-n").arg(&home).arg("-f").arg(boot);
-        let child = ProxyProcess::spawn(&mut command, dir.join("log")).unwrap();
+        let port = watchfire_testkit::free_port();
+        command.args(["-S", "none", "-T", &format!("127.0.0.1:{port}")]);
+        let mut child = ProxyProcess::spawn(&mut command, dir.join("log")).unwrap();
+        child.await_port(port).unwrap();
         Some(Self {
-            home,
+            cli: Cli::connect(port),
             _child: child,
         })
     }
@@ -151,15 +185,15 @@ impl Program for Varnish {
     fn load(&self, instance: &Instance) -> Vcl {
         let dir = instance.file.parent().and_then(Path::file_name).unwrap();
         let name = dir.to_string_lossy().into_owned();
-        let file = instance.file.to_string_lossy();
-        varnishadm(&self.home, &["vcl.load", &name, &file, "warm"]).unwrap();
-        let home = self.home.clone();
-        Vcl { home, name }
+        let cli = self.cli.clone();
+        cli.run(&format!("vcl.load {name} {:?} warm", instance.file))
+            .unwrap();
+        Vcl { cli, name }
     }
 
     fn verdicts(&self, vcl: &Vcl) -> Result<Verdicts, String> {
-        let pattern = format!("{}.*", vcl.name);
-        let text = varnishadm(&self.home, &["backend.list", "-j", &pattern])?;
+        let text = self.cli.run(&format!("backend.list -j {}.*", vcl.name));
+        let text = text.map_err(|error| error.to_string())?;
         let response: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
         let parts = response.as_array().into_iter().flatten();
         let mut verdicts = Verdicts::new();
