@@ -253,6 +253,16 @@ impl Cluster<'_> {
         out.add(origin)
     }
 
+    /// Comments out the origin `name` if the configuration takes its endpoint out of service.
+    fn report_status(&self, member: Field<'_>, status: Option<&str>, name: &str) {
+        // Envoy's own failed check is no reason to stop checking the endpoint.
+        let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
+        if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
+            let help = "uncomment the origin when the endpoint returns to service";
+            member.disable(format!("{name} has health_status {status}"), help);
+        }
+    }
+
     fn read_endpoint(
         &self,
         member: Field<'_>,
@@ -282,11 +292,8 @@ impl Cluster<'_> {
         };
         // Envoy reports an IPv6 address in its canonical form, and looks up the origin by that.
         let ip = host.parse::<IpAddr>().ok();
-        let name = format!(
-            "{}/{}",
-            self.name,
-            join(&ip.map_or(host.into(), |it| it.to_string()), port)
-        );
+        let canonical = ip.map_or(host.into(), |it| it.to_string());
+        let name = format!("{}/{}", self.name, join(&canonical, port));
         if let Some(field) = disabled {
             field.remark(
                 format!("active health checks are disabled for {name}, so no origin was created"),
@@ -294,12 +301,7 @@ impl Cluster<'_> {
             );
             return None;
         }
-        // Envoy's own failed check is no reason to stop checking the endpoint.
-        let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
-        if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
-            let help = "uncomment the origin when the endpoint returns to service";
-            member.disable(format!("{name} has health_status {status}"), help);
-        }
+        self.report_status(member, status, &name);
         let (target, target_port) = check_address.unwrap_or((host, port));
         let mut origin = ConvertedOrigin {
             name,

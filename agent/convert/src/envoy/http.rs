@@ -37,7 +37,9 @@ pub(super) fn read_http(http: Field<'_>, cluster: &str, keys: &mut KeyValues) ->
     {
         keys.set("method", method);
     }
-    keys.set("path", http.text("path").unwrap_or("/"));
+    if let Some(path) = http.require("path").and_then(Field::as_text) {
+        keys.set("path", path);
+    }
     read_host(http, "host", cluster, keys);
     let mut removed = http.list("request_headers_to_remove").into_iter();
     // Envoy removes headers before it adds any, and User-Agent is the only removable default.

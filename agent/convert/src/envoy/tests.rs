@@ -271,6 +271,11 @@ fn a_check_that_would_give_wrong_verdicts_is_commented_out() {
         ),
         (cluster("", ""), CHECK_LINE, "has no type"),
         (
+            cluster("http_health_check: {}", ""),
+            CHECK_LINE,
+            "has no path",
+        ),
+        (
             cluster("custom_health_check: { name: thrift }", ""),
             CHECK_LINE,
             "thrift",

@@ -66,7 +66,6 @@ pub(super) fn convert(
         return Ok(());
     };
     let (mut keys, mut findings) = (KeyValues::default(), Findings::default());
-    let line = |name| backend.get(name).map_or(backend.line, |it| it.line);
     backend.ignore(UNRELATED);
     let (host, own_port) = split_host(written);
     let ssl = backend.boolean("ssl")?;
@@ -75,7 +74,7 @@ pub(super) fn convert(
     let port = parse_port(service.unwrap_or(if ssl == Some(true) { "443" } else { "80" }));
     if port.is_none() {
         findings.disable(
-            line("port"),
+            backend.line_of("port"),
             "the backend's port is not valid",
             "use a number from 1 to 65535",
         );
@@ -84,7 +83,7 @@ pub(super) fn convert(
     let has_tls = ssl.unwrap_or(is_fastly && port == Some(443));
     if has_tls && ssl.is_none() {
         findings.remark(
-            line("port"),
+            backend.line_of("port"),
             "this Fastly backend has port 443 but no .ssl, so the probe assumes TLS",
             "if the origin uses plain HTTP, set kind = \"http\" and remove the TLS keys",
         );
@@ -98,30 +97,15 @@ pub(super) fn convert(
     keys.extend(&probe.keys);
     let host_header = backend.text("host_header")?;
     if !probe.is_tcp_only && keys.get("host").is_none() {
-        // Varnish sends the text of `.host`, including any port in it.
-        let is_valid = !written.contains(' ')
-            && !written.starts_with(':')
-            && written.parse::<Ipv6Addr>().is_err();
-        match host_header.or(is_valid.then_some(written)) {
-            Some(header) => keys.set("host", header),
-            None => findings.remark(
-                line("host"),
-                format!("{written:?} is not a valid Host header, so the probe sends the origin's address"),
-                "if the origin requires a specific host, set host = \"...\"",
-            ),
-        }
+        read_host_header(
+            host_header,
+            written,
+            backend.line_of("host"),
+            &mut keys,
+            &mut findings,
+        );
     }
-    match backend.number("proxy_header")? {
-        Some(version @ (1 | 2)) => {
-            keys.set_proxy(version == 2, line("proxy_header"), &mut findings.remarks)
-        }
-        Some(_) => findings.disable(
-            line("proxy_header"),
-            ".proxy_header is not 1 or 2",
-            "correct the value",
-        ),
-        None => {}
-    }
+    read_route(backend, &mut keys, &mut findings)?;
     if !has_tls {
         backend.ignore(TLS);
     } else if is_fastly {
@@ -134,6 +118,59 @@ pub(super) fn convert(
             &mut findings,
         )?;
     }
+    backend.report_unread(&mut findings);
+    let off = findings.finish(out).or_else(|| probe.off.clone());
+    out.add(ConvertedOrigin {
+        name: name.to_owned(),
+        line: backend.line,
+        keys,
+        checks: Vec::new(),
+        off,
+    })
+}
+
+/// Converts the Host header of a probe that has none of its own. `written` is the text of `.host`.
+fn read_host_header(
+    host_header: Option<&str>,
+    written: &str,
+    line: usize,
+    keys: &mut KeyValues,
+    findings: &mut Findings,
+) {
+    // Varnish sends the text of `.host`, including any port in it.
+    let is_valid =
+        !written.contains(' ') && !written.starts_with(':') && written.parse::<Ipv6Addr>().is_err();
+    match host_header.or(is_valid.then_some(written)) {
+        Some(header) => keys.set("host", header),
+        None => findings.remark(
+            line,
+            format!(
+                "{written:?} is not a valid Host header, so the probe sends the origin's address"
+            ),
+            "if the origin requires a specific host, set host = \"...\"",
+        ),
+    }
+}
+
+/// Converts the attributes that put something between the connection and the request.
+fn read_route(
+    backend: &Block<'_>,
+    keys: &mut KeyValues,
+    findings: &mut Findings,
+) -> Result<(), ConvertError> {
+    match backend.number("proxy_header")? {
+        Some(version @ (1 | 2)) => keys.set_proxy(
+            version == 2,
+            backend.line_of("proxy_header"),
+            &mut findings.remarks,
+        ),
+        Some(_) => findings.disable(
+            backend.line_of("proxy_header"),
+            ".proxy_header is not 1 or 2",
+            "correct the value",
+        ),
+        None => {}
+    }
     for attribute in ["via", "authority", "preamble"]
         .into_iter()
         .filter_map(|it| backend.get(it))
@@ -144,15 +181,7 @@ pub(super) fn convert(
             "uncomment the origin if it accepts a direct connection; if it uses TLS, set kind = \"https\"",
         );
     }
-    backend.report_unread(&mut findings);
-    let off = findings.finish(out).or_else(|| probe.off.clone());
-    out.add(ConvertedOrigin {
-        name: name.to_owned(),
-        line: backend.line,
-        keys,
-        checks: Vec::new(),
-        off,
-    })
+    Ok(())
 }
 
 /// Splits `HOST`, `HOST:PORT`, `HOST PORT` or `[IPV6]:PORT`. An empty host is the local host.
@@ -220,7 +249,6 @@ fn read_fastly_tls(
     keys: &mut KeyValues,
     findings: &mut Findings,
 ) -> Result<(), ConvertError> {
-    let line = |name| backend.get(name).map_or(backend.line, |it| it.line);
     let name =
         |attribute| Ok::<_, ConvertError>(backend.text(attribute)?.filter(|it| !it.is_empty()));
     let both = name("ssl_hostname")?;
@@ -238,7 +266,7 @@ fn read_fastly_tls(
     {
         keys.set("verify_name", false);
         findings.remark(
-            line("ssl_cert_hostname"),
+            backend.line_of("ssl_cert_hostname"),
             ".ssl_cert_hostname differs from the SNI name, so a probe accepts any name from a trusted CA",
             "if the certificate also contains the SNI name, remove verify_name = false",
         );
@@ -248,14 +276,14 @@ fn read_fastly_tls(
         Some("1.3") => keys.set("tls_min_version", "1.3"),
         Some("1.2") | None => {}
         Some(_) => findings.remark(
-            line("min_tls_version"),
+            backend.line_of("min_tls_version"),
             ".min_tls_version is not converted; a probe requires TLS 1.2",
             TLS_12,
         ),
     }
     if !matches!(backend.text("max_tls_version")?, None | Some("1.2" | "1.3")) {
         findings.disable(
-            line("max_tls_version"),
+            backend.line_of("max_tls_version"),
             ".max_tls_version is older than TLS 1.2",
             TLS_12,
         );

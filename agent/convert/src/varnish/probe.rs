@@ -15,6 +15,8 @@ use crate::remark::ConvertError;
 /// fewer, so such an origin is commented out.
 const HEADERS_READ: usize = 64;
 
+const REQUEST_HELP: &str = "set method, path, host, headers and body by hand";
+
 pub(super) struct Probe {
     pub(super) keys: KeyValues,
     /// Whether the probe only connects.
@@ -89,7 +91,6 @@ fn read_request(
     keys: &mut KeyValues,
     findings: &mut Findings,
 ) {
-    const HELP: &str = "set method, path, host, headers and body by hand";
     let request = strings.join("\r\n") + "\r\n\r\n";
     // A long string can contain line breaks of its own.
     let mut lines = request.split_inclusive('\n');
@@ -100,7 +101,7 @@ fn read_request(
         .collect();
     let [method, path, version @ ("HTTP/1.0" | "HTTP/1.1")] = words[..] else {
         let what = ".request does not start with an HTTP/1.0 or HTTP/1.1 request line";
-        return findings.disable(line, what, HELP);
+        return findings.disable(line, what, REQUEST_HELP);
     };
     keys.set("method", method);
     keys.set("path", path);
@@ -118,7 +119,7 @@ fn read_request(
             return findings.disable(
                 line,
                 format!("the header {:?} is not converted", header.trim()),
-                HELP,
+                REQUEST_HELP,
             );
         };
         let value = value.trim();
@@ -127,7 +128,7 @@ fn read_request(
             "content-length" => length = Some(value.parse().unwrap_or(usize::MAX)),
             "connection" => closes = value.eq_ignore_ascii_case("close"),
             "transfer-encoding" => {
-                findings.disable(line, "Transfer-Encoding is not converted", HELP)
+                findings.disable(line, "Transfer-Encoding is not converted", REQUEST_HELP)
             }
             _ => add_header(&mut headers, name.to_owned(), value.to_owned()),
         }
@@ -135,19 +136,7 @@ fn read_request(
     if !headers.is_empty() {
         keys.set("headers", headers);
     }
-    let rest: String = lines.collect();
-    let (body, excess) = rest
-        .split_at_checked(length.unwrap_or(0))
-        .unwrap_or(("", "?"));
-    if !excess.trim().is_empty() {
-        findings.disable(
-            line,
-            "the body of .request does not match its Content-Length",
-            HELP,
-        );
-    } else if !body.is_empty() {
-        keys.set("body", body);
-    }
+    read_body(&lines.collect::<String>(), length, line, keys, findings);
     if keys.get("host").is_none() {
         findings.remark(
             line,
@@ -165,18 +154,39 @@ fn read_request(
     }
 }
 
+/// Converts the first `length` bytes of `rest`, which is the text after the headers.
+fn read_body(
+    rest: &str,
+    length: Option<usize>,
+    line: usize,
+    keys: &mut KeyValues,
+    findings: &mut Findings,
+) {
+    let (body, excess) = rest
+        .split_at_checked(length.unwrap_or(0))
+        .unwrap_or(("", "?"));
+    if !excess.trim().is_empty() {
+        findings.disable(
+            line,
+            "the body of .request does not match its Content-Length",
+            REQUEST_HELP,
+        );
+    } else if !body.is_empty() {
+        keys.set("body", body);
+    }
+}
+
 fn read_window(
     block: &Block<'_>,
     keys: &mut KeyValues,
     findings: &mut Findings,
 ) -> Result<(), ConvertError> {
     let limit = u32::from(WINDOW_MAX);
-    let line = |name| block.get(name).map_or(block.line, |it| it.line);
     let (window, threshold) = (block.number("window")?, block.number("threshold")?);
     let implied = threshold.map(|threshold| threshold.saturating_add(1).min(limit));
     if window.is_none() && threshold == Some(limit) {
         findings.remark(
-            line("threshold"),
+            block.line_of("threshold"),
             format!("the implied window of {} was changed to {limit}", limit + 1),
             "no action is needed, because Varnish also stores only that many results",
         );
@@ -185,7 +195,7 @@ fn read_window(
     let threshold = threshold.filter(|it| *it > 0).unwrap_or(3);
     if window > limit || threshold > window {
         findings.disable(
-            line("threshold"),
+            block.line_of("threshold"),
             format!("a window of {window} with a threshold of {threshold} is not valid"),
             &format!(
                 "set the window from 1 to {limit}, and the threshold from 1 to the window size"
@@ -198,7 +208,7 @@ fn read_window(
         Some(0) => keys.set("initial", "down"),
         Some(initial) if initial >= threshold => keys.set("initial", "up"),
         Some(_) => findings.remark(
-            line("initial"),
+            block.line_of("initial"),
             format!(".initial is not converted; a new origin needs {threshold} passing probes before it is Up"),
             "no action is needed: verdicts survive restarts, and a new origin is Unknown until its probes decide",
         ),

@@ -53,6 +53,12 @@ impl<'a> Block<'a> {
         Some(attribute)
     }
 
+    /// Returns the line of the attribute `name`, or else the line of the block.
+    pub(super) fn line_of(&self, name: &str) -> usize {
+        let attribute = self.attributes.iter().find(|it| it.name == name);
+        attribute.map_or(self.line, |it| it.line)
+    }
+
     /// Marks the attributes in `names` as read, because they have no effect on a probe.
     pub(super) fn ignore(&self, names: &[&str]) {
         for name in names {
