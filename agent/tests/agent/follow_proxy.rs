@@ -196,7 +196,7 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
 
     // `watchfire sync` finds the names. A server that it marks down remains checked.
     let mut sync = Command::new(WATCHFIRE);
-    sync.args(["sync", "haproxy", "--socket", socket, "--table"]);
+    sync.args(["sync", "haproxy", socket, "--table"]);
     let _sync = Running(
         sync.arg(agent.table())
             .stderr(Stdio::null())
@@ -214,6 +214,36 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     wait_for_table(agent, &[table(Down), vec![("shop/new", Up)]].concat());
     status.store(200, Ordering::Relaxed);
     wait_for_state(2);
+}
+
+#[test]
+fn an_origins_file_takes_precedence_and_quotas_apply() {
+    if !has_haproxy() {
+        return;
+    }
+    let address = healthy_origin();
+    let mut pop = Pop::new(1);
+    let backend = format!("backend shop\n server a {address}\n server b {address}");
+    let haproxy = Haproxy::start(pop.path(), &backend);
+    let agent = &mut pop.agents[0];
+    let keys = format!(
+        "pool = [{{ match = \"*\", tenant = \"shop\", {CHECK} }}]\n[tenants.shop]\nchecks_max = 2"
+    );
+    follow(agent, "haproxy", haproxy.socket.to_str().unwrap(), &keys);
+    agent.edit("[[origins.", "files = [\"origins.toml\"]\n[[origins.");
+    agent.write_origins(&format!(
+        "origin = [{{ name = \"shop/b\", address = \"{address}\", fall = 1, timeout = \"5s\" }}]\n"
+    ));
+    agent.start();
+    wait_for_table(agent, &[("shop/a", Up), ("shop/b", Down)]);
+    agent.wait("the notice", TIMEOUT, || {
+        output(agent, &["status"]).contains("\"shop/b\" is not available")
+    });
+    assert!(!output(agent, &["why", "shop/b"]).contains("haproxy at"));
+
+    haproxy.add("shop/c", address);
+    wait_for_error(agent, "checks_max");
+    wait_for_table(agent, &[("shop/a", Up), ("shop/b", Down)]);
 }
 
 #[test]
@@ -277,10 +307,11 @@ const CLUSTER: &str = "out|80|\"a\" = \\'b' # [[origin]]";
 fn start_envoy(program: &Path, dir: &Path, admin: &serde_json::Value) -> Running {
     let source = json!({"path_config_source": {"path": dir.join("hosts.json")}});
     let eds = json!({"service_name": "hosts", "eds_config": source});
+    let cluster = json!({"name": CLUSTER, "type": "EDS", "eds_cluster_config": eds});
     let config = json!({
         "node": {"id": "test", "cluster": "test"},
         "admin": {"address": admin},
-        "static_resources": {"clusters": [{"name": CLUSTER, "type": "EDS", "eds_cluster_config": eds}]},
+        "static_resources": {"clusters": [cluster]},
     });
     let mut command = Command::new(program);
     command.args(["--concurrency", "1", "--disable-hot-restart", "-l", "error"]);

@@ -70,15 +70,13 @@ impl Converter<'_> {
         host: &str,
         keys: &Table,
     ) -> Result<(String, ValidOrigin), Invalid> {
+        // An ICMP check has no port.
+        if let Ok(converted) = self.origin_at(target.to_owned(), keys.clone()) {
+            return Ok(converted);
+        }
         // The kind can come from `[defaults]`, so it is known only after a validation.
         let port = self.default_port.unwrap_or(80);
-        let (address, origin) = match self.origin_at(format!("{host}:{port}"), keys.clone()) {
-            Ok(converted) => converted,
-            // An ICMP check has no port.
-            Err(error) => {
-                return (self.origin_at(target.to_owned(), keys.clone())).map_err(|_| error);
-            }
-        };
+        let (address, origin) = self.origin_at(format!("{host}:{port}"), keys.clone())?;
         match self.default_port.or(usual_port(origin.kind)) {
             Some(wanted) if wanted == port => Ok((address, origin)),
             Some(wanted) => self.origin_at(format!("{host}:{wanted}"), keys.clone()),

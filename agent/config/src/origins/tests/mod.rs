@@ -115,7 +115,7 @@ fn mistakes_are_named_with_their_lines() {
         "not an IP address or host name followed by a port",
     );
     refused(&format!("{GOOD}expect = \"2yy\"\n"), 4, "expect");
-    refused(&format!("{GOOD}expect = 200\n"), 4, "a quoted string");
+    refused(&format!("{GOOD}expect = true\n"), 4, "expect");
     refused(&format!("{GOOD}rise = 0\n"), 4, "out of range");
     refused(&format!("{GOOD}window = 5\n"), 4, "must be set together");
     refused(&format!("{GOOD}path = \"x\"\n"), 4, "path");

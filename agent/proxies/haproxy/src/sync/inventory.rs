@@ -113,7 +113,8 @@ mod tests {
     #[test]
     fn a_malformed_line_affects_no_other_and_newer_columns_are_optional() {
         let response = "1\n# be_name srv_name srv_addr srv_admin_state srv_port\n\
-                        b two words 192.0.2.1 0 80\nb good 192.0.2.2 1 80\nb gone 192.0.2.3 32 80\n\n";
+                        b two words 192.0.2.1 0 80\nb good 192.0.2.2 1 80\n\
+                        b gone 192.0.2.3 32 80\n\n";
         let [malformed, good, gone] = &parse(response).unwrap()[..] else {
             panic!("expected three servers");
         };
