@@ -221,18 +221,18 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         return Ok(());
     }
     // An oversized value that many origins inherit is parsed only once.
-    let mut invalid: HashMap<ValueId, ConfigError> = HashMap::new();
+    let mut invalid: HashMap<(&str, ValueId), ConfigError> = HashMap::new();
     for (index, origin) in active(&mut converted.origins) {
         let large: Vec<_> = origin.key_sets().flat_map(KeyValues::large).collect();
-        let known = large.iter().find_map(|(_, id)| invalid.get(id)).cloned();
+        let known = large.iter().find_map(|value| invalid.get(value)).cloned();
         let error = known.or_else(|| {
             let text = write::origin_alone(origin);
             let error = parse(text.clone()).err()?;
             let line = error.line.and_then(|line| text.lines().nth(line - 1));
             let key = line.and_then(|line| Some(line.split_once(" = ")?.0));
             let mut values = large.iter().filter(|(name, _)| Some(*name) == key);
-            if let (Some((_, id)), None, []) = (values.next(), values.next(), &*origin.checks) {
-                invalid.insert(*id, error.clone());
+            if let (Some(value), None, []) = (values.next(), values.next(), &*origin.checks) {
+                invalid.insert(value.clone(), error.clone());
             }
             Some(error)
         });

@@ -1,5 +1,6 @@
 //! The keys of an origin, as the programs' folders write them.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv6Addr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,13 +28,24 @@ struct Value {
     toml: Toml,
     /// The total length of its strings.
     bytes: usize,
+    /// A hash of its strings.
+    digest: u64,
     /// Whether it contains U+FFFD, which replaces input that is not UTF-8.
     is_undecodable: bool,
 }
 
-/// Identifies a value that clones of a [`KeyValues`] share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct ValueId(*const Value);
+/// A value as the key of a map. Hashing it takes constant time, and so does comparing it with a
+/// clone.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ValueId(Rc<Value>);
+
+impl Eq for ValueId {}
+
+impl Hash for ValueId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.0.digest);
+    }
+}
 
 impl Value {
     fn new(toml: Toml) -> Self {
@@ -49,13 +61,16 @@ impl Value {
             }
         }
         let (mut bytes, mut is_undecodable) = (0, false);
+        let mut hasher = DefaultHasher::new();
         visit(&toml, &mut |text| {
             bytes += text.len();
+            text.hash(&mut hasher);
             is_undecodable |= text.contains(char::REPLACEMENT_CHARACTER);
         });
         Self {
             toml,
             bytes,
+            digest: hasher.finish(),
             is_undecodable,
         }
     }
@@ -63,7 +78,7 @@ impl Value {
 
 impl PartialEq for Value {
     fn eq(&self, other: &Self) -> bool {
-        std::ptr::eq(self, other) || self.toml == other.toml
+        std::ptr::eq(self, other) || self.digest == other.digest && self.toml == other.toml
     }
 }
 
@@ -129,7 +144,7 @@ impl KeyValues {
     /// Returns the keys whose values are larger than [`LARGE_BYTES`].
     pub(super) fn large(&self) -> impl Iterator<Item = (&'static str, ValueId)> {
         let large = self.0.iter().filter(|(_, value)| value.bytes > LARGE_BYTES);
-        large.map(|(key, value)| (*key, ValueId(Rc::as_ptr(value))))
+        large.map(|(key, value)| (*key, ValueId(Rc::clone(value))))
     }
 
     /// Returns the first key whose value came from input that is not UTF-8.

@@ -10,6 +10,7 @@
 
 mod converted;
 mod envoy;
+mod findings;
 mod finish;
 mod haproxy;
 mod input;

@@ -26,6 +26,8 @@ pub(super) struct CheckedServer<'a> {
     pub(super) server: &'a Server,
     /// Whether HAProxy derives SNI from the Host header by default, as it does since version 3.3.
     pub(super) has_automatic_sni: bool,
+    /// Whether the check would send its Host header in SNI if HAProxy were newer.
+    pub(super) sni_depends_on_version: bool,
     /// The findings about this server alone.
     pub(super) findings: Findings,
 }
@@ -209,16 +211,20 @@ impl CheckedServer<'_> {
         &*alpn == "h2"
     }
 
-    fn set_tls(&self, connection: &Connection, keys: &mut KeyValues) {
+    fn set_tls(&mut self, connection: &Connection, keys: &mut KeyValues) {
         let Connection { connect, exchange } = connection;
         let (tls, global) = (&self.server.settings.tls, &self.config.global);
         let check_sni = tls.check_sni.as_deref();
         let check_sni = check_sni.filter(|_| connect.uses_server_settings());
         let is_automatic = tls.check_sni_auto.unwrap_or(self.has_automatic_sni);
         let host = keys.get("host").and_then(Toml::as_str);
-        let host = host.filter(|host| is_automatic && connect.line.is_none() && !host.is_empty());
-        let name = (connect.sni.as_deref().or(check_sni))
-            .or(host.map(|host| address::split(host).0))
+        let sni = connect.sni.as_deref().or(check_sni);
+        let host = host.filter(|it| sni.is_none() && connect.line.is_none() && !it.is_empty());
+        self.sni_depends_on_version |=
+            host.is_some() && tls.check_sni_auto.is_none() && !is_automatic;
+        let host = host.filter(|_| is_automatic).map(|it| address::split(it).0);
+        let name = sni
+            .or(host)
             .or(tls.verify_host.as_deref())
             .map(str::to_owned);
         let verify = tls.verify.or(global.tls.verify).unwrap_or(true);
@@ -260,6 +266,10 @@ impl CheckedServer<'_> {
             keys.set("alpn", alpn.split(',').map(str::trim).collect::<Vec<_>>());
         }
         keys.without_sni();
+        if keys.get("server_name").is_none() {
+            // A probe sends no SNI if the name is an IP address.
+            keys.set("server_name", "0.0.0.0");
+        }
     }
 
     /// Without `timeout check`, HAProxy limits the whole check to `inter`. With it, HAProxy limits

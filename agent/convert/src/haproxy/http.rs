@@ -205,8 +205,8 @@ impl Request {
     }
 }
 
-/// Adds the keys for `expects` to `keys`. Returns whether the rules require a status other than
-/// 200 and accept 400, which is the usual response to a request without a Host header.
+/// Adds the keys for `expects` to `keys`. Returns whether the rules reject status 200 and accept
+/// 400, which is the usual response to a request without a Host header.
 pub(super) fn set_expectations(
     keys: &mut KeyValues,
     expects: &[Expect],
@@ -227,7 +227,11 @@ pub(super) fn set_expectations(
             findings.block(remark);
         }
     }
-    let passes = |status| passing.binary_search(&status).is_ok();
+    let mut is_passing = [false; 1_000];
+    for status in passing {
+        is_passing[usize::from(status)] = true;
+    }
+    let passes = |status: u16| is_passing[usize::from(status)];
     keys.set(
         "expect",
         statuses(|it| passes(it) || passes_404 && it == 404),

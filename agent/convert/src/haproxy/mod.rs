@@ -47,6 +47,7 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
         env,
         // `healthcheck` sections exist since version 3.4.
         has_automatic_sni: version >= Some(vec![3, 3]) || !config.healthchecks.is_empty(),
+        sni_depends_on_version: false,
         connect_only: &Plan::single(Exchange::None, Findings::default()),
         out: Converted::default(),
     };
@@ -65,6 +66,13 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
         }
     }
     converter.add_trackers(&trackers)?;
+    if converter.sni_depends_on_version && version.is_none() {
+        let comment = [
+            "TLS checks do not send their Host header in SNI, as in HAProxy 3.2 and older.",
+            "For a newer HAProxy, set HAPROXY_BRANCH to its version and convert again.",
+        ];
+        converter.out.comments.extend(comment.map(str::to_owned));
+    }
     converter.out.origins.sort_by_key(|origin| origin.line);
     Ok(converter.out)
 }
@@ -73,6 +81,7 @@ struct Converter<'a> {
     config: &'a Config,
     env: Env<'a>,
     has_automatic_sni: bool,
+    sni_depends_on_version: bool,
     /// The plan of a section without rules.
     connect_only: &'a Plan,
     out: Converted,
@@ -101,6 +110,7 @@ impl Converter<'_> {
             proxy,
             server,
             has_automatic_sni: self.has_automatic_sni,
+            sni_depends_on_version: false,
             findings: Findings::default(),
         };
         let section = rules_section(&mut checked);
@@ -118,6 +128,7 @@ impl Converter<'_> {
                 return Ok(());
             }
         };
+        self.sni_depends_on_version |= checked.sni_depends_on_version;
         let mut scopes = vec![&plan.findings, &section.findings, &checked.findings];
         if checks.iter().any(|keys| keys.get("method").is_some()) {
             scopes.push(&section.http_findings);

@@ -158,7 +158,7 @@ impl ProxyBuilder {
             format!("the directive \"{name}\" is not understood"),
             "correct the line; no action is needed if it does not affect health checks",
         );
-        if self.has_indentation && !line.is_indented {
+        if !line.is_indented && (self.has_indentation || !self.servers.is_empty()) {
             self.unknown_section = Some(Remark::new(
                 line.number,
                 format!("\"{name}\" may start an unknown section that owns the following lines"),

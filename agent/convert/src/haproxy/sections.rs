@@ -170,7 +170,7 @@ impl Reader {
                         "correct the name, or convert all of HAProxy's files together",
                     ));
                 }
-            } else if keyword == "listen" {
+            } else if keyword == "listen" && line.word(2).contains(':') {
                 // Before HAProxy 1.6, the listening address could follow the name.
                 words.skip(1);
             }

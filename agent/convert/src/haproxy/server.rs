@@ -29,6 +29,11 @@ impl Server {
             let slots = (line.word(0) == "server-template").then(|| slots(words));
             let address = words.address("the server's name");
             settings.read_keywords(words, findings);
+            // Only a check needs the address.
+            let address = address.or_else(|error| match settings.check {
+                true => Err(error),
+                false => Ok(Rc::default()),
+            });
             Ok(name.and_then(|name| Ok((name, slots.transpose()?, address?))))
         });
         settings.findings = findings;

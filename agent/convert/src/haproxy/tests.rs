@@ -43,7 +43,7 @@ option httpchk; http-check connect linger port 81 => address="a:81" close="fin"
 option tcp-check; tcp-check connect linger => half_open=false
 option tcp-check; tcp-check send-lf %s; tcp-check expect string a => steps=[{send="s"},{expect="a"}]
 server s a:80 check ssl verify none => kind="tls" verify=false
-server s a:80 check ssl => verify=true verify_name=false
+server s a:80 check ssl => verify=true verify_name=false server_name="0.0.0.0"
 server s a:80 check port 81 ssl verify none ciphers x => address="a:81" kind="tcp"
 server s a:80 check addr 192.0.2.9 check-ssl verify none => address="192.0.2.9:80" kind="tls"
 default-server verifyhost x; server s a:80 check ssl no-verifyhost => verify_name=false
@@ -101,7 +101,7 @@ server s /run/a.sock check => none 2 local socket
 server s a check => none 2 no fixed port
 server s a:+1000 check => none 2 no fixed port
 server s ${UNSET}:80 check => none 2 UNSET is not set
-server s => none 2 expected a value
+server s $UNSET:80 => none 2 has no check
 server-template s x a:80 check => none 2 range
 server s a:80 track t; server t a:80 track s => none 2 tracks b/t
 frontend f; backnd c; server s a:80 check => none 4 not in a backend
@@ -242,6 +242,21 @@ fn global_tls_settings_apply_to_all_servers() {
     let expected = ["b/s ca_file=/etc/ssl/ca.pem client_key=/c.pem tls_min_version=1.3"];
     assert_eq!(summary(&converted, &names), expected);
     assert_eq!(converted.remarks, []);
+}
+
+#[test]
+fn the_version_determines_whether_the_host_is_sent_in_sni() {
+    let text = "backend b\noption httpchk GET / HTTP/1.1 x\nserver s 192.0.2.1:443 check ssl\n";
+    for (version, name, has_comment) in [
+        (None, "192.0.2.1", true),
+        (Some("3.2"), "192.0.2.1", false),
+        (Some("3.3"), "x", false),
+    ] {
+        let converted = read(text, &|_| version.map(str::to_owned)).unwrap();
+        let expected = [format!("b/s server_name={name}")];
+        assert_eq!(summary(&converted, &["server_name"]), expected);
+        assert_eq!(!converted.comments.is_empty(), has_comment);
+    }
 }
 
 #[test]
