@@ -301,3 +301,29 @@ const _: () = assert!(
         <= watchfire_probe::FILES_BESIDE as usize
 );
 const _: () = assert!(BULK_FRAME_BYTES < BULK_OUTBOUND_BYTES);
+
+/// The longest delay between two lookups of a name in `gossip.join`.
+pub(crate) const JOIN_RESOLVE_MAX: Duration = Duration::from_secs(10);
+
+/// The delay before a name in `gossip.join` is resolved for the second time. The delay then
+/// doubles. It starts short, because the DNS records of new servers often appear one by one.
+pub(crate) const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
+
+/// Interval at which an agent with a detected gossip address repeats the detection. Two consecutive
+/// results must agree, so that the agent ignores the intermediate states of a network
+/// reconfiguration.
+pub(crate) const ADDRESS_WATCH: Duration = Duration::from_secs(3);
+
+/// Maximum number of URLs for `watchfire run`. A longer list is an error.
+pub(crate) const URLS_MAX: usize = 250;
+
+/// Maximum number of skipped targets, and of warnings, that the agent describes for one source of
+/// origins. Further skipped targets are only counted, and further warnings are omitted.
+pub(crate) const NOTICES_PER_SOURCE: usize = 20;
+
+/// Maximum size of Envoy's response to `/clusters`, in bytes. If the response is larger, the agent
+/// keeps the previous list.
+pub(crate) const ENVOY_RESPONSE_BYTES: usize = 128 << 20;
+
+/// Timeout for reading the hosts of Envoy. At the timeout, the agent keeps the previous list.
+pub(crate) const ENVOY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use watchfire_wire::limits::{DATAGRAM_BYTES, DATAGRAM_READ_BYTES};
 pub use self::detect::{Detection, Selector};
 pub use self::interfaces::LocalAddress;
 use self::join::Join;
-pub use self::join::{JOIN_NAMES, JoinName};
+pub use self::join::JoinName;
 use super::duration::Span;
 use super::source::{ConfigError, Source, address, within};
 

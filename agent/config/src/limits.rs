@@ -52,3 +52,10 @@ pub const QUERIES_PER_S_MAX: i64 = 100_000;
 /// Minimum interval between requests to the control plane (`origins.remote.every`). A configuration
 /// with a shorter interval is rejected.
 pub const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// Maximum number of `[[origins.proxy]]` sections in `agent.toml`. A configuration with more
+/// sections is rejected.
+pub const PROXY_SOURCES: usize = 64;
+
+/// The most DNS names in `gossip.join`. A longer list is an error.
+pub const JOIN_NAMES: usize = 64;

@@ -12,15 +12,12 @@ use watchfire_probe_core::stream::tls::FILE_KEYS;
 
 use crate::duration::Span;
 use crate::keys::OriginDefaults;
+use crate::limits::PROXY_SOURCES;
 use crate::named_files::HEADERS_FILE;
 use crate::origins::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use crate::pattern::fits;
 use crate::remote::poll_interval;
 use crate::source::{ConfigError, Source};
-
-/// Maximum number of `[[origins.proxy]]` sections in `agent.toml`. A configuration with more
-/// sections is rejected.
-pub const PROXY_SOURCES: usize = 64;
 
 /// The default interval between requests to a proxy.
 const EVERY: Duration = Duration::from_secs(1);

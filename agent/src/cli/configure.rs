@@ -160,7 +160,8 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
         let errors = read.held.into_iter().flat_map(|held| held.errors).collect();
         return Err(ConfigErrors(errors).into());
     }
-    let [added, by_url] = ["added", "remote"].map(|source| read.generated.count(source));
+    let [added, by_url, by_proxy] =
+        ["added", "remote", "proxy"].map(|source| read.generated.count(source));
     let origins = read.origins;
     let cost = Cost::of(&origins.origins, config.gossip.period);
     if options.format.json {
@@ -172,6 +173,7 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
             "files": origins.files,
             "added": added,
             "by_url": by_url,
+            "by_proxy": by_proxy,
             "sealed": sealed,
             "cost": cost,
             "warnings": origins.warnings,
@@ -199,6 +201,13 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
              that URL is unreachable",
             counted(by_url, "origin"),
             remote.url
+        );
+    }
+    if !config.proxy_sources.is_empty() {
+        say!(
+            "the total includes {} from the last saved server lists of the followed proxies; the \
+             agent starts even if a proxy is unreachable",
+            counted(by_proxy, "origin")
         );
     }
     say_cost(&cost);

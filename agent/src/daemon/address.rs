@@ -1,15 +1,11 @@
 //! Detects that the server was renumbered while the agent runs on a detected gossip address.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use watchfire_config::{GossipConfig, LocalAddress};
 
 use crate::gossip::command::{Command, CommandSender};
-
-/// The interval at which the detection is repeated. Two consecutive results must agree, so that the
-/// agent ignores the intermediate states of a network reconfiguration.
-const ADDRESS_WATCH: Duration = Duration::from_secs(3);
+use crate::limits::ADDRESS_WATCH;
 
 /// Returns the address that replaces the detected one. An agent that has live peers keeps its
 /// address while the host has it. If the file specifies the address, this function never returns.

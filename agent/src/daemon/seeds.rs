@@ -3,20 +3,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
 use watchfire_config::{AgentConfig, GossipConfig, JoinName};
 
 use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
-
-/// The delay before a name in `gossip.join` is resolved for the second time. The delay then
-/// doubles. It starts short, because the DNS records of new servers often appear one by one.
-const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
-
-/// The longest delay between two lookups of a name in `gossip.join`.
-const JOIN_RESOLVE_MAX: Duration = Duration::from_secs(10);
+use crate::limits::{JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN};
 
 /// The most concurrent lookups, each of which occupies a thread. Further lookups wait.
 const JOIN_LOOKUPS: usize = 8;

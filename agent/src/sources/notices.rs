@@ -1,10 +1,7 @@
 //! Collects the problems in a source's response that do not invalidate the whole response.
 
+use crate::limits::NOTICES_PER_SOURCE;
 use std::collections::BTreeSet;
-
-/// Maximum number of skipped targets, and of warnings, that the agent describes for one source of
-/// origins. Further skipped targets are only counted, and further warnings are omitted.
-const NOTICES_PER_SOURCE: usize = 20;
 
 /// Maximum length of the description of a skipped target or of a warning, in characters. A longer
 /// description is truncated.

@@ -71,7 +71,11 @@ fn config(session: &mut Session) {
     session.run("config convert haproxy haproxy.cfg");
     write("remark.cfg", &format!("{backend}  option external-check\n"));
     session.run("config convert haproxy remark.cfg");
-    session.run("init --dir etc --join pop.example --interface lo --from haproxy.cfg");
+    // `init` validates the default paths, which must not depend on this host.
+    let mut mount = std::process::Command::new("mount");
+    mount.args(["-t", "tmpfs", "none", "/run"]);
+    assert!(mount.status().unwrap().success());
+    session.run("init --dir etc --join pop.example --interface 127.0.0.0/8 --from haproxy.cfg");
     session.run("config check etc/origins.d/haproxy.toml");
     session.run("key new --id 2");
     session.run("key new other.key");

@@ -6,10 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use toml::Spanned;
 use watchfire_probe_core::HostName;
 
+use crate::limits::JOIN_NAMES;
 use crate::source::{ConfigError, Source};
-
-/// The most DNS names in `gossip.join`. A longer list is an error.
-pub const JOIN_NAMES: usize = 64;
 
 /// A DNS name in `gossip.join`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::budget::Budget;
-use super::findings::Findings;
 use super::tree::{Entry, Node, Value};
 use crate::converted::Converted;
+use crate::findings::Findings;
 
 use crate::remark::Remark;
 

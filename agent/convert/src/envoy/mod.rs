@@ -5,7 +5,6 @@ mod budget;
 mod check;
 mod cluster;
 mod field;
-pub(crate) mod findings;
 mod http;
 mod resources;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use super::probe::Probe;
 use super::syntax::Block;
 use crate::converted::{Converted, ConvertedOrigin};
-use crate::envoy::findings::Findings;
+use crate::findings::Findings;
 use crate::keys::{KeyValues, join};
 use crate::remark::ConvertError;
 

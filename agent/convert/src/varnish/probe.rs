@@ -7,7 +7,7 @@ use watchfire_probe_core::limits::WINDOW_MAX;
 
 use super::syntax::Block;
 use crate::converted::Converted;
-use crate::envoy::findings::Findings;
+use crate::findings::Findings;
 use crate::keys::{KeyValues, Timing, add_header};
 use crate::remark::ConvertError;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::tokens::{Text, Token};
 use crate::converted::Converted;
-use crate::envoy::findings::Findings;
+use crate::findings::Findings;
 use crate::remark::ConvertError;
 
 /// The top-level statements of Varnish and Fastly that declare no backend and no probe.

@@ -16,9 +16,7 @@ use crate::cli::answer::Failure;
 use crate::cli::asking::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
 use crate::cli::target::Target;
 use crate::credentials::gossip_key;
-
-/// The most URLs on one command line. Each may need an entry in `probe.allow`, which holds 256.
-const URLS_MAX: usize = 250;
+use crate::limits::URLS_MAX;
 
 /// The number of random ports that are tried for the gossip socket.
 const PORT_ATTEMPTS: usize = 32;

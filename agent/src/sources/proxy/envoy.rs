@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
 use http::{Request, StatusCode, header};
@@ -14,14 +13,8 @@ use tokio::net::{TcpStream, UnixStream};
 use watchfire_config::proxy_source::ProxySocket;
 
 use super::servers::{Endpoint, Server};
+use crate::limits::{ENVOY_RESPONSE_BYTES, ENVOY_TIMEOUT};
 use crate::sources::poller::FetchError;
-
-/// Timeout for reading the hosts of Envoy. At the timeout, the agent keeps the previous list.
-const ENVOY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum size of Envoy's response to `/clusters`, in bytes. If the response is larger, the agent
-/// keeps the previous list.
-const ENVOY_RESPONSE_BYTES: usize = 128 << 20;
 
 const CHECK_SOCKET: &str =
     "check that Envoy is running, and that origins.proxy.socket is its admin listener";

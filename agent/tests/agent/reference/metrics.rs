@@ -120,6 +120,9 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     ));
     let webhook = format!("[events.webhook]\nurl = \"http://{}/\"\n", farm.address(1));
     let listen = agent.serve_metrics(&format!("origins = [\"*\"]\n\n{webhook}"));
+    let files = "files = [\"origins.toml\"]\n";
+    let proxy = "proxy = [{ kind = 'haproxy', socket = 'absent', pool = [{ match = '*' }] }]\n";
+    agent.edit(files, &format!("{files}{proxy}"));
     agent.start();
     let drained = agent.ask(&["origin", "drain", "absent", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}\n{}", agent.log());
