@@ -42,6 +42,8 @@ pub(crate) enum ThreadCommand {
     Record(Arc<Recorder>),
     /// Report its next outcome.
     Attend(CheckId),
+    /// Start its next probe now.
+    Expedite(CheckId),
     /// Probe once and answer.
     Ask {
         id: CheckId,

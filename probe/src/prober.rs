@@ -72,6 +72,7 @@ struct Pending {
     start: Option<ThreadCommand>,
     retarget: Option<ThreadCommand>,
     attend: bool,
+    expedite: bool,
 }
 
 impl Prober {
@@ -171,6 +172,14 @@ impl Prober {
     /// Takes effect with the next flush.
     pub fn attend(&mut self, id: CheckId) {
         self.lane(id).pending(id).attend = true;
+    }
+
+    /// Brings the next probe of a check forward: see [`Engine::expedite`]. Takes effect with the
+    /// next flush.
+    ///
+    /// [`Engine::expedite`]: watchfire_probe_core::Engine::expedite
+    pub fn expedite(&mut self, id: CheckId) {
+        self.lane(id).pending(id).expedite = true;
     }
 
     /// Where the POP's checks ask for more than may be sent, each has a longer interval
@@ -369,6 +378,9 @@ impl Lane {
             if pending.attend {
                 self.send(ThreadCommand::Attend(id));
             }
+            if pending.expedite {
+                self.send(ThreadCommand::Expedite(id));
+            }
         };
         if any {
             self.mailbox.ring();
@@ -384,4 +396,4 @@ impl Lane {
 }
 
 /// Most commands that one check's pending words make.
-const WORDS_PER_CHECK: usize = 4;
+const WORDS_PER_CHECK: usize = 5;

@@ -179,6 +179,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                 ThreadCommand::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
                 ThreadCommand::Stop(id) => self.engine.stop(id),
                 ThreadCommand::Attend(id) => self.engine.attend(id),
+                ThreadCommand::Expedite(id) => self.engine.expedite(id, now),
                 ThreadCommand::Ask {
                     id,
                     spec,

@@ -6,9 +6,11 @@
 //! know who may say what.
 
 use core::net::SocketAddr;
+use core::ops::RangeInclusive;
 
 use watchfire_wire::frame::{self, FrameBuf, FrameError, Seal};
 use watchfire_wire::keys::{KeyId, KeyRing};
+use watchfire_wire::message::reports::{ArchivedReportPacket, PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::{
     self, ArchivedPacket, DecodeError, EncodeError, PROTOCOL, PROTOCOL_MIN, Packet,
 };
@@ -45,6 +47,16 @@ pub enum Sealing {
 }
 
 impl Sealing {
+    fn seal(&self) -> Seal<'_> {
+        match self {
+            Self::Sealed(ring) => {
+                let (id, key) = ring.primary();
+                Seal::Keyed(id, key)
+            }
+            Self::Insecure => Seal::Checksum,
+        }
+    }
+
     /// The ids of those that open, the one that seals first; none without keys.
     #[must_use]
     pub fn ids(&self) -> Vec<u32> {
@@ -183,14 +195,19 @@ impl Gate {
     /// The frame would be larger than `max_bytes`. Nothing changed.
     pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
         let body = message::encode(packet, max_bytes, &mut self.frame)?;
-        let by = match &self.keys {
-            Sealing::Sealed(ring) => {
-                let (id, key) = ring.primary();
-                Seal::Keyed(id, key)
-            }
-            Sealing::Insecure => Seal::Checksum,
-        };
-        let frame = body.seal(self.protocol, by, &self.numbers.next());
+        let frame = body.seal(self.protocol, self.keys.seal(), &self.numbers.next());
+        self.counters.sealed += 1;
+        Ok(frame.to_vec())
+    }
+
+    /// Encodes and seals failure reports, like [`seal`](Self::seal).
+    pub(crate) fn seal_report(
+        &mut self,
+        packet: &ReportPacket,
+        max_bytes: usize,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let body = packet.encode(max_bytes, &mut self.frame)?;
+        let frame = body.seal(PROTOCOL_REPORTS, self.keys.seal(), &self.numbers.next());
         self.counters.sealed += 1;
         Ok(frame.to_vec())
     }
@@ -204,15 +221,35 @@ impl Gate {
         from: SocketAddr,
         bytes: &'a mut [u8],
     ) -> Result<&'a ArchivedPacket, FrameRefused> {
+        self.open_once(from, bytes, PROTOCOL_MIN..=PROTOCOL, message::access)
+    }
+
+    /// Opens a datagram with failure reports, like [`open_from`](Self::open_from).
+    pub(crate) fn open_report_from<'a>(
+        &mut self,
+        from: SocketAddr,
+        bytes: &'a mut [u8],
+    ) -> Result<&'a ArchivedReportPacket, FrameRefused> {
+        let versions = PROTOCOL_REPORTS..=PROTOCOL_REPORTS;
+        self.open_once(from, bytes, versions, ReportPacket::access)
+    }
+
+    fn open_once<'a, T>(
+        &mut self,
+        from: SocketAddr,
+        bytes: &'a mut [u8],
+        versions: RangeInclusive<u8>,
+        access: fn(&[u8]) -> Result<&T, DecodeError>,
+    ) -> Result<&'a T, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
-            return self.open(bytes);
+            return self.count(Self::try_open(&self.keys, bytes, versions, access));
         };
         let (lane, number) = replay::split(&nonce);
         if !self.seen.is_new(&lane, number, from) {
             self.counters.replayed += 1;
             return Err(FrameRefused::Replayed);
         }
-        let opened = self.count(Self::try_open(&self.keys, bytes));
+        let opened = self.count(Self::try_open(&self.keys, bytes, versions, access));
         if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
             self.lane = lane;
             self.seen.note(&lane, number, from);
@@ -232,13 +269,11 @@ impl Gate {
     /// # Errors
     /// It is not to be believed, or not a packet. It was counted.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.count(Self::try_open(&self.keys, bytes))
+        let versions = PROTOCOL_MIN..=PROTOCOL;
+        self.count(Self::try_open(&self.keys, bytes, versions, message::access))
     }
 
-    fn count<'a>(
-        &mut self,
-        opened: Result<&'a ArchivedPacket, FrameRefused>,
-    ) -> Result<&'a ArchivedPacket, FrameRefused> {
+    fn count<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
         let opened = opened.map_err(|refused| match refused {
             FrameRefused::UnknownKey { id, .. } => self.unknown_key(id),
             other => other,
@@ -283,12 +318,14 @@ impl Gate {
         &self.counters
     }
 
-    fn try_open<'a>(
+    fn try_open<'a, T>(
         keys: &Sealing,
         bytes: &'a mut [u8],
-    ) -> Result<&'a ArchivedPacket, FrameRefused> {
+        versions: RangeInclusive<u8>,
+        access: fn(&[u8]) -> Result<&T, DecodeError>,
+    ) -> Result<&'a T, FrameRefused> {
         let header = frame::peek(bytes).map_err(FrameRefused::from)?;
-        if !(PROTOCOL_MIN..=PROTOCOL).contains(&header.protocol) {
+        if !versions.contains(&header.protocol) {
             return Err(FrameRefused::Protocol(header.protocol));
         }
         let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };
@@ -301,7 +338,7 @@ impl Gate {
                 None => return Err(unknown_key(id)),
             },
         };
-        message::access(body?).map_err(|error| match error {
+        access(body?).map_err(|error| match error {
             DecodeError::Unaligned => FrameRefused::Unaligned,
             DecodeError::Malformed => FrameRefused::Malformed,
         })

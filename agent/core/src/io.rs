@@ -50,6 +50,8 @@ pub enum Input<'a> {
     },
     /// A probe thread speaks.
     Report(Report),
+    /// The local proxy has reported failed requests to the origins of these checks.
+    Failures(&'a [CheckId]),
     /// The probe threads as a whole can measure, or cannot.
     ProberHealthy(bool),
     /// The configured weight in rendezvous hashing changed.
@@ -244,6 +246,12 @@ pub enum Output {
         /// Which.
         check: CheckId,
     },
+    /// Start the next probe of a check now, and report its outcome. The prober ignores this if a
+    /// limit would prevent or delay the probe.
+    Expedite {
+        /// The check.
+        check: CheckId,
+    },
     /// Every member has looked at a check, or is not waited for any longer; see
     /// [`Node::query`](crate::node::Node::query).
     Queried {
@@ -379,6 +387,15 @@ pub enum Event {
     Implausible(Actor, Implausible),
     /// A check changed its verdict by this node's own write.
     Transition(CheckId, Verdict, Verdict),
+    /// A probe that a failure report triggered has finished.
+    Triggered {
+        /// The check.
+        check: CheckId,
+        /// The member whose proxy sent the report.
+        reporter: NodeId,
+        /// Whether the probe failed.
+        failed: bool,
+    },
     /// Second opinions disagreed with a Down.
     Dissent(CheckId),
     /// A round of second opinions about a Down is over: who was asked, and what

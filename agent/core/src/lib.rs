@@ -58,6 +58,7 @@
 //! | [`ownership`] | check assignment, second opinions and the brake |
 //! | [`holdings`] | tracks which checks each member has configured |
 //! | [`overrides`] | replicates operators' overrides |
+//! | [`reports`] | turns a proxy's failure reports into early probes |
 //! | [`gate`], [`budget`] | frame authentication and send rate limits |
 //! | [`limits`] | named limits |
 //! | [`mutations`] | seeded bugs that show that the simulator detects faults |
@@ -85,6 +86,7 @@ pub mod query;
 mod rate;
 mod replay;
 pub mod replica;
+pub mod reports;
 pub mod rng;
 mod rtt;
 pub mod swim;

@@ -613,3 +613,39 @@ mod tests {
         }
     }
 }
+
+/// Time after a proxy's failure report during which an agent drops its proxy's further reports
+/// about the same check. It doubles with each accepted report.
+pub const REPORT_FORWARD_HOLDOFF: Duration = Duration::from_millis(500);
+
+/// Time after a triggered probe during which the prober drops all failure reports about the same
+/// check. It doubles with each triggered probe, until the check is Down.
+pub const REPORT_TRIGGER_HOLDOFF: Duration = Duration::from_secs(1);
+
+/// Maximum number of times that a hold-off for failure reports doubles.
+pub const REPORT_HOLDOFF_DOUBLINGS: u32 = 3;
+
+/// Time without an accepted failure report after which the hold-off of a check is reset.
+pub const REPORT_MEMORY: Duration = Duration::from_secs(60);
+
+/// Time for which a proxy must keep reporting a passing check before `watchfire doctor` lists it.
+pub const REPORTS_FAILING_FOR: Duration = Duration::from_secs(60);
+
+/// Maximum number of checks whose failure reports an agent tracks. At the limit, reports about
+/// other checks are dropped.
+pub const REPORTED_CHECKS: usize = 65_536;
+
+/// Maximum number of datagrams with failure reports that an agent sends per second. At the limit,
+/// the reports for each prober are queued and combined into one datagram.
+pub const REPORT_DATAGRAMS_PER_SECOND: u32 = 20;
+
+/// Maximum number of probers for which failure reports are queued. At the limit, reports for other
+/// probers are dropped.
+pub const REPORT_QUEUE_PROBERS: usize = 32;
+
+/// Maximum number of probes per second that failure reports trigger on one agent. At the limit,
+/// further reports are dropped.
+pub const TRIGGERS_PER_SECOND: u32 = 200;
+
+/// Maximum number of probes that failure reports trigger at once on one agent.
+pub const TRIGGER_BURST: u32 = 200;

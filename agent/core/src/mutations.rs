@@ -81,6 +81,12 @@ pub enum Mutation {
     NewAddressIsNewCheck,
     /// A resolver that does not answer says that a name has no address.
     DeadResolverIsNoAddress,
+    /// Every failure report is forwarded and triggers a probe.
+    ReportsNotDeduplicated,
+    /// The hold-off for failure reports does not grow when the triggered probes pass.
+    ReportsNeverBackOff,
+    /// The brake counts a triggered failure like the failure of a scheduled probe.
+    ReportsBiasTheBrake,
 }
 
 impl Mutation {
@@ -119,6 +125,9 @@ impl Mutation {
         Self::EvictedIsHeard,
         Self::NewAddressIsNewCheck,
         Self::DeadResolverIsNoAddress,
+        Self::ReportsNotDeduplicated,
+        Self::ReportsNeverBackOff,
+        Self::ReportsBiasTheBrake,
     ];
 
     /// The name for reports.
@@ -158,6 +167,9 @@ impl Mutation {
             Self::EvictedIsHeard => "evicted-is-heard",
             Self::NewAddressIsNewCheck => "new-address-is-new-check",
             Self::DeadResolverIsNoAddress => "dead-resolver-is-no-address",
+            Self::ReportsNotDeduplicated => "reports-not-deduplicated",
+            Self::ReportsNeverBackOff => "reports-never-back-off",
+            Self::ReportsBiasTheBrake => "reports-bias-the-brake",
         }
     }
 }

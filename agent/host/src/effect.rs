@@ -128,6 +128,8 @@ pub enum ProbeEffect {
     Stop(CheckId),
     /// Report the next measured outcome of it even if nothing changed.
     Attend(CheckId),
+    /// Start its next probe now, and report the outcome.
+    Expedite(CheckId),
     /// Whether what is in doubt is probed at its fast interval.
     Hurry(bool),
     /// Probe it once, now, beside any schedule.

@@ -1,6 +1,7 @@
 //! The host: inputs go to the core, and what the core wants is turned into
 //! effects, except for the table, which is written at once.
 
+mod reports;
 #[cfg(test)]
 mod tests;
 
@@ -418,6 +419,7 @@ impl<H: Home> Host<H> {
             Output::Resolve { .. } => return None,
             Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
+            Output::Expedite { check } => self.expedite(now, check)?,
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
             Output::Ask { check, ask } => Effect::Probe(self.ask(check, ask)?),

@@ -67,5 +67,6 @@ pub use origins::combine::{Combine, OriginChecks, Several, Together, together};
 pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
+pub use probing::trigger_quota::TriggerQuota;
 pub use publish::publisher::Publisher;
 pub use publish::tally::Tally;

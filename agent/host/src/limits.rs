@@ -67,3 +67,11 @@ pub const OVERLOAD_ENDS_AFTER: Duration = Duration::from_secs(30);
 const _: () =
     assert!(TIME_PER_TURN.as_micros() * 100 < BULK_PACE.as_micros() * CPU_PERCENT as u128);
 const _: () = assert!(TABLE_HEARTBEAT.as_micros() < CPU_DEBT.as_micros());
+
+/// Time for which a tenant can save its unused probe rate quota for probes that failure reports
+/// trigger. Beyond that, reports trigger probes only at the unused rate.
+pub const TRIGGER_QUOTA_BURST: Duration = Duration::from_secs(10);
+
+/// Maximum number of checks to which one failure report applies. A report about a name with more
+/// checks applies to the first ones.
+pub const CHECKS_PER_REPORT: usize = 64;

@@ -126,6 +126,12 @@ impl Executor {
                 shell.host.share_out(now, Arc::clone(&crowds));
                 shell.prober.share_out(crowds);
             }
+            Command::Failures(names) => {
+                shell
+                    .host
+                    .report_failures(now, names.iter().map(|it| &**it));
+            }
+            Command::TriggerQuotas(quotas) => shell.host.set_trigger_quotas(quotas),
             Command::Capacity(capacity) => shell.host.handle(now, Input::Capacity(capacity)),
             Command::Seeds {
                 seeds,
@@ -260,6 +266,7 @@ fn probe(prober: &mut Prober, what: ProbeEffect) {
         } => prober.retarget(tenant, spec),
         ProbeEffect::Stop(check) => prober.stop_check(check),
         ProbeEffect::Attend(check) => prober.attend(check),
+        ProbeEffect::Expedite(check) => prober.expedite(check),
         ProbeEffect::Hurry(hurry) => prober.set_hurry(hurry),
         ProbeEffect::Ask {
             check: _,

@@ -1,5 +1,6 @@
 //! Defines the commands that the control thread sends to the gossip thread, and their queue.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use tokio::sync::oneshot;
 use watchfire_api::{Glance, OverrideStatus};
 use watchfire_core::gate::Sealing;
 use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest};
-use watchfire_host::OriginChange;
-use watchfire_probe::{Crowds, Trust};
+use watchfire_host::{OriginChange, TriggerQuota};
+use watchfire_probe::{Crowds, Tenant, Trust};
 
 use super::queries;
 use super::status::Snapshot;
@@ -24,6 +25,10 @@ pub(crate) enum Command {
     Origins(Box<OriginChange>),
     /// Where all checks ask for more than the POP may send, each has a longer interval.
     Crowds(Arc<Crowds>),
+    /// The local proxy has reported failed requests to these origins.
+    Failures(Vec<Box<str>>),
+    /// The quotas for probes that failure reports trigger have changed.
+    TriggerQuotas(BTreeMap<Tenant, TriggerQuota>),
     /// The configured capacity changed.
     Capacity(u16),
     /// The names in `gossip.join` have resolved to other addresses.
@@ -89,6 +94,14 @@ impl CommandSender {
                 }
             }
         }
+    }
+
+    /// Hands over a command without waiting. Returns `false` if the queue is at least half full,
+    /// so that optional work never displaces other commands.
+    pub(crate) fn offer(&self, command: Command) -> bool {
+        self.sender.len() < COMMANDS / 2
+            && self.sender.try_send(command).is_ok()
+            && self.waker.wake().is_ok()
     }
 
     /// Hands over a question, and waits for the answer; nothing if the gossip thread has

@@ -53,6 +53,8 @@ mod reference;
 mod released_state;
 mod reloads;
 mod remote;
+mod report_intake;
+mod reports;
 mod rewrites;
 mod rollout;
 mod route;

@@ -245,6 +245,19 @@ impl Caps {
         }
     }
 
+    /// Returns whether an unscheduled probe would use only the allowance that nobody is entitled to.
+    pub(crate) fn has_spare(&self, now: Time) -> bool {
+        let has_spare = |cap: &Cap| {
+            let pace = &cap.share.pace;
+            let used_us = pace
+                .whole_at_us
+                .load(Ordering::Relaxed)
+                .saturating_sub(now.0);
+            used_us + pace.cost_us <= (BURST_US / 4).max(pace.cost_us)
+        };
+        self.gap().is_zero() && self.address.iter().chain(&self.prefix).all(has_spare)
+    }
+
     /// Takes one probe's allowance from each cap, or from none.
     #[must_use]
     pub fn take(&mut self, now: Time) -> bool {

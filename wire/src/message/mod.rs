@@ -2,28 +2,32 @@
 //!
 //! A datagram carries one [`Packet`]. Bodies are grouped by the room that
 //! speaks them: [`swim`] (membership), [`replica`] (verdicts) and [`overrides`]
-//! (operators' decisions).
+//! (operators' decisions). Failure reports have a packet type of their own, in [`reports`].
 
 pub mod overrides;
 pub mod replica;
+pub mod reports;
 pub mod swim;
 
 use core::num::NonZeroUsize;
 
-use rkyv::api::{access_with_context, high};
-use rkyv::rancor::Failure;
+use rkyv::api::access_with_context;
+use rkyv::api::high::{self, HighSerializer};
+use rkyv::bytecheck::CheckBytes;
+use rkyv::rancor::{Failure, Strategy};
+use rkyv::ser::allocator::ArenaHandle;
+use rkyv::util::AlignedVec;
 use rkyv::validation::Validator;
 use rkyv::validation::archive::ArchiveValidator;
 use rkyv::with::AsBox;
-use rkyv::{Archive, Serialize};
+use rkyv::{Archive, Portable, Serialize};
 
 use crate::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, Unsealed};
 use crate::ids::Actor;
 use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 
-/// The newest protocol version that this build understands, and the only one
-/// so far. Version 2 says of each member what it configures, carries operators'
-/// decisions and, in acks, the wall clock; no release spoke it without these.
+/// The protocol version of a frame that contains a [`Packet`]. Version 3 adds only
+/// [another packet type](reports::PROTOCOL_REPORTS).
 pub const PROTOCOL: u8 = 2;
 
 /// The oldest protocol version that this build understands: the one before the
@@ -84,6 +88,17 @@ pub fn encode<'a>(
     max_bytes: usize,
     frame: &'a mut FrameBuf,
 ) -> Result<Unsealed<'a>, EncodeError> {
+    encode_as(packet, max_bytes, frame)
+}
+
+fn encode_as<'a, T>(
+    packet: &T,
+    max_bytes: usize,
+    frame: &'a mut FrameBuf,
+) -> Result<Unsealed<'a>, EncodeError>
+where
+    T: for<'s> Serialize<HighSerializer<AlignedVec<BUFFER_ALIGN>, ArenaHandle<'s>, Failure>>,
+{
     frame.begin();
     let room = core::mem::take(&mut frame.0);
     frame.0 = high::to_bytes_in::<_, Failure>(packet, room).map_err(|_| EncodeError::Serializer)?;
@@ -113,11 +128,18 @@ pub enum DecodeError {
 /// # Errors
 /// The body is not a packet.
 pub fn access(body: &[u8]) -> Result<&ArchivedPacket, DecodeError> {
+    access_as(body)
+}
+
+fn access_as<T>(body: &[u8]) -> Result<&T, DecodeError>
+where
+    T: Portable + for<'v> CheckBytes<Strategy<Validator<ArchiveValidator<'v>, ()>, Failure>>,
+{
     if body.as_ptr().align_offset(BUFFER_ALIGN) != 0 {
         return Err(DecodeError::Unaligned);
     }
     let depth = const { NonZeroUsize::new(MESSAGE_DEPTH) };
     let archive = ArchiveValidator::with_max_depth(body, depth);
-    access_with_context::<ArchivedPacket, _, Failure>(body, &mut Validator::new(archive, ()))
+    access_with_context::<T, _, Failure>(body, &mut Validator::new(archive, ()))
         .map_err(|_| DecodeError::Malformed)
 }

@@ -170,7 +170,7 @@ impl Node {
 
     /// A living member in its present life, and where it listens. Answers go
     /// there and nowhere else.
-    fn living_peer(&self, actor: Actor) -> Option<Peer> {
+    pub(super) fn living_peer(&self, actor: Actor) -> Option<Peer> {
         let member = self.swim.member(actor.node)?;
         (member.actor == actor && member.state.is_living()).then_some(Peer {
             actor,

@@ -124,7 +124,7 @@ impl NodeConfig {
             rng_seed: [0; 32],
             protocol: (
                 watchfire_wire::message::PROTOCOL_MIN,
-                watchfire_wire::message::PROTOCOL,
+                watchfire_wire::message::reports::PROTOCOL_REPORTS,
             ),
             swim: SwimConfig::default(),
             replica: ReplicaConfig::default(),

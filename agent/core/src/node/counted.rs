@@ -49,6 +49,7 @@ impl Node {
             .chain(self.ownership_counters.each())
             .chain(self.ownership.holdings().counters().each())
             .chain(self.overrides.counters().each())
+            .chain(self.reports.counters().each())
             .collect()
     }
 

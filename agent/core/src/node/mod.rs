@@ -14,6 +14,7 @@ mod courier;
 mod evict;
 mod joining;
 mod load;
+mod reports;
 mod retention;
 mod settle;
 mod transport;
@@ -22,8 +23,9 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::ProbeSummary;
+use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured, frame};
 
 pub use self::bar::Bar;
 pub use self::config::{NodeConfig, Retention};
@@ -42,6 +44,7 @@ use crate::overrides::{Decided, DecisionError, DecisionRequest, KeptOverrides, O
 use crate::ownership::{Ownership, OwnershipCounters, Stretch};
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
+use crate::reports::FailureReports;
 use crate::rng::Rng;
 use crate::swim::{self, Member, Membership, State};
 
@@ -56,6 +59,7 @@ pub struct Node {
     ownership_counters: OwnershipCounters,
     queries: PopQueries,
     overrides: Overrides,
+    reports: FailureReports,
     evictions: Evictions,
     rng: Rng,
     /// This node as a member.
@@ -154,6 +158,7 @@ impl Node {
             ownership: Ownership::new(me),
             ownership_counters: OwnershipCounters::default(),
             overrides,
+            reports: FailureReports::new(config.mutations),
             queries: PopQueries::numbered_from(me.boot >> 2),
             evictions: Evictions::new(config.mutations),
             own: Member {
@@ -195,7 +200,11 @@ impl Node {
             Input::Datagram { from, bytes, age } => {
                 self.note_lateness(now, age);
                 let came = bytes.len();
-                if let Some(packet) = self.transport.open(now, from, bytes, &mut self.out) {
+                if frame::peek(bytes).is_ok_and(|it| it.protocol == PROTOCOL_REPORTS)
+                    && self.config.protocol.1 >= PROTOCOL_REPORTS
+                {
+                    self.handle_report_datagram(now, from, bytes);
+                } else if let Some(packet) = self.transport.open(now, from, bytes, &mut self.out) {
                     self.datagram(now, from, packet, came);
                 }
             }
@@ -209,7 +218,13 @@ impl Node {
                 ..
             }) => self.queries.probed(ask, summary),
             Input::Report(report) => {
+                self.note_probe_result(now, &report);
                 self.with_ownership(now, |ownership, ctx| ownership.report(ctx, &report));
+            }
+            Input::Failures(checks) => {
+                for &check in checks {
+                    self.handle_local_report(now, check);
+                }
             }
             Input::ProberHealthy(healthy) => {
                 self.prober_healthy = healthy;
@@ -326,6 +341,7 @@ impl Node {
             .min(self.ownership.backlog_due())
             .min(self.overrides.next_timeout())
             .min(self.queries.next_timeout())
+            .min(self.reports.next_timeout())
             .min(self.evictions.next_timeout())
             .min(self.next_step())
             .min(self.replicator.next_answer())

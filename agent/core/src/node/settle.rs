@@ -116,6 +116,7 @@ impl Node {
             let changed = self.replicator.store_mut().take_changed();
             if !changed.is_empty() {
                 self.with_ownership(now, |ownership, ctx| ownership.changed(ctx, &changed));
+                self.reset_report_backoff(&changed);
             }
             if self.ownership.next_timeout() <= now {
                 self.with_ownership(now, Ownership::take_members);
@@ -143,6 +144,7 @@ impl Node {
         }
         self.tend_overrides(now);
         self.send_waiting(now);
+        self.send_reports(now);
         self.prepare(now);
         self.swim.set_digest(self.digest());
     }

@@ -4,6 +4,7 @@ use core::net::SocketAddr;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::Replica;
+use watchfire_wire::message::reports::{ArchivedReportPacket, ReportPacket};
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::message::{ArchivedPacket, Body, Packet};
 use watchfire_wire::{Actor, Time};
@@ -77,6 +78,45 @@ impl SealedTransport {
         opened
             .map_err(|refused| self.refused(now, refused, out))
             .ok()
+    }
+
+    /// Opens a datagram with failure reports, like [`open`](Self::open).
+    pub(super) fn open_report<'a>(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        bytes: &'a mut [u8],
+        out: &mut VecDeque<Output>,
+    ) -> Option<&'a ArchivedReportPacket> {
+        self.counters.datagrams_in += 1;
+        self.counters.bytes_in += bytes.len() as u64;
+        let opened = self.gate.open_report_from(from, bytes);
+        opened
+            .map_err(|refused| self.refused(now, refused, out))
+            .ok()
+    }
+
+    /// Sends failure reports, and returns `true` unless the budget is short. They have a lower
+    /// priority than every [`Class`].
+    pub(super) fn send_report(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        packet: &ReportPacket,
+        out: &mut VecDeque<Output>,
+    ) -> bool {
+        if !self.spare(now).is_ample() {
+            return false;
+        }
+        let Ok(bytes) = self.gate.seal_report(packet, self.datagram_bytes) else {
+            self.counters.unsendable += 1;
+            return false;
+        };
+        self.budget.spend(now, bytes.len());
+        self.counters.datagrams_out += 1;
+        self.counters.bytes_out_replica += bytes.len() as u64;
+        out.push_back(Output::Datagram { to, bytes });
+        true
     }
 
     /// Opens a frame of a bulk stream; nothing if it is not to be heard.

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
-use self::rules::{BrakeFacts, References, is_foul, rule_of_family, sum};
+use self::rules::{BrakeFacts, References, is_conclusive, is_foul, rule_of_family, sum};
 pub(super) use self::rules::{Families, Freed, Ruling, family_of};
 pub(super) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
@@ -57,7 +57,8 @@ pub struct Brake {
 pub(super) enum Clearance {
     /// It may go on.
     Open,
-    /// It waits until then, for the path loses packets.
+    /// It is evaluated again at this time, because the path loses packets or too few checks have
+    /// been probed.
     OpensAt(Time),
     /// It is held.
     Shut {
@@ -82,6 +83,8 @@ struct Free {
     since: Option<Time>,
     /// The path loses packets.
     lossy: bool,
+    /// See [`Brake::lacks_sample`].
+    lacks_sample: bool,
 }
 
 impl Brake {
@@ -131,6 +134,9 @@ impl Brake {
             let first = self.hold(now, family, survey.config);
             return Clearance::Shut { first };
         };
+        if free.lacks_sample && since.is_some_and(|since| !survey.is_complete(check, since)) {
+            return Clearance::OpensAt(now + survey.config.telling / 2);
+        }
         let isolated = survey.config.isolated + brake_extension(path.took.min(check.meta.timeout));
         let until = since.map_or(now, |since| since + isolated);
         if until > now && free.lossy {
@@ -160,10 +166,25 @@ impl Brake {
                     at: survey.now,
                     since,
                     lossy: survey.loses_packets(),
+                    lacks_sample: self.lacks_sample(survey, since),
                 });
                 self.free[family]
             }
         }
+    }
+
+    /// Returns whether failure reports have revealed failures in several networks, and the schedule
+    /// has probed too few checks since `since` to tell whether the uplink has failed.
+    fn lacks_sample(&self, survey: &Survey<'_>, since: Option<Time>) -> bool {
+        let (now, config) = (survey.now, survey.config);
+        let Some(networks) = survey.reported_networks().filter(|_| config.enabled) else {
+            return false;
+        };
+        let own = survey.own(self.span(now, since, None, config));
+        let shares = own.into_iter().chain(self.others(now, config));
+        let pooled = shares.fold(FailureShare::default(), |all, it| sum(&all, &it));
+        (networks | pooled.networks).count_ones() >= config.networks
+            && !is_conclusive(&pooled, config)
     }
 
     /// What to do now with what is held of a family.

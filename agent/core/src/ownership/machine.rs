@@ -40,7 +40,7 @@ pub struct Ownership {
     /// This node takes part in probing.
     ready: bool,
     roster: Roster,
-    checks: Checks,
+    pub(super) checks: Checks,
     /// When to look at each of them again.
     timers: Timers,
     /// Checks that wait for a decision.

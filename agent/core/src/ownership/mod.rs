@@ -33,6 +33,7 @@ mod config;
 mod context;
 mod decide;
 mod doubt;
+mod expedite;
 pub mod hrw;
 mod late;
 mod machine;

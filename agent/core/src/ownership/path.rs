@@ -18,12 +18,22 @@ pub(super) struct PathState {
     /// It failed all through a hold that ended because what fails does fail: until
     /// it passes, that is no news.
     pub(super) believed: bool,
+    /// Until this time, the next outcome is that of a probe that a failure report triggered.
+    pub(super) expedited_until: Option<Time>,
+    /// A triggered probe found the failure of `failed_at`, so that failure is not a random sample.
+    pub(super) was_triggered: bool,
 }
 
 impl PathState {
+    pub(super) fn is_expedited(&self, now: Time) -> bool {
+        self.expedited_until.is_some_and(|until| now <= until)
+    }
+
     /// A measured outcome of a check, good until then or not. True if it is the
     /// first failure of a good one.
     pub(super) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {
+        let is_triggered = self.is_expedited(now);
+        self.expedited_until = None;
         if reason == Reason::Silent.cause() {
             self.failing = false;
             return false;
@@ -33,6 +43,7 @@ impl PathState {
         if first {
             self.failed_at = Some(now - took);
             self.took = took;
+            self.was_triggered = is_triggered;
         }
         if self.failing && !fails && self.failed_at.is_some() {
             self.recovered_at = Some(now);

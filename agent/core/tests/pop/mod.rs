@@ -388,7 +388,7 @@ impl Pop {
                     }
                 }
                 // These probers have no fast interval.
-                Output::Hurry(_) | Output::Resolve { .. } => {}
+                Output::Hurry(_) | Output::Resolve { .. } | Output::Expedite { .. } => {}
                 Output::BulkConnect { conn, to, hello } => {
                     let to = host_of(to);
                     let open = !self.slots_lost

@@ -5,3 +5,4 @@ pub(crate) mod failover;
 pub(crate) mod overload;
 pub(crate) mod probes;
 mod spread;
+pub(crate) mod trigger_quota;

@@ -16,6 +16,7 @@ use super::certificates::Certificates;
 use super::failover::Failovers;
 use super::overload::OverloadMeter;
 use super::spread::Spreads;
+use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::destination_load::interval;
 
@@ -27,6 +28,7 @@ pub struct Probes {
     certificates: Certificates,
     crowds: Arc<Crowds>,
     pub(crate) overload: OverloadMeter,
+    pub(crate) trigger_quotas: TriggerQuotas,
 }
 
 impl Probes {

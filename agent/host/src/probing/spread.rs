@@ -141,6 +141,12 @@ impl Spreads {
                 }
                 None
             }
+            ProbeEffect::Expedite(check) if self.checks.contains_key(&check) => {
+                for part in &self.checks[&check].parts {
+                    out(ProbeEffect::Expedite(part.id));
+                }
+                None
+            }
             ProbeEffect::Ask {
                 check,
                 spec,

@@ -111,6 +111,23 @@ impl Dispatcher {
         }
     }
 
+    /// See [`Engine::expedite`](super::Engine::expedite).
+    pub(super) fn expedite(&mut self, index: u32, now: Time) {
+        let entry = &mut self.entries[index];
+        if !self.timetable.is_idle(index) {
+            return entry.flags.set(CheckFlags::ATTEND);
+        }
+        let (slow, left) = (entry.flags.has(CheckFlags::SLOW), self.slots.left());
+        let has_slot = entry.parked != NONE
+            || self.slots.places.waiting() == 0
+                && self.slots.places.admits(entry.destination, slow, left);
+        if has_slot && !self.timetable.is_stretched(now) && entry.caps.has_spare(now) {
+            entry.flags.set(CheckFlags::ATTEND);
+            self.timetable.bring_forward(index, entry, now);
+            self.launch(index, now);
+        }
+    }
+
     /// Fills the free slots from the round. A check that rejoins it waits for the next turn.
     fn start_round(&mut self, now: Time) {
         for _ in 0..self.timetable.in_line() {

@@ -175,6 +175,16 @@ impl Engine {
         }
     }
 
+    /// Starts the next probe of a check now, and reports its outcome. The check keeps its phase.
+    ///
+    /// A probe that is already running or due takes the place of that probe. The request is
+    /// ignored if the probe would compete with scheduled probes for a slot, a rate cap or CPU time.
+    pub fn expedite(&mut self, id: CheckId, now: Time) {
+        if let Some(&index) = self.index.get(&id) {
+            self.dispatcher.expedite(index, now);
+        }
+    }
+
     /// Sessions that begin from now on trust by this context; those that stand
     /// go on.
     pub fn trust(&mut self, tls: Arc<TlsContext>) {

@@ -188,6 +188,23 @@ impl Timetable {
         Some(next + self.delay)
     }
 
+    /// Returns whether a check is waiting for its due time.
+    pub(super) fn is_idle(&self, index: u32) -> bool {
+        self.timers.is_armed(index)
+    }
+
+    /// Returns whether overload has just delayed the schedule.
+    pub(super) fn is_stretched(&self, now: Time) -> bool {
+        (self.delayed_at).is_some_and(|at| self.clock(now).since(at) <= BACKLOG_MAX)
+    }
+
+    /// Makes an idle check due now. The caller must start its probe.
+    pub(super) fn bring_forward(&mut self, index: u32, entry: &mut RunningCheck, now: Time) {
+        self.timers.disarm(index);
+        entry.due = self.clock(now);
+        entry.flags.clear(CheckFlags::ON_PHASE);
+    }
+
     /// Cancels the timer of a check.
     pub(super) fn disarm(&mut self, index: u32) {
         self.timers.disarm(index);

@@ -80,6 +80,10 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             let check = world.catalog.number(check);
             probing::command(world, host, ProbeCommand::Attend(check));
         }
+        ProbeEffect::Expedite(check) => {
+            let check = world.catalog.number(check);
+            probing::command(world, host, ProbeCommand::Expedite(check));
+        }
         ProbeEffect::Hurry(hurry) => {
             if let Some(probes) = &mut world.hosts[host].probes {
                 probes.set_hurry(hurry);

@@ -70,6 +70,7 @@ pub(crate) enum ProbeCommand {
     },
     Stop(u32),
     Attend(u32),
+    Expedite(u32),
     Ask {
         check: u32,
         ask: u64,
@@ -177,6 +178,7 @@ impl ProbeThread {
             }
             ProbeCommand::Stop(_) => self.engine.stop(id),
             ProbeCommand::Attend(_) => self.engine.attend(id),
+            ProbeCommand::Expedite(_) => self.engine.expedite(id, now),
             ProbeCommand::Ask { check, ask } => {
                 *self.asking.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
@@ -224,6 +226,7 @@ impl ProbeCommand {
             Self::Start { check, .. }
             | Self::Stop(check)
             | Self::Attend(check)
+            | Self::Expedite(check)
             | Self::Ask { check, .. } => check,
         }
     }

@@ -165,6 +165,12 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
     }
 }
 
+/// Returns whether `sample` is large enough to rule out an uplink failure or to show one.
+pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool {
+    let few_fail = !fails(sample, config.share_to_let_go);
+    checks(sample) >= if few_fail { config.alone } else { config.many }
+}
+
 /// Whole checks that were probed.
 const fn checks(failure_share: &FailureShare) -> u64 {
     (failure_share.probed / 1_000) as u64

@@ -8,6 +8,7 @@ use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Reason, Time, Verdict};
 
 use super::rules::{Families, References, family_of};
+use crate::mutations::Mutation;
 use crate::ownership::check::{Check, Measured};
 use crate::ownership::checks::Checks;
 use crate::ownership::config::{BrakeConfig, OwnershipConfig};
@@ -134,12 +135,14 @@ impl Network {
             failed: all(|network| network.failed),
             networks_probed: all(|network| network.probed / network.checks.max(1)),
             networks_failed: all(|network| network.failed / network.checks.max(1)),
-            // The top bits of a product are as good as a hash.
-            networks: failing.fold(0, |bits, (id, _)| {
-                bits | 1 << (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
-            }),
+            networks: failing.fold(0, |bits, (id, _)| bits | network_bit(*id)),
         }
     }
+}
+
+/// Returns the bit of `network` in a set of networks. The top bits of a product serve as a hash.
+const fn network_bit(network: u64) -> u64 {
+    1 << (network.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
 }
 
 /// The chance, in thousandths, that a check is probed within a window.
@@ -214,6 +217,9 @@ impl<'a> Survey<'a> {
     /// When a check first failed, if that lies within the span.
     fn first_failure(&self, span: SurveyWindow, seen: &Seen<'_>) -> Option<Time> {
         let path = seen.path;
+        if self.is_triggered(seen) {
+            return None;
+        }
         let reach = match span {
             SurveyWindow::Since(since) => self.now.since(since),
             SurveyWindow::Lately(_) | SurveyWindow::Held(_) => {
@@ -221,6 +227,30 @@ impl<'a> Survey<'a> {
             }
         };
         path.failed_at.filter(|&at| self.now.since(at) <= reach)
+    }
+
+    /// Returns whether a failure report, and not the schedule, has revealed the last failure.
+    const fn is_triggered(&self, seen: &Seen<'_>) -> bool {
+        seen.path.was_triggered && !self.ownership.mutations.on(Mutation::ReportsBiasTheBrake)
+    }
+
+    /// Returns the networks in which a check is failing or awaits a triggered probe, as a set like
+    /// [`FailureShare::networks`]. Returns `None` if no failure report is involved.
+    pub(super) fn reported_networks(&self) -> Option<u64> {
+        let (mut networks, mut is_reported) = (0, false);
+        for seen in self.checks.own().filter_map(counts) {
+            let is_expedited = seen.path.is_expedited(self.now);
+            if is_expedited || seen.path.failing {
+                networks |= network_bit(seen.check.meta.network);
+                is_reported |= is_expedited || self.is_triggered(&seen);
+            }
+        }
+        is_reported.then_some(networks)
+    }
+
+    /// Returns whether the schedule has probed `check` and its like once since `since`.
+    pub(super) fn is_complete(&self, check: &Check, since: Time) -> bool {
+        self.now.since(since) >= self.checks.interval(check)
     }
 
     fn failures(&self, span: SurveyWindow) -> Failures {
@@ -248,7 +278,9 @@ impl<'a> Survey<'a> {
             let part = part_of(window.saturating_sub(lag), self.checks.interval(seen.check));
             network.checks += 1;
             network.probed += part;
-            if matches!(span, SurveyWindow::Held(_)) {
+            // Reports select the failing checks, so a triggered failure counts only with the
+            // probability that the schedule would have found it within the window.
+            if matches!(span, SurveyWindow::Held(_)) || self.is_triggered(&seen) {
                 network.failed += if seen.path.failing { part } else { 0 };
             } else if self.first_failure(span, &seen).is_some() {
                 network.failed += 1_000;
@@ -335,9 +367,11 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     for Seen { check, path } in checks.own().filter_map(counts) {
         // By then a probe that nobody answers has failed.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
-        probed += part_of(ended, checks.interval(check));
+        let part = part_of(ended, checks.interval(check));
+        probed += part;
         let fails = path.failing && path.failed_at.is_some_and(|at| at >= since);
-        failed += if fails { 1_000 } else { 0 };
+        let weight = if path.was_triggered { part } else { 1_000 };
+        failed += if fails { weight } else { 0 };
     }
     probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
 }

@@ -1,0 +1,140 @@
+//! Connects [failure reports](crate::reports) to membership, ownership and the transport.
+
+use core::net::SocketAddr;
+
+use rkyv::rancor::Failure;
+use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
+use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict};
+
+use super::Node;
+use crate::io::{Event, Output, Report, ReportKind};
+use crate::reports::FailureReports;
+use crate::swim::Member;
+
+impl Node {
+    /// Returns the failure reports that this node has forwarded or acted on.
+    #[must_use]
+    pub const fn reports(&self) -> &FailureReports {
+        &self.reports
+    }
+
+    /// Handles the local proxy's report about `check`.
+    pub(super) fn handle_local_report(&mut self, now: Time, check: CheckId) {
+        let me = self.own.actor.node;
+        let winner = self.winner(check);
+        if winner.is_some_and(|it| it.verdict == Verdict::Down || it.frozen) {
+            self.reports.counters.failing += 1;
+            return;
+        }
+        let prober = match winner {
+            _ if self.is_probing(check) => Some(me),
+            Some(winner) => self.report_receiver(winner.owner).map(|_| winner.owner),
+            None => None,
+        };
+        let Some(prober) = prober else {
+            self.reports.counters.no_prober += 1;
+            return;
+        };
+        if !self.reports.accept_local(now, check, prober) {
+            return;
+        }
+        if prober == me {
+            self.trigger_probe(now, check, me);
+        } else {
+            let capacity = ReportPacket::capacity(self.config.datagram_bytes);
+            self.reports.enqueue(prober, check, capacity);
+        }
+    }
+
+    /// Returns the other member `node`, if it is alive and supports reports.
+    fn report_receiver(&self, node: NodeId) -> Option<&Member> {
+        let member = self.swim.member(node).filter(|it| it.state.is_living())?;
+        (member.profile.protocol_max >= PROTOCOL_REPORTS).then_some(member)
+    }
+
+    /// Handles a datagram whose header has the version [`PROTOCOL_REPORTS`].
+    pub(super) fn handle_report_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
+        let Some(packet) = self.transport.open_report(now, from, bytes, &mut self.out) else {
+            return;
+        };
+        let sender = Actor::from(&packet.from);
+        if self.evictions.bars(sender.node, from, &self.swim) {
+            self.counters.evicted += 1;
+            return;
+        }
+        if self.living_peer(sender).is_none_or(|it| it.addr != from) {
+            self.counters.non_member_messages += 1;
+            return;
+        }
+        for check in packet.checks.iter() {
+            if let Ok(check) = rkyv::deserialize::<CheckId, Failure>(check) {
+                self.reports.counters.from_members += 1;
+                self.trigger_probe(now, check, sender.node);
+            }
+        }
+    }
+
+    /// Brings the next probe of `check` forward, if this node probes it and no limit applies.
+    fn trigger_probe(&mut self, now: Time, check: CheckId, reporter: NodeId) {
+        if !self.is_probing(check) {
+            // Forwarding the report again could make it circulate during a handover.
+            self.reports.counters.no_prober += 1;
+        } else if !self.ownership.is_passing(check) {
+            self.reports.counters.failing += 1;
+        } else if self.reports.accept_trigger(now, check, reporter) {
+            self.with_ownership(now, |ownership, ctx| ownership.expedite(ctx, check));
+        }
+    }
+
+    /// Records the result of a triggered probe. Call it before ownership handles `report`.
+    pub(super) fn note_probe_result(&mut self, now: Time, report: &Report) {
+        let ReportKind::Measured { reason, .. } = report.kind else {
+            return;
+        };
+        if !self.ownership.is_expedited(now, report.check) {
+            return;
+        }
+        let passes = [Reason::Passed, Reason::Degraded, Reason::Silent].map(Reason::cause);
+        let (check, failed) = (report.check, !passes.contains(&reason));
+        if let Some(reporter) = self.reports.record_result(check, failed) {
+            self.out.push_back(Output::Event(Event::Triggered {
+                check,
+                reporter,
+                failed,
+            }));
+        }
+    }
+
+    /// Resets the backoff of those `changed` checks that are Down.
+    pub(super) fn reset_report_backoff(&mut self, changed: &[CheckId]) {
+        if self.reports.next_timeout() == Time::NEVER {
+            return;
+        }
+        for &check in changed {
+            if self
+                .winner(check)
+                .is_some_and(|it| it.verdict == Verdict::Down)
+            {
+                self.reports.reset_backoff(check);
+            }
+        }
+    }
+
+    /// Sends the queued reports, after everything else that is waiting to be sent.
+    pub(super) fn send_reports(&mut self, now: Time) {
+        self.reports.expire(now);
+        while let Some((prober, checks)) = self.reports.take_datagram(now) {
+            let count = checks.len() as u64;
+            let Some(to) = self.report_receiver(prober).map(|it| it.addr) else {
+                self.reports.counters.no_prober += count;
+                continue;
+            };
+            let packet = ReportPacket::new(self.own.actor, checks);
+            if self.transport.send_report(now, to, &packet, &mut self.out) {
+                self.reports.counters.forwarded += count;
+            } else {
+                self.reports.counters.limited += count;
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Failure reports: a proxy's failed request makes the prober of the origin probe it at once.
+//!
+//! A report passes two stages. The member whose proxy sent it de-duplicates it and *forwards* it to
+//! the check's prober. The prober *triggers* a probe, which means that it brings the next probe
+//! forward. Each stage has its own hold-off per check. A report never changes a verdict, and no
+//! message is retried. The design is described in `docs/design/failure-reports.md`.
+
+mod holdoff;
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use watchfire_wire::{CheckId, NodeId, Time};
+
+pub use self::holdoff::ReportSeries;
+use self::holdoff::{Holdoffs, Rejection};
+use crate::limits::{
+    REPORT_DATAGRAMS_PER_SECOND, REPORT_FORWARD_HOLDOFF, REPORT_MEMORY, REPORT_QUEUE_PROBERS,
+    REPORT_TRIGGER_HOLDOFF, REPORTS_FAILING_FOR, TRIGGER_BURST, TRIGGERS_PER_SECOND,
+};
+use crate::mutations::{Mutation, Mutations};
+use crate::rate::Rate;
+
+/// The time between two datagrams when their rate limit is reached.
+const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PER_SECOND as u64);
+
+/// The time between two removals of ended series.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(REPORT_MEMORY.as_secs() / 6);
+
+crate::counters::counters! {
+    /// What became of failure reports. A report about an origin counts once for each of its checks.
+    pub struct ReportCounters as "reports_" {
+        /// Failure reports that this agent sent to the member that probes the check.
+        pub forwarded: u64,
+        /// Failure reports that this agent received from other members.
+        pub from_members: u64,
+        /// Failure reports that were dropped because a recent report about the same check was
+        /// accepted.
+        pub held_off: u64 as "reports_dropped_duplicate",
+        /// Failure reports that were dropped because the check is already failing or Down, or
+        /// because the brake is engaged.
+        pub failing: u64 as "reports_dropped_failing",
+        /// Failure reports that were dropped because the check has no known prober, or because its
+        /// prober runs a version that does not support reports.
+        pub no_prober: u64 as "reports_dropped_no_prober",
+        /// Failure reports that were dropped because a rate limit or a queue limit was reached.
+        pub limited: u64 as "reports_dropped_limit",
+        /// Failure reports for which this agent requested an early probe. A rate cap, a tenant's
+        /// quota or an overload can still prevent that probe.
+        pub triggered: u64,
+        /// Probes that a failure report triggered and that failed.
+        pub confirmed: u64,
+        /// Probes that a failure report triggered and that passed.
+        pub refuted: u64,
+    }
+}
+
+/// The last probe that a report triggered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Trigger {
+    /// The member whose proxy sent the report.
+    pub reporter: NodeId,
+    /// Whether the probe failed, or `None` if it has no result.
+    pub failed: Option<bool>,
+}
+
+/// The failure reports that one node has forwarded or acted on.
+#[derive(Clone, Debug)]
+pub struct FailureReports {
+    forwarded: Holdoffs<NodeId>,
+    triggered: Holdoffs<Trigger>,
+    /// One datagram per prober, oldest first.
+    queue: VecDeque<(NodeId, Vec<CheckId>)>,
+    send_rate: Rate,
+    trigger_rate: Rate,
+    send_at: Time,
+    expire_at: Time,
+    pub(crate) counters: ReportCounters,
+}
+
+impl FailureReports {
+    pub(crate) fn new(mutations: Mutations) -> Self {
+        let backs_off = !mutations.on(Mutation::ReportsNeverBackOff);
+        let (forward, trigger) = if mutations.on(Mutation::ReportsNotDeduplicated) {
+            (Duration::ZERO, Duration::ZERO)
+        } else {
+            (REPORT_FORWARD_HOLDOFF, REPORT_TRIGGER_HOLDOFF)
+        };
+        Self {
+            forwarded: Holdoffs::new(forward, backs_off),
+            triggered: Holdoffs::new(trigger, backs_off),
+            queue: VecDeque::new(),
+            send_rate: Rate::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
+            trigger_rate: Rate::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
+            send_at: Time::ZERO,
+            expire_at: Time::NEVER,
+            counters: ReportCounters::default(),
+        }
+    }
+
+    /// Returns the counters since the start.
+    #[must_use]
+    pub const fn counters(&self) -> &ReportCounters {
+        &self.counters
+    }
+
+    /// Returns the local proxy's recent reports about `check`, with the prober of the last one.
+    #[must_use]
+    pub fn local(&self, now: Time, check: CheckId) -> Option<&ReportSeries<NodeId>> {
+        self.forwarded.get(now, check)
+    }
+
+    /// Returns the probes of `check` that reports have recently triggered on this node.
+    #[must_use]
+    pub fn triggers(&self, now: Time, check: CheckId) -> Option<&ReportSeries<Trigger>> {
+        self.triggered.get(now, check)
+    }
+
+    /// Returns the checks that the local proxy has kept reporting for [`REPORTS_FAILING_FOR`],
+    /// although they have not been Down.
+    pub fn persistent(&self, now: Time) -> impl Iterator<Item = (CheckId, &ReportSeries<NodeId>)> {
+        let is_long = |it: &ReportSeries<_>| it.last_at.since(it.first_at) >= REPORTS_FAILING_FOR;
+        self.forwarded.iter(now).filter(move |(_, it)| is_long(it))
+    }
+
+    /// Records a report of the local proxy. Returns `false` if it is dropped.
+    pub(crate) fn accept_local(&mut self, now: Time, check: CheckId, prober: NodeId) -> bool {
+        if let Err(rejection) = self.forwarded.admits(now, check) {
+            self.count(rejection);
+            return false;
+        }
+        self.forwarded.accept(now, check, prober);
+        self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
+        true
+    }
+
+    /// Queues `check` for `prober`. One datagram holds `capacity` checks.
+    pub(crate) fn enqueue(&mut self, prober: NodeId, check: CheckId, capacity: usize) {
+        let has_room = self.queue.len() < REPORT_QUEUE_PROBERS;
+        match self.queue.iter_mut().find(|(node, _)| *node == prober) {
+            Some((_, checks)) if checks.len() < capacity => checks.push(check),
+            None if has_room => self.queue.push_back((prober, vec![check])),
+            _ => self.counters.limited += 1,
+        }
+    }
+
+    /// Removes and returns the next datagram, if the rate limit allows one.
+    pub(crate) fn take_datagram(&mut self, now: Time) -> Option<(NodeId, Vec<CheckId>)> {
+        if self.queue.is_empty() || now < self.send_at {
+            return None;
+        }
+        if !self.send_rate.take(now) {
+            self.send_at = now + SEND_GAP;
+            return None;
+        }
+        self.queue.pop_front()
+    }
+
+    /// Records a report about a check that this node probes. Returns whether it triggers a probe.
+    pub(crate) fn accept_trigger(&mut self, now: Time, check: CheckId, reporter: NodeId) -> bool {
+        if let Err(rejection) = self.triggered.admits(now, check) {
+            self.count(rejection);
+            return false;
+        }
+        if !self.trigger_rate.take(now) {
+            self.counters.limited += 1;
+            return false;
+        }
+        let failed = None;
+        self.triggered
+            .accept(now, check, Trigger { reporter, failed });
+        self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
+        self.counters.triggered += 1;
+        true
+    }
+
+    /// Records the result of a triggered probe, and returns the member that reported the check.
+    pub(crate) fn record_result(&mut self, check: CheckId, failed: bool) -> Option<NodeId> {
+        let trigger = &mut self.triggered.get_mut(check)?.last;
+        trigger.failed = Some(failed);
+        self.counters.confirmed += u64::from(failed);
+        self.counters.refuted += u64::from(!failed);
+        Some(trigger.reporter)
+    }
+
+    /// Resets the backoff of a check that is Down, because its reports were right.
+    pub(crate) fn reset_backoff(&mut self, check: CheckId) {
+        self.forwarded.restart(check);
+        self.triggered.restart(check);
+    }
+
+    pub(crate) fn next_timeout(&self) -> Time {
+        if self.queue.is_empty() {
+            self.expire_at
+        } else {
+            self.expire_at.min(self.send_at)
+        }
+    }
+
+    /// Removes the series that have ended, if that is due.
+    pub(crate) fn expire(&mut self, now: Time) {
+        if self.expire_at > now {
+            return;
+        }
+        self.forwarded.expire(now);
+        self.triggered.expire(now);
+        self.expire_at = if self.forwarded.is_empty() && self.triggered.is_empty() {
+            Time::NEVER
+        } else {
+            now + EXPIRY_PERIOD
+        };
+    }
+
+    const fn count(&mut self, rejection: Rejection) {
+        match rejection {
+            Rejection::HeldOff => self.counters.held_off += 1,
+            Rejection::Full => self.counters.limited += 1,
+        }
+    }
+}

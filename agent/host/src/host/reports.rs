@@ -1,0 +1,38 @@
+//! Connects failure reports to the names of origins and to the quotas of tenants.
+
+use std::collections::BTreeMap;
+
+use watchfire_core::io::Input;
+use watchfire_probe_core::Tenant;
+use watchfire_table::Home;
+use watchfire_wire::{CheckId, Time};
+
+use super::Host;
+use crate::effect::{Effect, ProbeEffect};
+use crate::limits::CHECKS_PER_REPORT;
+use crate::probing::trigger_quota::TriggerQuota;
+
+impl<H: Home> Host<H> {
+    /// Handles the local proxy's reports of failed requests to the origins in `names`. A name that
+    /// is no longer configured is ignored.
+    pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {
+        let known = names
+            .into_iter()
+            .filter_map(|it| self.catalogue().checks_of(it));
+        let checks = known.flat_map(|it| it.ids().iter().take(CHECKS_PER_REPORT));
+        let checks: Vec<_> = checks.copied().collect();
+        self.handle(now, Input::Failures(&checks));
+    }
+
+    /// Sets the quotas for triggered probes. A tenant that is not listed has none.
+    pub fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
+        self.probes.trigger_quotas.set(quotas);
+    }
+
+    /// Returns the command for a triggered probe, unless it would exceed the tenant's quota.
+    pub(super) fn expedite(&mut self, now: Time, check: CheckId) -> Option<Effect> {
+        let (tenant, members) = (self.tenant(check), self.node.living());
+        let is_allowed = self.probes.trigger_quotas.take(now, tenant, members);
+        is_allowed.then_some(Effect::Probe(ProbeEffect::Expedite(check)))
+    }
+}
