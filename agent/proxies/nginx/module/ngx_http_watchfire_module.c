@@ -14,6 +14,91 @@ static ngx_watchfire_t *worker;
 
 #include "ngx_watchfire_upstream.h"
 
+static ngx_http_output_header_filter_pt next_header_filter;
+
+static ngx_flag_t
+has_response_header(const session_upstream_t *session)
+{
+    return session->state->header_time != (ngx_msec_t) -1;
+}
+
+/* Returns whether the try has a status that the upstream reports. It reads the try's state, because
+ * a stale response from the cache replaces session->headers_in. */
+static ngx_flag_t
+has_reported_status(const hooks_t *hooks, const session_upstream_t *session)
+{
+    ngx_uint_t status = session->state->status;
+
+    return status >= NGX_WATCHFIRE_STATUS_MIN && status <= NGX_WATCHFIRE_STATUS_MAX
+           && hooks->upstream.report_statuses->contains[status - NGX_WATCHFIRE_STATUS_MIN];
+}
+
+/* Returns whether the server closed a keepalive connection without sending a response. A healthy
+ * server does that if its idle timeout coincides with the request. */
+static ngx_flag_t
+is_keepalive_closed(const session_upstream_t *session)
+{
+    const ngx_connection_t *connection = session->peer.connection;
+
+    return session->peer.cached && session->state->bytes_received == 0 && connection != NULL
+           && !connection->read->timedout && !connection->write->timedout;
+}
+
+/* Returns whether this failure makes nginx stop using the peer for `fail_timeout`. */
+static ngx_flag_t
+reaches_max_fails(const hooks_t *hooks, const session_upstream_t *session)
+{
+    const peer_t *peer = find_peer(&hooks->upstream, &session->peer);
+
+    return peer != NULL && !get_peers(&hooks->upstream)->single && peer->max_fails != 0
+           && peer->fails + 1 >= peer->max_fails;
+}
+
+static ngx_flag_t
+is_failure(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+{
+    if (has_response_header(session)) {
+        return has_reported_status(hooks, session);
+    }
+    if (!(state & NGX_PEER_FAILED)) {
+        return 0;
+    }
+    /* If the server is dead, the next try on a new connection reports it. After `max_fails`,
+     * however, no such try follows. */
+    return !is_keepalive_closed(session) || reaches_max_fails(hooks, session);
+}
+
+/* Reports a status that nginx passes to the client. Such a try ends only after the whole body. */
+static ngx_int_t
+filter_header(ngx_http_request_t *request)
+{
+    session_upstream_t *session = request->upstream;
+
+    if (session != NULL && session->peer.free == free_peer && session->peer.sockaddr != NULL) {
+        hooks_t *hooks = get_hooks(session->upstream);
+
+        if (is_failure(hooks, session, 0)) {
+            ngx_watchfire_report(&hooks->upstream, &session->peer);
+            /* No retry can follow, and the end of this try must not report it again. */
+            session->peer.free = hooks->original_free_peer;
+        }
+    }
+    return next_header_filter(request);
+}
+
+static ngx_int_t
+install_hooks_and_filter(ngx_conf_t *cf)
+{
+    const ngx_watchfire_t *module =
+        ngx_http_conf_get_module_main_conf(cf, ngx_http_watchfire_module);
+
+    if (module->reports.enabled) {
+        next_header_filter = ngx_http_top_header_filter;
+        ngx_http_top_header_filter = filter_header;
+    }
+    return install_hooks(cf);
+}
+
 static ngx_int_t
 serve_status(ngx_http_request_t *request)
 {
@@ -64,13 +149,23 @@ static ngx_command_t commands[] = {
      ngx_watchfire_enable, NGX_HTTP_SRV_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire_origin"), NGX_HTTP_UPS_CONF | NGX_CONF_TAKE2,
      ngx_watchfire_set_origin, NGX_HTTP_SRV_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire_reports"), NGX_HTTP_MAIN_CONF | NGX_CONF_TAKE1,
+     ngx_watchfire_set_reports, NGX_HTTP_MAIN_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire_reports"), NGX_HTTP_UPS_CONF | NGX_CONF_TAKE1,
+     ngx_watchfire_disable_reports, NGX_HTTP_SRV_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire_report_statuses"), NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE,
+     ngx_watchfire_set_statuses, NGX_HTTP_MAIN_CONF_OFFSET,
+     offsetof(ngx_watchfire_t, reports.statuses), NULL},
+    {ngx_string("watchfire_report_statuses"), NGX_HTTP_UPS_CONF | NGX_CONF_1MORE,
+     ngx_watchfire_set_statuses, NGX_HTTP_SRV_CONF_OFFSET,
+     offsetof(ngx_watchfire_upstream_t, report_statuses), NULL},
     {ngx_string("watchfire_status"), NGX_HTTP_LOC_CONF | NGX_CONF_NOARGS,
      enable_status, 0, 0, NULL},
     ngx_null_command,
 };
 
 static ngx_http_module_t context = {
-    .postconfiguration = install_hooks,
+    .postconfiguration = install_hooks_and_filter,
     .create_main_conf = create_main_conf,
     .create_srv_conf = create_srv_conf,
 };

@@ -16,6 +16,14 @@ typedef ngx_stream_session_t session_t;
 
 #include "ngx_watchfire_upstream.h"
 
+static ngx_flag_t
+is_failure(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+{
+    (void) hooks;
+    (void) session;
+    return (state & NGX_PEER_FAILED) != 0;
+}
+
 static ngx_command_t commands[] = {
     {ngx_string("watchfire_table"), NGX_STREAM_MAIN_CONF | NGX_CONF_TAKE1,
      ngx_watchfire_set_table, NGX_STREAM_MAIN_CONF_OFFSET, 0, NULL},
@@ -23,6 +31,10 @@ static ngx_command_t commands[] = {
      ngx_watchfire_enable, NGX_STREAM_SRV_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire_origin"), NGX_STREAM_UPS_CONF | NGX_CONF_TAKE2,
      ngx_watchfire_set_origin, NGX_STREAM_SRV_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire_reports"), NGX_STREAM_MAIN_CONF | NGX_CONF_TAKE1,
+     ngx_watchfire_set_reports, NGX_STREAM_MAIN_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire_reports"), NGX_STREAM_UPS_CONF | NGX_CONF_TAKE1,
+     ngx_watchfire_disable_reports, NGX_STREAM_SRV_CONF_OFFSET, 0, NULL},
     ngx_null_command,
 };
 

@@ -22,6 +22,10 @@
 
 #define NGX_WATCHFIRE_ERROR_BYTES 512
 
+/* The range of the statuses that `watchfire_report_statuses` accepts. */
+#define NGX_WATCHFIRE_STATUS_MIN 400
+#define NGX_WATCHFIRE_STATUS_MAX 599
+
 typedef struct ngx_watchfire_s ngx_watchfire_t;
 typedef struct ngx_watchfire_upstream_s ngx_watchfire_upstream_t;
 
@@ -40,6 +44,31 @@ typedef struct {
     unsigned backup:1;
 } ngx_watchfire_peer_t;
 
+/* The response statuses that cause a report. */
+typedef struct {
+    u_char contains[NGX_WATCHFIRE_STATUS_MAX - NGX_WATCHFIRE_STATUS_MIN + 1];
+} ngx_watchfire_statuses_t;
+
+/* The outcomes of failed tries in all workers. Each try increments one counter. */
+typedef struct {
+    ngx_atomic_t sent;
+    ngx_atomic_t rate_limited;
+    ngx_atomic_t unmatched;
+    ngx_atomic_t send_errors;
+    ngx_atomic_t last_error; /* the errno of the latest send, or 0 if it succeeded */
+} ngx_watchfire_counters_t;
+
+/* The failure reports of the `http` or `stream` block. */
+typedef struct {
+    struct sockaddr_un address;
+    ngx_socket_t socket;                /* -1 until this worker's first report */
+    ngx_watchfire_counters_t *counters; /* in shared memory */
+    /* The statuses of upstreams that set none of their own. NULL selects the default. */
+    const ngx_watchfire_statuses_t *statuses;
+    unsigned is_set:1; /* the block has a `watchfire_reports` directive */
+    unsigned enabled:1;
+} ngx_watchfire_reports_t;
+
 /* Access to nginx's peer lists, whose types differ between http and stream. */
 typedef struct {
     const char *name;
@@ -47,6 +76,10 @@ typedef struct {
     void (*unlock)(ngx_watchfire_upstream_t *upstream);
     /* Calls ngx_watchfire_add_peer for each primary and backup peer. */
     ngx_int_t (*add_peers)(ngx_watchfire_upstream_t *upstream);
+    /* Describes the peer of a try. `server` is valid until the try ends. Returns NGX_DECLINED if
+     * the peer is not in the upstream's lists. */
+    ngx_int_t (*describe_peer)(ngx_watchfire_upstream_t *upstream,
+                               const ngx_peer_connection_t *connection, watchfire_server *server);
 } ngx_watchfire_protocol_t;
 
 /* The configuration and per-worker state of one `upstream` block. */
@@ -62,6 +95,8 @@ struct ngx_watchfire_upstream_s {
     void *conf; /* nginx's own configuration of the upstream */
     watchfire_rule rule;
     ngx_array_t *origins; /* sorted by server; NULL if there are none */
+    const ngx_watchfire_statuses_t *report_statuses;
+    unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
     unsigned enabled:1;
     unsigned panic:1;
     unsigned logged_panic:1;
@@ -77,6 +112,7 @@ struct ngx_watchfire_s {
     const ngx_watchfire_protocol_t *protocol;
     ngx_array_t upstreams; /* pointers to the enabled upstreams */
     ngx_event_t timer;
+    ngx_watchfire_reports_t reports;
 
     /* Scratch space for the upstream that is locked. */
     ngx_array_t peers;   /* ngx_watchfire_peer_t */
@@ -107,6 +143,16 @@ char *ngx_watchfire_set_table(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 char *ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 char *ngx_watchfire_set_origin(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 
+/* The handlers of `watchfire_reports` in the block and in an upstream. */
+char *ngx_watchfire_set_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
+char *ngx_watchfire_disable_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
+
+/* The handler of `watchfire_report_statuses`. It sets the pointer at cmd->offset in `conf`. */
+char *ngx_watchfire_set_statuses(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
+
+/* Returns the name of a directive in `upstream` that requires `watchfire`, or NULL. */
+const char *ngx_watchfire_find_dependent(const ngx_watchfire_upstream_t *upstream);
+
 /* Validates an upstream's directives and adds the upstream to `module`.
  * `servers` is nginx's array, each element of which begins with its name. */
 ngx_int_t ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
@@ -123,6 +169,10 @@ ngx_watchfire_find_origin(const ngx_watchfire_upstream_t *upstream,
 /* Locks `upstream` and fills module->peers. On failure, holds no lock. */
 ngx_int_t ngx_watchfire_lock_peers(ngx_watchfire_upstream_t *upstream);
 
+/* Returns the description from which the library finds a peer's origin. */
+watchfire_server ngx_watchfire_describe(const ngx_watchfire_upstream_t *upstream,
+                                        const ngx_str_t *name, const ngx_str_t *address);
+
 /* Appends an element to module->peers, and sets its `server`. */
 ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
                                              const ngx_str_t *name,
@@ -130,6 +180,17 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
 
 /* Applies the table to the peers of `upstream`. */
 void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream);
+
+/* ngx_watchfire_reports.c */
+
+/* Adds the shared memory zone for the rate limiter and the counters. `tag` is the nginx module. */
+ngx_int_t ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name,
+                                        void *tag);
+
+/* Reports that the try of `connection` has failed, unless its peer was reported recently. Call it
+ * before the balancing method releases the peer. */
+void ngx_watchfire_report(ngx_watchfire_upstream_t *upstream,
+                          const ngx_peer_connection_t *connection);
 
 /* ngx_watchfire_worker.c */
 

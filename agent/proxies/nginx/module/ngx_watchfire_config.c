@@ -6,6 +6,12 @@
 #define DEFAULT_AT_LEAST 1
 #define INITIAL_ELEMENTS 16
 
+static const ngx_watchfire_statuses_t default_statuses = {{
+    [502 - NGX_WATCHFIRE_STATUS_MIN] = 1,
+    [503 - NGX_WATCHFIRE_STATUS_MIN] = 1,
+    [504 - NGX_WATCHFIRE_STATUS_MIN] = 1,
+}};
+
 ngx_watchfire_t *
 ngx_watchfire_create(ngx_conf_t *cf, const ngx_watchfire_protocol_t *protocol)
 {
@@ -22,6 +28,7 @@ ngx_watchfire_create(ngx_conf_t *cf, const ngx_watchfire_protocol_t *protocol)
         return NULL;
     }
     module->protocol = protocol;
+    module->reports.socket = -1;
     return module;
 }
 
@@ -119,6 +126,113 @@ ngx_watchfire_set_origin(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
     return NGX_CONF_OK;
 }
 
+char *
+ngx_watchfire_set_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
+{
+    ngx_watchfire_reports_t *reports = &((ngx_watchfire_t *) conf)->reports;
+    ngx_str_t path = ((const ngx_str_t *) cf->args->elts)[1];
+
+    (void) cmd;
+    if (reports->is_set) {
+        return "is duplicate";
+    }
+    reports->is_set = 1;
+    if (ngx_strcmp(path.data, "off") == 0) {
+        return NGX_CONF_OK;
+    }
+    if (path.len == 0 || ngx_strcmp(path.data, "on") == 0
+        || ngx_strncmp(path.data, "unix:", sizeof("unix:") - 1) == 0)
+    {
+        return "needs a plain path; specify the agent's reports.socket, or \"off\"";
+    }
+    if (ngx_conf_full_name(cf->cycle, &path, 0) != NGX_OK) {
+        return NGX_CONF_ERROR;
+    }
+    if (path.len >= sizeof(reports->address.sun_path)) {
+        ngx_conf_log_error(NGX_LOG_EMERG, cf, 0,
+                           "the path \"%V\" is too long for a socket; use at most %uz bytes", &path,
+                           sizeof(reports->address.sun_path) - 1);
+        return NGX_CONF_ERROR;
+    }
+    reports->address.sun_family = AF_UNIX;
+    ngx_memcpy(reports->address.sun_path, path.data, path.len);
+    reports->enabled = 1;
+    return NGX_CONF_OK;
+}
+
+char *
+ngx_watchfire_disable_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
+{
+    ngx_watchfire_upstream_t *upstream = conf;
+    const ngx_str_t *args = cf->args->elts;
+
+    (void) cmd;
+    if (upstream->reports_off) {
+        return "is duplicate";
+    }
+    if (ngx_strcmp(args[1].data, "off") != 0) {
+        return "accepts only \"off\" in an upstream; set the path in the enclosing block";
+    }
+    upstream->reports_off = 1;
+    return NGX_CONF_OK;
+}
+
+/* Adds a status such as "503", or a range such as "500-599", to `statuses`. */
+static ngx_int_t
+add_statuses(ngx_watchfire_statuses_t *statuses, const ngx_str_t *arg)
+{
+    u_char *end = arg->data + arg->len;
+    u_char *dash = ngx_strlchr(arg->data, end, '-');
+    ngx_int_t first = ngx_atoi(arg->data, (size_t) ((dash ? dash : end) - arg->data));
+    ngx_int_t last = dash ? ngx_atoi(dash + 1, (size_t) (end - dash - 1)) : first;
+
+    if (first < NGX_WATCHFIRE_STATUS_MIN || last < first || last > NGX_WATCHFIRE_STATUS_MAX) {
+        return NGX_ERROR;
+    }
+    for (ngx_int_t status = first; status <= last; status++) {
+        statuses->contains[status - NGX_WATCHFIRE_STATUS_MIN] = 1;
+    }
+    return NGX_OK;
+}
+
+char *
+ngx_watchfire_set_statuses(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
+{
+    const ngx_watchfire_statuses_t **field = (void *) ((u_char *) conf + cmd->offset);
+    const ngx_str_t *args = cf->args->elts;
+
+    if (*field != NULL) {
+        return "is duplicate";
+    }
+    ngx_watchfire_statuses_t *statuses = ngx_pcalloc(cf->pool, sizeof(ngx_watchfire_statuses_t));
+    if (statuses == NULL) {
+        return NGX_CONF_ERROR;
+    }
+    *field = statuses;
+    if (cf->args->nelts == 2 && ngx_strcmp(args[1].data, "none") == 0) {
+        return NGX_CONF_OK;
+    }
+    for (ngx_uint_t i = 1; i < cf->args->nelts; i++) {
+        if (add_statuses(statuses, &args[i]) != NGX_OK) {
+            ngx_conf_log_error(NGX_LOG_EMERG, cf, 0,
+                               "invalid status \"%V\"; \"watchfire_report_statuses\" accepts "
+                               "statuses from %d to %d, ranges such as 500-504, or only \"none\"",
+                               &args[i], NGX_WATCHFIRE_STATUS_MIN, NGX_WATCHFIRE_STATUS_MAX);
+            return NGX_CONF_ERROR;
+        }
+    }
+    return NGX_CONF_OK;
+}
+
+const char *
+ngx_watchfire_find_dependent(const ngx_watchfire_upstream_t *upstream)
+{
+    if (upstream->origins != NULL) {
+        return "watchfire_origin";
+    }
+    return upstream->report_statuses != NULL ? "watchfire_report_statuses" : NULL;
+}
+
 static int
 compare_servers(const void *left, const void *right)
 {
@@ -185,9 +299,8 @@ ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
 
     if (!upstream->enabled) {
         ngx_log_error(NGX_LOG_EMERG, cf->log, 0,
-                      "\"watchfire_origin\" has no effect in upstream \"%V\"; add \"watchfire;\" "
-                      "to the upstream",
-                      &upstream->name);
+                      "\"%s\" has no effect in upstream \"%V\"; add \"watchfire;\" to the upstream",
+                      ngx_watchfire_find_dependent(upstream), &upstream->name);
         return NGX_ERROR;
     }
     if (upstream->origins != NULL && validate_origins(cf, upstream, servers) != NGX_OK) {
@@ -200,6 +313,10 @@ ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
     *element = upstream;
     upstream->module = module;
     upstream->peers_version = &constant_peers_version;
+    if (upstream->report_statuses == NULL) {
+        upstream->report_statuses =
+            module->reports.statuses ? module->reports.statuses : &default_statuses;
+    }
     if (module->path.data == NULL) {
         ngx_str_set(&module->path, DEFAULT_TABLE);
     }

@@ -8,20 +8,28 @@ to_name(const ngx_str_t *text)
     return (watchfire_name) {text->data, text->len};
 }
 
+watchfire_server
+ngx_watchfire_describe(const ngx_watchfire_upstream_t *upstream, const ngx_str_t *name,
+                       const ngx_str_t *address)
+{
+    const ngx_watchfire_origin_t *origin = ngx_watchfire_find_origin(upstream, name);
+
+    return (watchfire_server) {
+        .pool = to_name(&upstream->name),
+        .name = to_name(name),
+        .address = to_name(address),
+        .origin = origin ? to_name(&origin->origin) : (watchfire_name) {NULL, 0},
+    };
+}
+
 ngx_watchfire_peer_t *
 ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream, const ngx_str_t *name,
                        const ngx_str_t *address)
 {
-    const ngx_watchfire_origin_t *origin = ngx_watchfire_find_origin(upstream, name);
     ngx_watchfire_peer_t *peer = ngx_array_push(&upstream->module->peers);
 
     if (peer != NULL) {
-        peer->server = (watchfire_server) {
-            .pool = to_name(&upstream->name),
-            .name = to_name(name),
-            .address = to_name(address),
-            .origin = origin ? to_name(&origin->origin) : (watchfire_name) {NULL, 0},
-        };
+        peer->server = ngx_watchfire_describe(upstream, name, address);
     }
     return peer;
 }

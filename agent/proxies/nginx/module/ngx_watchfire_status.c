@@ -97,6 +97,15 @@ append_flag(json_t *json, const char *prefix, ngx_flag_t flag)
     append(json, flag ? "true" : "false");
 }
 
+static void
+append_count(json_t *json, const char *prefix, ngx_atomic_uint_t count)
+{
+    u_char digits[NGX_ATOMIC_T_LEN];
+
+    append(json, prefix);
+    append_bytes(json, digits, (size_t) (ngx_sprintf(digits, "%uA", count) - digits));
+}
+
 static const char *
 verdict_name(uint8_t verdict)
 {
@@ -179,6 +188,27 @@ append_upstream(json_t *json, json_t *unmatched, ngx_watchfire_upstream_t *upstr
 }
 
 static void
+append_reports(json_t *json, const ngx_watchfire_reports_t *reports)
+{
+    if (!reports->enabled) {
+        append(json, "null");
+        return;
+    }
+    const ngx_watchfire_counters_t *counters = reports->counters;
+    ngx_err_t error = (ngx_err_t) counters->last_error;
+    u_char cause[NGX_WATCHFIRE_ERROR_BYTES];
+
+    *ngx_strerror(error, cause, sizeof(cause) - 1) = '\0';
+    append_text(json, "{\"path\":", reports->address.sun_path);
+    append_text(json, ",\"error\":", error != 0 ? (const char *) cause : NULL);
+    append_count(json, ",\"sent\":", counters->sent);
+    append_count(json, ",\"rate_limited\":", counters->rate_limited);
+    append_count(json, ",\"unmatched\":", counters->unmatched);
+    append_count(json, ",\"send_errors\":", counters->send_errors);
+    append(json, "}");
+}
+
+static void
 append_module(json_t *json, ngx_watchfire_t *module)
 {
     if (module == NULL) {
@@ -194,7 +224,9 @@ append_module(json_t *json, ngx_watchfire_t *module)
     append_text(json, ",\"error\":", table ? NULL : module->error);
     append_flag(json, ",\"fresh\":", table && watchfire_fresh(table, watchfire_now_ns(), NULL));
     append_text(json, ",\"pop_state\":", table ? pop_state_name(table) : NULL);
-    append(json, "},\"upstreams\":[");
+    append(json, "},\"reports\":");
+    append_reports(json, &module->reports);
+    append(json, ",\"upstreams\":[");
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
         append(json, i > 0 ? "," : "");
         append_upstream(json, &unmatched, upstreams[i]);

@@ -8,6 +8,8 @@
  *   HAS_RESOLVE     whether nginx supports `server ... resolve`
  *   session_t       the type of a request or session
  *   worker          a pointer that receives the module's state in a worker
+ *
+ * After the inclusion, each module defines is_failure.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -20,7 +22,12 @@ typedef struct {
     ngx_watchfire_upstream_t upstream;
     PROTOCOL(upstream_init_peer_pt) original_init_peer;
     ngx_event_get_peer_pt original_get_peer;
+    ngx_event_free_peer_pt original_free_peer;
 } hooks_t;
+
+/* Returns whether to report the try that nginx ends with `state`. */
+static ngx_flag_t is_failure(const hooks_t *hooks, const session_upstream_t *session,
+                             ngx_uint_t state);
 
 static hooks_t *
 get_hooks(const upstream_conf_t *conf)
@@ -86,19 +93,68 @@ add_peers(ngx_watchfire_upstream_t *upstream)
     return NGX_OK;
 }
 
+/* Returns the peer of a try, or NULL if it is not in the lists. nginx does not free a peer before
+ * its tries have ended, even if `resolve` removes it. */
+static const peer_t *
+find_peer(const ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection)
+{
+    const peer_t *peer = NULL;
+
+    for (peers_t *peers = get_peers(upstream); peers != NULL && peer == NULL; peers = peers->next) {
+        PROTOCOL(upstream_rr_peers_rlock)(peers);
+        peer = peers->peer;
+        while (peer != NULL && peer->sockaddr != connection->sockaddr) {
+            peer = peer->next;
+        }
+        PROTOCOL(upstream_rr_peers_unlock)(peers);
+    }
+    return peer;
+}
+
+static ngx_int_t
+describe_peer(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
+              watchfire_server *server)
+{
+    const peer_t *peer = find_peer(upstream, connection);
+
+    if (peer == NULL) {
+        return NGX_DECLINED;
+    }
+    *server = ngx_watchfire_describe(upstream, get_written_name(peer), &peer->name);
+    return NGX_OK;
+}
+
 static const ngx_watchfire_protocol_t protocol = {
-    PROTOCOL_NAME, lock_peers, unlock_peers, add_peers,
+    PROTOCOL_NAME, lock_peers, unlock_peers, add_peers, describe_peer,
 };
+
+static const session_upstream_t *
+get_session(const ngx_peer_connection_t *connection)
+{
+    return (const void *) ((const u_char *) connection - offsetof(session_upstream_t, peer));
+}
 
 /* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
 static ngx_int_t
 get_peer(ngx_peer_connection_t *connection, void *data)
 {
-    const void *owner = (const u_char *) connection - offsetof(session_upstream_t, peer);
-    hooks_t *hooks = get_hooks(((const session_upstream_t *) owner)->upstream);
+    hooks_t *hooks = get_hooks(get_session(connection)->upstream);
 
     ngx_watchfire_update(&hooks->upstream);
     return hooks->original_get_peer(connection, data);
+}
+
+/* Ends one try. nginx calls this before it starts a retry. */
+static void
+free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
+{
+    const session_upstream_t *session = get_session(connection);
+    hooks_t *hooks = get_hooks(session->upstream);
+
+    if (is_failure(hooks, session, state)) {
+        ngx_watchfire_report(&hooks->upstream, connection);
+    }
+    hooks->original_free_peer(connection, data, state);
 }
 
 /* Marks the peers before the balancing method counts the tries of a new request. */
@@ -111,16 +167,23 @@ init_peer(session_t *session, upstream_conf_t *conf)
     ngx_int_t result = hooks->original_init_peer(session, conf);
     ngx_peer_connection_t *connection = &session->upstream->peer;
 
+    if (result != NGX_OK || session->upstream->upstream != conf) {
+        return result;
+    }
     if (hooks->original_get_peer == NULL) {
         hooks->original_get_peer = connection->get;
+        hooks->original_free_peer = connection->free;
     }
     /* nginx's own methods use one function for all requests; a third-party method may not. */
-    if (result == NGX_OK && connection->get == hooks->original_get_peer
-        && session->upstream->upstream == conf)
-    {
+    if (connection->get == hooks->original_get_peer) {
         connection->get = get_peer;
     }
-    return result;
+    if (hooks->upstream.module->reports.enabled && !hooks->upstream.reports_off
+        && connection->free != NULL && connection->free == hooks->original_free_peer)
+    {
+        connection->free = free_peer;
+    }
+    return NGX_OK;
 }
 
 static void *
@@ -150,7 +213,9 @@ install_hooks(ngx_conf_t *cf)
         /* `proxy_pass ADDRESS` creates an upstream that has no configuration. */
         hooks_t *hooks = conf->srv_conf ? get_hooks(conf) : NULL;
 
-        if (hooks == NULL || (!hooks->upstream.enabled && hooks->upstream.origins == NULL)) {
+        if (hooks == NULL
+            || (!hooks->upstream.enabled && ngx_watchfire_find_dependent(&hooks->upstream) == NULL))
+        {
             continue;
         }
         hooks->upstream.name = conf->host;
@@ -170,6 +235,11 @@ install_hooks(ngx_conf_t *cf)
         }
         hooks->original_init_peer = conf->peer.init;
         conf->peer.init = init_peer;
+    }
+    if (module->reports.enabled) {
+        ngx_str_t zone = ngx_string("watchfire_reports_" PROTOCOL_NAME);
+
+        return ngx_watchfire_add_report_zone(cf, module, &zone, &PROTOCOL(watchfire_module));
     }
     return NGX_OK;
 }
