@@ -30,6 +30,10 @@ pub struct Record {
     /// votes includes this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub opinions: Vec<Said>,
+    /// The name of the member whose proxy reported the failure and so triggered the first failed
+    /// probe. Only the member that decided the verdict includes this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_by: Option<String>,
 }
 
 /// One member's vote in a second opinion.

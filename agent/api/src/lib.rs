@@ -30,5 +30,6 @@ pub use status::{
     RemoteStatus, SourceStatus, Status,
 };
 pub use why::{
-    AddressStatus, AnswerRecord, CheckWhy, NameStatus, ProbeRecord, Seen, TimeoutAdvice, Why,
+    AddressStatus, AnswerRecord, CheckWhy, NameStatus, ProbeRecord, Reported, Seen, TimeoutAdvice,
+    Triggered, Why,
 };

@@ -107,6 +107,10 @@ pub struct Status {
     /// followed proxies.
     #[serde(default)]
     pub origin_sources: Vec<SourceStatus>,
+    /// The origins that this server's proxy has kept reporting for at least a minute although their
+    /// checks pass. The list has at most 20 names.
+    #[serde(default)]
+    pub reported_while_up: Vec<String>,
     /// The value of each counter since the agent started, keyed by counter name.
     pub counters: BTreeMap<String, u64>,
     /// Summaries of the probe timing histograms. The key `lateness` holds the scheduling delay, and

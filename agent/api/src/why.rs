@@ -96,6 +96,39 @@ pub struct CheckWhy {
     /// and otherwise null.
     #[serde(default)]
     pub timeout_advice: Option<TimeoutAdvice>,
+    /// The recent failure reports of this server's proxy about the check, or null if there are none.
+    #[serde(default)]
+    pub reported: Option<Reported>,
+    /// The recent probes that failure reports triggered on this agent, or null if there are none.
+    #[serde(default)]
+    pub triggered: Option<Triggered>,
+}
+
+/// A series of failure reports from this server's proxy. A minute without a report ends the series.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Reported {
+    /// The time of the first report, in Unix milliseconds.
+    pub first_ms: u64,
+    /// The time of the last accepted report, in Unix milliseconds.
+    pub last_ms: u64,
+    /// The number of reports that were accepted after de-duplication.
+    pub count: u32,
+    /// The name of the member that probed the check at the time of the last report.
+    pub prober: String,
+}
+
+/// A series of probes that failure reports triggered. A minute without one ends the series.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Triggered {
+    /// The time at which the last probe was requested, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The name of the member whose proxy's report triggered the last probe.
+    pub reported_by: String,
+    /// The outcome of the last probe: `pass` or `fail`. The value is null if the probe is still
+    /// running, or if a limit prevented it.
+    pub outcome: Option<String>,
+    /// The number of probes that were requested.
+    pub count: u32,
 }
 
 /// The DNS resolution state of a check's host name.

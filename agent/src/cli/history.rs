@@ -142,6 +142,9 @@ pub(super) fn line(event: &Record, with_name: bool) -> String {
         event.reason,
         event.owner
     );
+    if let Some(member) = &event.reported_by {
+        text.push_str(&format!("  (reported by {member})"));
+    }
     if !event.opinions.is_empty() {
         let each = event.opinions.iter();
         let said: Vec<_> = each.map(|it| format!("{}: {}", it.node, it.said)).collect();

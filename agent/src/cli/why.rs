@@ -125,6 +125,7 @@ pub(super) fn story(why: &Why, most: Most) -> Vec<String> {
     if !decides.shared_with.is_empty() {
         lines.push(fact("shared with", &decides.shared_with.join(", ")));
     }
+    lines.extend(reports(decides));
     lines.extend(timeouts(decides));
     lines.push(runbook(&decides.reason));
     lines.extend(probes::story(decides, most.probes));
@@ -249,6 +250,31 @@ fn then(why: &Why, at_ms: u64) -> Vec<String> {
 
 fn fact(what: &str, value: &str) -> String {
     format!("  {what:<13} {value}")
+}
+
+/// Returns the lines about recent failure reports and the probes that they triggered.
+fn reports(why: &CheckWhy) -> impl Iterator<Item = String> {
+    let reported = why.reported.as_ref().map(|it| {
+        let text = format!(
+            "{} ago by this server's proxy, to {} ({} since {} ago)",
+            ago(it.last_ms),
+            it.prober,
+            counted(it.count, "report"),
+            ago(it.first_ms)
+        );
+        fact("reported", &text)
+    });
+    let triggered = why.triggered.as_ref().map(|it| {
+        let outcome = match it.outcome.as_deref() {
+            Some("pass") => "passed",
+            Some(_) => "failed",
+            None => "has no result",
+        };
+        let (at, by) = (ago(it.at_ms), &it.reported_by);
+        let text = format!("{at} ago by a report from {by}; the probe {outcome}");
+        fact("triggered", &text)
+    });
+    reported.into_iter().chain(triggered)
 }
 
 /// Returns the lines that explain why probes time out, if they do.

@@ -17,7 +17,7 @@ use super::queries::OpenQueries;
 use super::shell::{Ending, Flow, Shell};
 use super::upkeep::Upkeep;
 use super::why::why;
-use super::{glance, log, overrides, status};
+use super::{glance, log, overrides, reports, status};
 use crate::history::Happening;
 use crate::{clock, history};
 
@@ -206,6 +206,8 @@ fn record(
         return;
     }
     let node = shell.host.node();
+    let mine = what.owner == node.actor().node;
+    let is_own_down = mine && what.verdict == Verdict::Down;
     shell.recorder.tell(
         clock::now(),
         Happening::Turned(history::Turned {
@@ -218,7 +220,8 @@ fn record(
             since_ms: what.since_ms,
             latency_us: what.latency_us,
             owner: name_of(node, what.owner),
-            mine: what.owner == node.actor().node,
+            mine,
+            reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
         }),
     );
 }

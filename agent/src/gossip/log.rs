@@ -54,6 +54,16 @@ pub(super) fn event(event: Event, host: &Host<FileHome>) {
         ),
         // The recorder's.
         Event::Transition(..) | Event::Opinions(..) => {}
+        Event::Triggered {
+            check,
+            reporter,
+            failed,
+        } => tracing::debug!(
+            %check,
+            reported_by = name_of(node, reporter),
+            failed,
+            "a failure report triggered a probe"
+        ),
         Event::Dissent(check) => {
             let origins: Vec<_> = host.catalogue().all_names_of(check).cloned().collect();
             let origins = origins.join(", ");

@@ -15,6 +15,7 @@ mod members;
 mod observer;
 mod overrides;
 mod queries;
+mod reports;
 mod shell;
 mod sockets;
 pub(crate) mod status;

@@ -14,8 +14,8 @@ use watchfire_table::FileHome;
 use watchfire_wire::{NodeId, Reason, Unmeasured};
 
 use super::members::members;
-use super::overrides;
 use super::shell::Shell;
+use super::{overrides, reports};
 use crate::clock;
 use crate::limits::ORIGIN_SERIES;
 
@@ -66,6 +66,7 @@ pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snaps
         interval_stretch_percent: host.probes().stretch().percent(),
         gossip_cpu_us: u64::try_from(clock::thread_cpu().as_micros()).unwrap_or(u64::MAX),
         backend: shell.prober.backend().to_string(),
+        reported_while_up: reports::reported_while_up(host),
         counters: counters.collect(),
         generations,
         keys: keys(node.keys(), node.members()),

@@ -12,6 +12,7 @@ use watchfire_wire::{Cause, CheckId, Unmeasured, Verdict};
 
 use super::members::name_of;
 use super::overrides::{describe, describe_past};
+use super::reports;
 use super::shell::Shell;
 use crate::history::DecisionHistory;
 
@@ -230,5 +231,7 @@ fn of_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Opti
         probes: Vec::new(),
         answers: Vec::new(),
         timeout_advice: None,
+        reported: reports::reported(node, check),
+        triggered: reports::triggered(node, check),
     })
 }

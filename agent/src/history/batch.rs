@@ -71,6 +71,7 @@ mod tests {
             latency_us: 1,
             owner: "n1".into(),
             mine,
+            reported_by: None,
         })
     }
 

@@ -239,6 +239,7 @@ mod tests {
             owner: "edge-1".into(),
             latency_us: 10,
             opinions: Vec::new(),
+            reported_by: None,
         }
     }
 

@@ -83,6 +83,8 @@ pub(crate) struct Turned {
     pub(crate) owner: String,
     /// This agent decided it.
     pub(crate) mine: bool,
+    /// See [`Record::reported_by`].
+    pub(crate) reported_by: Option<String>,
 }
 
 /// A handle for submitting transitions to the recorder and for querying its history.
@@ -351,6 +353,7 @@ impl Thread {
                 owner: turned.owner.clone(),
                 latency_us: turned.latency_us,
                 opinions: opinions.clone(),
+                reported_by: turned.reported_by.clone(),
             };
             self.log(&record, turned);
             let line = record.json() + "\n";
@@ -411,7 +414,8 @@ impl Thread {
         if turned.to == Verdict::Down {
             tracing::warn!(
                 origin = record.origin, from = record.from, to = record.to,
-                reason = record.reason, because, check = %turned.check, "verdict changed"
+                reason = record.reason, because, check = %turned.check,
+                reported_by = record.reported_by, "verdict changed"
             );
         } else {
             tracing::info!(

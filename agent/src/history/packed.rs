@@ -27,6 +27,7 @@ pub(super) struct PackedRecord {
 struct Authors {
     owner: Box<str>,
     opinions: Box<[Said]>,
+    reported_by: Option<String>,
 }
 
 /// Names of owners that are remembered, so that each is there once. Above it those
@@ -62,6 +63,7 @@ impl PackedRecord {
             owner: self.authors.owner.to_string(),
             latency_us: self.latency_us,
             opinions: self.authors.opinions.to_vec(),
+            reported_by: self.authors.reported_by.clone(),
         }
     }
 }
@@ -86,16 +88,17 @@ fn verdict(text: &str) -> Option<Verdict> {
     all.find(|verdict| verdict.as_str() == text)
 }
 
-/// Returns the authors of `record`. Records without opinions share one value per owner.
+/// Returns the authors of `record`. Records that name only an owner share one value per owner.
 fn authors(record: &Record) -> Arc<Authors> {
     static BY_OWNER: LazyLock<Mutex<HashMap<String, Arc<Authors>>>> = LazyLock::new(Mutex::default);
     let create = || {
         Arc::new(Authors {
             owner: record.owner.as_str().into(),
             opinions: record.opinions.as_slice().into(),
+            reported_by: record.reported_by.clone(),
         })
     };
-    if !record.opinions.is_empty() {
+    if !record.opinions.is_empty() || record.reported_by.is_some() {
         return create();
     }
     let mut shared = BY_OWNER.lock().unwrap_or_else(PoisonError::into_inner);
@@ -135,6 +138,7 @@ mod tests {
                     node: "edge-2".into(),
                     said: "fail".into(),
                 }],
+                reported_by: Some("edge-3".into()),
             };
             let packed = PackedRecord::of(&record).unwrap();
             assert_eq!(packed.unpack("shop-1"), record);
@@ -154,6 +158,7 @@ mod tests {
             owner: String::new(),
             latency_us: 0,
             opinions: Vec::new(),
+            reported_by: None,
         };
         assert!(PackedRecord::of(&record).is_none());
         let id = format!("{}-e-1", CheckId([1; 16]));

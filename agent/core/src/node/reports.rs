@@ -91,12 +91,13 @@ impl Node {
         let ReportKind::Measured { reason, .. } = report.kind else {
             return;
         };
-        if !self.ownership.is_expedited(now, report.check) {
-            return;
-        }
         let passes = [Reason::Passed, Reason::Degraded, Reason::Silent].map(Reason::cause);
         let (check, failed) = (report.check, !passes.contains(&reason));
-        if let Some(reporter) = self.reports.record_result(check, failed) {
+        if !self.ownership.is_expedited(now, check) {
+            if !failed {
+                self.reports.record_pass(check);
+            }
+        } else if let Some(reporter) = self.reports.record_result(check, failed) {
             self.out.push_back(Output::Event(Event::Triggered {
                 check,
                 reporter,

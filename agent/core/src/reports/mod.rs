@@ -27,6 +27,9 @@ const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PE
 /// The time between two removals of ended series.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(REPORT_MEMORY.as_secs() / 6);
 
+/// The longest mean time between the accepted reports of a series that counts as persistent.
+const PERSISTENT_GAP: Duration = Duration::from_secs(10);
+
 crate::counters::counters! {
     /// What became of failure reports. A report about an origin counts once for each of its checks.
     pub struct ReportCounters as "reports_" {
@@ -63,6 +66,8 @@ pub struct Trigger {
     pub reporter: NodeId,
     /// Whether the probe failed, or `None` if it has no result.
     pub failed: Option<bool>,
+    /// The probe failed, and no later probe has passed.
+    pub is_failing: bool,
 }
 
 /// The failure reports that one node has forwarded or acted on.
@@ -120,8 +125,11 @@ impl FailureReports {
     /// Returns the checks that the local proxy has kept reporting for [`REPORTS_FAILING_FOR`],
     /// although they have not been Down.
     pub fn persistent(&self, now: Time) -> impl Iterator<Item = (CheckId, &ReportSeries<NodeId>)> {
-        let is_long = |it: &ReportSeries<_>| it.last_at.since(it.first_at) >= REPORTS_FAILING_FOR;
-        self.forwarded.iter(now).filter(move |(_, it)| is_long(it))
+        self.forwarded.iter(now).filter(move |(_, series)| {
+            let span = series.last_at.since(series.first_at);
+            span >= REPORTS_FAILING_FOR
+                && now.since(series.first_at) <= PERSISTENT_GAP * series.count
+        })
     }
 
     /// Records a report of the local proxy. Returns `false` if it is dropped.
@@ -167,9 +175,12 @@ impl FailureReports {
             self.counters.limited += 1;
             return false;
         }
-        let failed = None;
-        self.triggered
-            .accept(now, check, Trigger { reporter, failed });
+        let trigger = Trigger {
+            reporter,
+            failed: None,
+            is_failing: false,
+        };
+        self.triggered.accept(now, check, trigger);
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         self.counters.triggered += 1;
         true
@@ -178,10 +189,17 @@ impl FailureReports {
     /// Records the result of a triggered probe, and returns the member that reported the check.
     pub(crate) fn record_result(&mut self, check: CheckId, failed: bool) -> Option<NodeId> {
         let trigger = &mut self.triggered.get_mut(check)?.last;
-        trigger.failed = Some(failed);
+        (trigger.failed, trigger.is_failing) = (Some(failed), failed);
         self.counters.confirmed += u64::from(failed);
         self.counters.refuted += u64::from(!failed);
         Some(trigger.reporter)
+    }
+
+    /// Records that a probe of `check` has passed.
+    pub(crate) fn record_pass(&mut self, check: CheckId) {
+        if let Some(series) = self.triggered.get_mut(check) {
+            series.last.is_failing = false;
+        }
     }
 
     /// Resets the backoff of a check that is Down, because its reports were right.
@@ -217,5 +235,48 @@ impl FailureReports {
             Rejection::HeldOff => self.counters.held_off += 1,
             Rejection::Full => self.counters.limited += 1,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(n: u8) -> CheckId {
+        CheckId([n; 16])
+    }
+
+    #[test]
+    fn only_frequent_reports_over_a_long_time_are_persistent() {
+        let mut reports = FailureReports::new(Mutations::NONE);
+        let mut persistent_at = |second: u64| {
+            let now = Time::from_millis(second * 1_000);
+            for (n, every) in [(1, 1), (2, 30)] {
+                if second.is_multiple_of(every) {
+                    reports.accept_local(now, check(n), NodeId(1));
+                }
+            }
+            reports.persistent(now).map(|it| it.0).collect::<Vec<_>>()
+        };
+        assert!((0..60).all(|second| persistent_at(second).is_empty()));
+        assert_eq!((60..200).map(persistent_at).last().unwrap(), [check(1)]);
+    }
+
+    #[test]
+    fn reports_for_one_prober_share_a_datagram_and_datagrams_are_paced() {
+        let (mut reports, now) = (
+            FailureReports::new(Mutations::NONE),
+            Time::from_millis(5_000),
+        );
+        for n in 0..200 {
+            reports.enqueue(NodeId(u64::from(n) % 40), check(n), 4);
+        }
+        // Eight probers exceed the queue, and the fifth check of each other exceeds its datagram.
+        assert_eq!(reports.counters.limited, 8 * 5 + 32);
+        let sent: Vec<_> = core::iter::from_fn(|| reports.take_datagram(now)).collect();
+        assert_eq!(sent.len(), 20);
+        assert_eq!(sent[1], (NodeId(1), [1, 41, 81, 121].map(check).into()));
+        assert_eq!(reports.next_timeout(), now + SEND_GAP);
+        assert!(reports.take_datagram(now + SEND_GAP).is_some());
     }
 }

@@ -454,6 +454,7 @@ function story(why) {
   }
   if (why.history.length) {
     const list = why.history.slice().reverse().map((it) => row(clock(it.since_ms), badge(it.from), badge(it.to), it.reason, it.owner
+      + (it.reported_by ? " (reported by " + it.reported_by + ")" : "")
       + (it.opinions ? " (second opinions: " + it.opinions.map((one) => one.node + " " + one.said).join(", ") + ")" : "")));
     parts.push(make("h2", null, "Recent transitions"), table(["Time (UTC)", "From", "To", "Reason", "Owner"], list));
   }

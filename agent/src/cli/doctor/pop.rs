@@ -59,6 +59,17 @@ pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
             format!("see {}", runbook_section("WatchfireIntervalsStretched")),
         ));
     }
+    if !status.reported_while_up.is_empty() {
+        findings.push(Finding::advice(
+            "reports",
+            format!(
+                "requests to these origins keep failing, although their checks pass: {}",
+                status.reported_while_up.join(", ")
+            ),
+            "the checks probably test something other than what clients request; compare the \
+             proxy's error log with the check's path, Host header and port in `watchfire why NAME`",
+        ));
+    }
     for held in &status.files_held {
         findings.push(Finding::wrong(
             "files",
@@ -317,6 +328,20 @@ mod tests {
             clock_off_ms: Some(3),
             answered_ms_ago: Some(100),
         }
+    }
+
+    #[test]
+    fn origins_that_fail_only_for_clients_are_pointed_out() {
+        assert_eq!(of_agent(&status()), []);
+        let findings = of_agent(&Status {
+            reported_while_up: vec!["shop".into()],
+            ..status()
+        });
+        assert_eq!(
+            (findings[0].what, findings[0].weight),
+            ("reports", Weight::Advice)
+        );
+        assert!(findings[0].found.ends_with(": shop"));
     }
 
     fn status() -> Status {

@@ -71,6 +71,7 @@ pub(super) fn event(origin: &str, to: &str) -> Record {
         owner: "edge-2".into(),
         latency_us: 1,
         opinions: Vec::new(),
+        reported_by: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The engine in virtual time: schedule, health, truthfulness, reports, slots.
 
+mod expedite;
 mod long_timeouts;
 mod overload;
 mod properties;
