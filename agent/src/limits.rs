@@ -86,8 +86,8 @@ pub(crate) const HEAP_TRIM_DELAYS: [Duration; 3] = [
     Duration::from_secs(120),
 ];
 
-/// Interval at which the agent checks that its admin socket file still exists. The agent recreates
-/// a missing socket.
+/// Interval at which the agent checks that the files of its Unix sockets still exist. The agent
+/// recreates a missing socket.
 pub(crate) const SOCKET_WATCH: Duration = Duration::from_secs(5);
 
 /// Interval at which the agent checks that its host has the source addresses and network interfaces
@@ -327,3 +327,34 @@ pub(crate) const ENVOY_RESPONSE_BYTES: usize = 128 << 20;
 
 /// Timeout for reading the hosts of Envoy. At the timeout, the agent keeps the previous list.
 pub(crate) const ENVOY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum size of a datagram on the reports socket, in bytes. A larger datagram is dropped and
+/// counted.
+pub(crate) const REPORT_DATAGRAM_BYTES: usize = 2_048;
+
+/// Maximum number of reports that the agent reads from the reports socket in one
+/// [`REPORT_READ_WINDOW`]. A datagram without a valid report counts as one. At the limit, the agent
+/// stops reading until the window ends, and the kernel rejects datagrams once its queue is full.
+pub(crate) const REPORTS_PER_READ_WINDOW: usize = 1_000;
+
+/// Period to which [`REPORTS_PER_READ_WINDOW`] applies.
+pub(crate) const REPORT_READ_WINDOW: Duration = Duration::from_millis(100);
+
+/// Period in which the agent accepts each name once from the reports socket. Further reports of the
+/// name are dropped and counted.
+pub(crate) const REPORT_DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
+
+/// Minimum interval between batches of reports to the gossip thread. A report that follows a longer
+/// silence is passed on immediately.
+pub(crate) const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Maximum number of names in one batch of reports to the gossip thread. Further reports are
+/// dropped and counted.
+pub(crate) const REPORT_BATCH_NAMES: usize = 1_024;
+
+/// Minimum interval between log lines about reports that were dropped for the same cause. Further
+/// reports are only counted.
+pub(crate) const REPORT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum number of bytes of a dropped report that the agent logs. The rest is omitted.
+pub(crate) const REPORT_LOG_BYTES: usize = 256;

@@ -18,6 +18,7 @@ mod history;
 mod http_client;
 mod limits;
 mod metrics;
+mod reports;
 mod sources;
 mod state;
 mod version;

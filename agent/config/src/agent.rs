@@ -21,6 +21,7 @@ use super::probe::{RawProbe, policy, probe_options};
 use super::proxy_source::{ProxySource, RawProxySource, proxy_sources};
 use super::quota::{Quotas, RawQuotas, quotas};
 use super::remote::{RawRemote, Remote, remote};
+use super::reports::{RawReports, ReportsConfig};
 use super::resolver::{RawResolver, ResolverConfig, resolver};
 use super::source::{ConfigError, ConfigErrors, Source, address, within};
 use super::table::{RawTable, TableConfig, table};
@@ -77,6 +78,8 @@ pub struct AgentConfig {
     pub events: EventsConfig,
     /// Where HAProxy's agent checks are answered, if anywhere.
     pub agent_check_listen: Option<SocketAddr>,
+    /// The socket for failure reports, if it is enabled.
+    pub reports: Option<ReportsConfig>,
     /// Origins files or patterns, relative to [`AgentConfig::base`].
     pub origins: Vec<String>,
     /// A control plane that is asked for more of them.
@@ -148,6 +151,11 @@ struct Raw {
     ///
     /// - Default: none
     agent_check: Option<RawListen>,
+    /// The `[reports]` section enables the socket on which the local proxy
+    /// [reports failed requests](../reports.md). A report brings the origin's next probe forward.
+    ///
+    /// - Default: none
+    reports: Option<RawReports>,
     /// The `[events]` section configures a file to which the agent appends one JSON line for each
     /// change of verdict.
     ///
@@ -357,6 +365,9 @@ impl AgentConfig {
             resolver,
             brake,
             join_patience,
+            reports: raw
+                .reports
+                .map(|it| it.resolve(base, table.group.as_deref())),
             table,
             admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
             admin_group,

@@ -44,6 +44,7 @@ mod quota;
 #[cfg(all(test, feature = "nats"))]
 mod reference;
 mod remote;
+mod reports;
 mod resolver;
 mod skipped;
 mod source;
@@ -70,6 +71,7 @@ pub use origins::{
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};
 pub use remote::*;
+pub use reports::{REPORTS_SOCKET, ReportsConfig};
 pub use resolver::ResolverConfig;
 pub use skipped::{Skipped, line as skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source};

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
+use watchfire_host::TriggerQuota;
 use watchfire_host::book::PROBED_ADDRESSES;
 use watchfire_host::per_address::{ENTRIES, is_template};
-use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::limits::{
     BODY_READ_BYTES, BODY_READ_KEPT_BYTES, INTERVAL_MIN, TIMEOUT_MAX,
 };
+use watchfire_probe_core::{CheckSpec, Tenant};
 
 use super::duration::Span;
 use super::limits::TENANT_QUOTAS;
@@ -53,7 +54,8 @@ pub(super) struct RawQuota {
     checks_max: Option<Spanned<u64>>,
     /// The maximum total rate of the tenant's checks, in probes per second, calculated from each
     /// check's `interval`. A check with `addresses = "any"` or `addresses = "all"` counts as 16
-    /// probes per interval. If the key is not set, the rate is not limited.
+    /// probes per interval. Probes that failure reports trigger may use the remainder of this rate.
+    /// If the key is not set, the rate is not limited.
     ///
     /// - Type: integer
     /// - Range: at least 1
@@ -179,6 +181,20 @@ impl Quotas {
         let specs = entry.specs().iter();
         let over = specs.map(|spec| self.count_check(usage, &entry.tenant, spec));
         over.fold(None, Option::or)
+    }
+
+    /// Returns the quota for triggered probes of each tenant in `usage` that has a limit on its
+    /// probe rate or its interval.
+    pub fn for_triggered_probes(&self, usage: &QuotaUsage) -> BTreeMap<Tenant, TriggerQuota> {
+        let quotas = usage.0.iter().map(|(tenant, used)| {
+            let (quota, mut trigger) = (self.of(tenant), TriggerQuota::default());
+            let spare = |most| (most as f64 - used.probes_per_s).max(0.0);
+            trigger.spare_per_s = quota.probes_per_s.map(spare);
+            trigger.interval_min = quota.interval;
+            (Tenant::of(tenant), trigger)
+        });
+        let limited = quotas.filter(|(_, quota)| *quota != TriggerQuota::default());
+        limited.collect()
     }
 
     /// Counts one origin less.

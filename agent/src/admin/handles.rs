@@ -57,6 +57,7 @@ impl Handles {
     pub(crate) async fn status(&self) -> Option<Box<Snapshot>> {
         let mut snapshot = self.gossip.ask(Command::Status).await?;
         self.inspector.name(&mut snapshot);
+        self.inspector.add_report_counters(&mut snapshot);
         let status = &mut snapshot.status;
         let (counters, latencies) = of_probes(&self.inspector.statistics.sum());
         status.counters.extend(counters);

@@ -1,6 +1,8 @@
 //! Gives request handlers the data that they can read without the gossip thread: the table, probe
 //! statistics, the history and the DNS state.
 
+use std::sync::Arc;
+
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_api::CheckWhy;
 use watchfire_config::Chosen;
@@ -15,6 +17,7 @@ use crate::gossip::status::Snapshot;
 use crate::gossip::timeout_advice::advise;
 use crate::gossip::why::Explanation;
 use crate::history::Recorder;
+use crate::reports::IntakeCounters;
 use crate::{clock, history};
 
 /// See the module.
@@ -30,6 +33,7 @@ pub(crate) struct Inspector {
     /// What checks that send HTTP call themselves.
     pub(crate) user_agent: String,
     pub(crate) names: NamesView,
+    pub(crate) reports: Arc<IntakeCounters>,
 }
 
 impl Inspector {
@@ -120,6 +124,15 @@ impl Inspector {
         let by_name = counters.iter().map(|it| (it.name.to_owned(), it.count));
         status.counters.extend(by_name);
         counted.extend(counters);
+    }
+
+    /// Adds the counters of the reports socket.
+    pub(crate) fn add_report_counters(&self, snapshot: &mut Snapshot) {
+        for counter in self.reports.read() {
+            let counters = &mut snapshot.status.counters;
+            counters.insert(counter.name.to_owned(), counter.count);
+            snapshot.counted.push(counter);
+        }
     }
 
     /// Memory that holds what was seen, bytes.

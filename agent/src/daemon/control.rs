@@ -125,7 +125,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
         ..
     } = parts;
     let mut signals = Signals::listen(stops_on_hangup)?;
-    let mut socket = listeners.serve(&handles, config)?;
+    let mut sockets = listeners.serve(&handles, config)?;
     log_start(config, configuration.origins());
 
     let supervisor = Supervisor::from_environment();
@@ -142,6 +142,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
     let names = configuration.names();
     let mut shutdown = Shutdown::default();
     configuration.share_out(&gossip.commands).await;
+    configuration.send_trigger_quotas(&gossip.commands).await;
     configuration.watch();
     loop {
         tokio::select! {
@@ -155,7 +156,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
                 ControlRequest::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
                 ControlRequest::Diff(reply) => configuration.diff(reply),
             },
-            _ = look.tick() => socket.mend(),
+            _ = look.tick() => sockets.recreate_deleted(config),
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
             () = names.changed() => configuration.apply_name_changes(&gossip.commands).await,
             _ = ways.tick() => {
@@ -244,6 +245,7 @@ fn handles(
         recorder: parts.recorder.clone(),
         user_agent: config.probe.user_agent.clone(),
         names: configuration.names(),
+        reports: Arc::default(),
     });
     let commands = gossip.commands.clone();
     // Another at every start: the process's id keeps two of one millisecond apart.

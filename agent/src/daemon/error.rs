@@ -1,6 +1,7 @@
 //! Defines the errors that prevent the control thread from starting.
 
 use crate::admin::socket::AdminError;
+use crate::reports::ReportsError;
 
 /// See the module.
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +17,8 @@ pub(crate) enum ControlError {
         what: &'static str,
         source: std::io::Error,
     },
+    #[error(transparent)]
+    Reports(#[from] ReportsError),
     #[error(transparent)]
     Config(#[from] watchfire_config::ConfigError),
     #[error(transparent)]

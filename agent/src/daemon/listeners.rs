@@ -1,6 +1,8 @@
-//! Binds and serves the listeners for the admin API, metrics and HAProxy agent checks.
+//! Binds and serves the listeners for the admin API, metrics, HAProxy agent checks and failure
+//! reports.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use watchfire_config::AgentConfig;
 use watchfire_haproxy::agent_check;
@@ -12,6 +14,7 @@ use crate::admin::handles::Handles;
 use crate::admin::socket::{AdminSocket, Served};
 use crate::credentials::admin_token::AdminToken;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
+use crate::reports::{Intake, ReportsSocket};
 use crate::state::agent_check::SentFiles;
 use crate::{admin, metrics};
 
@@ -21,6 +24,23 @@ pub(crate) struct Listeners {
     admin_tcp: Option<(TcpListener, AdminToken)>,
     metrics: Option<TcpListener>,
     agent_check: Option<(TcpListener, SentFiles)>,
+    reports: Option<ReportsSocket>,
+}
+
+/// The Unix sockets that are being served. Dropping them removes their files.
+pub(super) struct UnixSockets {
+    admin: Served,
+    reports: Option<Intake>,
+}
+
+impl UnixSockets {
+    /// Recreates each socket whose file was deleted.
+    pub(super) fn recreate_deleted(&mut self, config: &AgentConfig) {
+        self.admin.mend();
+        if let (Some(intake), Some(config)) = (&mut self.reports, &config.reports) {
+            intake.recreate_if_deleted(config);
+        }
+    }
 }
 
 impl Listeners {
@@ -48,16 +68,21 @@ impl Listeners {
                 }
             },
             admin: AdminSocket::bind(&config.admin_socket, config.admin_group.as_deref())?,
+            reports: config
+                .reports
+                .as_ref()
+                .map(ReportsSocket::bind)
+                .transpose()?,
         })
     }
 
-    /// Serves all of them from now on, the admin socket for as long as the answer is kept.
+    /// Starts serving all listeners. The Unix sockets exist until the result is dropped.
     pub(super) fn serve(
         self,
         handles: &Handles,
         config: &AgentConfig,
-    ) -> Result<Served, ControlError> {
-        let socket = self.admin.serve(handles.clone())?;
+    ) -> Result<UnixSockets, ControlError> {
+        let admin = self.admin.serve(handles.clone())?;
         if let Some((listener, token)) = self.admin_tcp {
             let listener =
                 tokio::net::TcpListener::from_std(listener).map_err(ControlError::Set)?;
@@ -71,6 +96,11 @@ impl Listeners {
             let table = Reader::open(&config.table.path)?;
             agent_check::serve(listener, table, sent).map_err(ControlError::Set)?;
         }
-        Ok(socket)
+        let reports = self.reports.map(|socket| {
+            let counters = Arc::clone(&handles.inspector.reports);
+            Intake::start(socket, &config.table.path, handles.gossip.clone(), counters)
+        });
+        let reports = reports.transpose()?;
+        Ok(UnixSockets { admin, reports })
     }
 }

@@ -12,7 +12,7 @@ use nix::sched::sched_getaffinity;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::{AccessFlags, Gid, Group, Pid, eaccess, geteuid, getgroups};
 use socket2::{Domain, SockAddr, Socket, Type};
-use watchfire_config::{AgentConfig, ConfigError};
+use watchfire_config::{AgentConfig, ConfigError, REPORTS_SOCKET};
 use watchfire_table::layout::Geometry;
 
 use crate::credentials::admin_token::AdminToken;
@@ -63,7 +63,14 @@ pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
         complain(to.ca_file().and_then(|file| no_trust(to.name(), file)));
         complain(to.credentials_file().and_then(no_credentials));
     }
-    complain(no_socket(&agent.admin_socket));
+    complain(no_socket("admin", &agent.admin_socket));
+    if let Some(reports) = &agent.reports {
+        complain(no_socket("reports", &reports.socket));
+        complain(check_reports_path(agent, &reports.socket));
+        if reports.group != agent.table.group {
+            complain(no_group("reports.group", reports.group.as_deref()));
+        }
+    }
     let token = agent
         .admin_tcp
         .as_ref()
@@ -229,15 +236,41 @@ fn no_credentials(file: &Path) -> Option<(String, String)> {
     ))
 }
 
-fn no_socket(path: &Path) -> Option<(String, String)> {
+/// Verifies that the agent can create the reports socket at `path`, and uses it for nothing else.
+fn check_reports_path(agent: &AgentConfig, path: &Path) -> Option<(String, String)> {
+    let cause = if path == agent.admin_socket {
+        "admin.socket has the same path".to_owned()
+    } else if path == agent.table.path {
+        "table.path has the same path".to_owned()
+    } else {
+        let directory = path.ancestors().skip(1).find(|it| it.exists())?;
+        if !directory.is_dir() {
+            format!("{} is not a directory", directory.display())
+        } else if path.parent() == agent.table.path.parent() {
+            // The service manager may create this directory only when it starts the agent.
+            return None;
+        } else {
+            let error = eaccess(directory, AccessFlags::W_OK | AccessFlags::X_OK).err()?;
+            let error = io::Error::from(error);
+            format!("{} is not writable: {error}", directory.display())
+        }
+    };
+    Some((
+        format!("reports.socket: cannot create {}: {cause}", path.display()),
+        format!("use an unused path in a directory of the agent's user, such as {REPORTS_SOCKET}"),
+    ))
+}
+
+/// Validates the key `socket` of `section`.
+fn no_socket(section: &str, path: &Path) -> Option<(String, String)> {
     let bytes = path.as_os_str().len();
     if bytes > SOCKET_PATH_BYTES {
         return Some((
             format!(
-                "admin.socket: the path is {bytes} bytes long, but a Unix socket path is limited \
-                 to {SOCKET_PATH_BYTES} bytes"
+                "{section}.socket: the path is {bytes} bytes long, but a Unix socket path is \
+                 limited to {SOCKET_PATH_BYTES} bytes"
             ),
-            "use a shorter path, such as /run/watchfire/admin.sock".into(),
+            format!("use a shorter path, such as /run/watchfire/{section}.sock"),
         ));
     }
     let meta = std::fs::symlink_metadata(path).ok()?;
@@ -247,7 +280,7 @@ fn no_socket(path: &Path) -> Option<(String, String)> {
     }
     Some((
         format!(
-            "admin.socket: {} already exists and is not a socket",
+            "{section}.socket: {} already exists and is not a socket",
             path.display()
         ),
         "use another path, or remove the file if nothing needs it".into(),

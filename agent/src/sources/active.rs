@@ -4,13 +4,13 @@
 //! a host name. A reload restores the others from the compressed files.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::task::{JoinHandle, spawn_blocking};
-use watchfire_config::OriginSet;
-use watchfire_host::Origins;
-use watchfire_probe::{Crowds, heap};
+use watchfire_config::{OriginSet, QuotaUsage, Quotas};
+use watchfire_host::{Origins, TriggerQuota};
+use watchfire_probe::{Crowds, Tenant, heap};
 use watchfire_probe_core::check::CheckPacker;
 use watchfire_probe_core::crowd::{Demand, Limits};
 
@@ -78,6 +78,20 @@ impl ActiveOrigins {
         let files: Vec<_> = self.files.iter().map(|file| file.origins()).collect();
         let files: Vec<_> = files.iter().map(Arc::as_ref).collect();
         Cow::Owned(self.set.restore(&files))
+    }
+
+    /// Returns the part of `quotas` that each tenant's regular probes leave for triggered probes.
+    pub(super) fn trigger_quotas(&self, quotas: &Quotas) -> BTreeMap<Tenant, TriggerQuota> {
+        if quotas.is_empty() {
+            return BTreeMap::new();
+        }
+        let mut usage = QuotaUsage::default();
+        for file in &self.files {
+            for origin in &file.origins().origins {
+                quotas.count(&mut usage, origin);
+            }
+        }
+        quotas.for_triggered_probes(&usage)
     }
 
     /// Returns the destinations whose checks exceed `limits`.

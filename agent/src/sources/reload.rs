@@ -145,6 +145,13 @@ impl Configuration {
         gossip.send(Command::Crowds(crowds)).await;
     }
 
+    /// Sends the tenants' quotas for triggered probes to the gossip thread. An agent without a
+    /// reports socket needs them too, because other members forward reports to it.
+    pub(crate) async fn send_trigger_quotas(&self, gossip: &CommandSender) {
+        let quotas = self.active.trigger_quotas(&self.agent.quotas);
+        gossip.send(Command::TriggerQuotas(quotas)).await;
+    }
+
     /// What connections show of it.
     pub(crate) fn state(&self) -> watch::Receiver<ConfigState> {
         self.state.subscribe()
@@ -296,6 +303,9 @@ impl Configuration {
             generated = Some(read.generated);
             self.held_origins = read.held;
             summary = Some(self.take_origins(read.origins, read.files, gossip).await);
+        }
+        if took {
+            self.send_trigger_quotas(gossip).await;
         }
         held.extend(self.held_origins.iter().cloned());
         let errors = in_words(&held);

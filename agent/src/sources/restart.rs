@@ -36,6 +36,7 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         metrics_origins,
         events,
         agent_check_listen,
+        reports,
         file: _,
         is_host_name: _,
         host_errors: _,
@@ -64,6 +65,7 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         ("admin.listen", old.admin_tcp != *admin_tcp),
         ("metrics.listen", old.metrics_listen != *metrics_listen),
         ("metrics.origins", old.metrics_origins != *metrics_origins),
+        ("reports", old.reports != *reports),
         ("events", old.events != *events),
         (
             "agent_check.listen",

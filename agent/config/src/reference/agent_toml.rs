@@ -14,7 +14,7 @@ use crate::AgentConfig;
 mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.
-const SECTIONS: [(&str, &str, &str); 16] = [
+const SECTIONS: [(&str, &str, &str); 17] = [
     ("node", "node.rs", "RawNode"),
     ("gossip", "gossip.rs", "RawGossip"),
     ("origins", "agent.rs", "RawOrigins"),
@@ -26,6 +26,7 @@ const SECTIONS: [(&str, &str, &str); 16] = [
     ("brake", "brake.rs", "RawBrake"),
     ("table", "table.rs", "RawTable"),
     ("agent_check", "agent.rs", "RawListen"),
+    ("reports", "reports.rs", "RawReports"),
     ("admin", "admin.rs", "RawAdmin"),
     ("metrics", "metrics.rs", "RawMetrics"),
     ("events", "events.rs", "RawEvents"),
@@ -41,6 +42,7 @@ gossip.key_file = "base.key"
 table = {}
 metrics.listen = "127.0.0.1:9946"
 agent_check.listen = "127.0.0.1:5777"
+reports.socket = "reports.sock"
 origins.files = []
 origins.remote.url = "http://control.example/"
 origins.proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
@@ -50,8 +52,9 @@ events.nats = { servers = ["nats.example"], subject = "events" }
 "#;
 
 /// Keys that are valid or effective only together with another key, and that key's value.
-const COMPANIONS: [(&str, &str, &str); 10] = [
+const COMPANIONS: [(&str, &str, &str); 11] = [
     ("admin.group", "table.group", "proxies"),
+    ("reports.group", "table.group", "proxies"),
     ("admin.listen", "admin.token_file", "token"),
     ("admin.token_file", "admin.listen", "127.0.0.1:9947"),
     ("brake.hold_dark", "brake.hold", "1ms"),

@@ -1,0 +1,92 @@
+//! De-duplicates reported names and groups them into batches. This module does no IO.
+
+use std::collections::HashSet;
+use std::time::Instant;
+
+use super::counters::Count;
+use crate::limits::{REPORT_BATCH_INTERVAL, REPORT_BATCH_NAMES, REPORT_DUPLICATE_WINDOW};
+
+/// The names that wait for the gossip thread.
+pub(super) struct Batcher {
+    names: Vec<Box<str>>,
+    /// The earliest time for the next batch.
+    next_at: Instant,
+    /// The hashes of the names accepted before `window_end`. The read rate limits their number.
+    seen: HashSet<u64>,
+    window_end: Instant,
+}
+
+impl Batcher {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            names: Vec::new(),
+            next_at: now,
+            seen: HashSet::new(),
+            window_end: now,
+        }
+    }
+
+    /// Adds `name` to the next batch, or returns the cause for which it is dropped.
+    pub(super) fn push(&mut self, now: Instant, name: &[u8]) -> Result<(), Count> {
+        if now >= self.window_end {
+            self.seen.clear();
+            self.window_end = now + REPORT_DUPLICATE_WINDOW;
+        }
+        let hash = xxhash_rust::xxh3::xxh3_64(name);
+        if self.seen.contains(&hash) {
+            return Err(Count::Duplicate);
+        }
+        if self.names.len() == REPORT_BATCH_NAMES {
+            return Err(Count::Limit);
+        }
+        self.seen.insert(hash);
+        self.names.push(String::from_utf8_lossy(name).into());
+        Ok(())
+    }
+
+    /// Returns the time at which the next batch is due, if any name is waiting.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        (!self.names.is_empty()).then_some(self.next_at)
+    }
+
+    /// Removes and returns the batch if it is due.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<Vec<Box<str>>> {
+        self.due_at().filter(|due_at| *due_at <= now)?;
+        self.next_at = now + REPORT_BATCH_INTERVAL;
+        Some(std::mem::take(&mut self.names))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_report_is_due_at_once_and_later_reports_are_coalesced() {
+        let start = Instant::now();
+        let mut batcher = Batcher::new(start);
+        batcher.push(start, b"a").unwrap();
+        assert_eq!(batcher.take_due(start).unwrap(), ["a".into()]);
+        assert_eq!(batcher.due_at(), None);
+
+        assert_eq!(batcher.push(start, b"a"), Err(Count::Duplicate));
+        batcher.push(start, b"b").unwrap();
+        batcher.push(start, b"c").unwrap();
+        assert_eq!(batcher.take_due(start), None);
+        let batch = batcher.take_due(start + REPORT_BATCH_INTERVAL);
+        assert_eq!(batch.unwrap(), ["b".into(), "c".into()]);
+        batcher.push(start + REPORT_DUPLICATE_WINDOW, b"a").unwrap();
+    }
+
+    #[test]
+    fn a_name_that_a_full_batch_drops_can_be_reported_again() {
+        let now = Instant::now();
+        let mut batcher = Batcher::new(now);
+        for number in 0..REPORT_BATCH_NAMES {
+            batcher.push(now, number.to_string().as_bytes()).unwrap();
+        }
+        assert_eq!(batcher.push(now, b"late"), Err(Count::Limit));
+        assert_eq!(batcher.take_due(now).unwrap().len(), REPORT_BATCH_NAMES);
+        batcher.push(now, b"late").unwrap();
+    }
+}

@@ -1,0 +1,250 @@
+//! Parses the datagrams on the reports socket. This module does no IO.
+//!
+//! A datagram is a name, or a syslog line with an element such as `[watchfire pool="shop"
+//! address="192.0.2.1:80" status="502"]`. The element is located by position and never by a search,
+//! because the rest of a log line may contain text from a client.
+//!
+//! `tools/fuzz` compiles this file too, so it must not import other modules of the agent.
+
+use std::net::{IpAddr, SocketAddr};
+
+use watchfire_table::Server;
+
+/// A datagram that is well-formed.
+#[derive(Debug)]
+pub(crate) enum Datagram<'a> {
+    /// The whole datagram is one name.
+    Name,
+    /// The datagram is a syslog line.
+    Line(Line<'a>),
+}
+
+/// The reason why a datagram is malformed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum Malformed {
+    #[error("a name must be one non-empty line of UTF-8 text")]
+    Name,
+    #[error("the syslog header follows neither RFC 3164 nor RFC 5424")]
+    Header,
+    #[error("the message does not start with \"[watchfire \"")]
+    NoElement,
+    #[error("the structured data has no \"watchfire\" element")]
+    NoStructuredData,
+    #[error("an element is truncated, or its fields do not have the form KEY=\"VALUE\"")]
+    Syntax,
+    #[error("the watchfire element has an unknown or repeated field")]
+    Field,
+    #[error("the watchfire element has none of the fields origin, server and address")]
+    NoServer,
+    #[error("status and connect_time must have one entry for each address")]
+    Lists,
+}
+
+/// The fields of a `watchfire` element, which describes one request or connection.
+#[derive(Debug, Default)]
+pub(crate) struct Line<'a> {
+    origin: Option<&'a [u8]>,
+    pool: Option<&'a [u8]>,
+    server: Option<&'a [u8]>,
+    address: Option<&'a [u8]>,
+    status: Option<&'a [u8]>,
+    connect_time: Option<&'a [u8]>,
+    termination: Option<&'a [u8]>,
+    retries: Option<&'a [u8]>,
+    first_server: Option<&'a [u8]>,
+}
+
+/// Removes one trailing newline.
+pub(crate) fn strip_newline(bytes: &[u8]) -> &[u8] {
+    bytes.strip_suffix(b"\n").unwrap_or(bytes)
+}
+
+/// Parses one datagram.
+pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
+    let bytes = strip_newline(bytes);
+    let Some(rest) = bytes.strip_prefix(b"<") else {
+        let text = std::str::from_utf8(bytes).map_err(|_| Malformed::Name)?;
+        if text.is_empty() || text.contains(char::is_control) {
+            return Err(Malformed::Name);
+        }
+        return Ok(Datagram::Name);
+    };
+    let (priority, rest) = split_at_byte(rest, b'>').ok_or(Malformed::Header)?;
+    if !(1..=3).contains(&priority.len()) || !priority.iter().all(u8::is_ascii_digit) {
+        return Err(Malformed::Header);
+    }
+    let fields = match rest.strip_prefix(b"1 ") {
+        Some(header) => find_in_rfc5424(header)?,
+        None => find_in_rfc3164(rest)?,
+    };
+    Line::parse(fields).map(Datagram::Line)
+}
+
+/// Returns the text after the element's name, given `Mmm dd hh:mm:ss [HOST ]TAG: MESSAGE`.
+fn find_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
+    let (time, mut rest) = header.split_at_checked(16).ok_or(Malformed::Header)?;
+    if [time[3], time[6], time[9], time[12], time[15]] != *b"  :: " {
+        return Err(Malformed::Header);
+    }
+    for _host_or_tag in 0..2 {
+        let word;
+        (word, rest) = split_at_byte(rest, b' ').ok_or(Malformed::Header)?;
+        if word.ends_with(b":") {
+            let element = element_name(rest).filter(|(name, _)| is_watchfire(name));
+            return Ok(element.ok_or(Malformed::NoElement)?.1);
+        }
+    }
+    Err(Malformed::Header)
+}
+
+/// Returns the text after the element's name, given `TIME HOST APP PID ID ELEMENTS[ MESSAGE]`.
+fn find_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
+    let mut words = header.splitn(6, |byte| *byte == b' ');
+    let mut rest = words.nth(5).ok_or(Malformed::Header)?;
+    while let Some((name, mut fields)) = element_name(rest) {
+        if is_watchfire(name) {
+            return Ok(fields);
+        }
+        while next_field(&mut fields)?.is_some() {}
+        rest = fields;
+    }
+    Err(Malformed::NoStructuredData)
+}
+
+/// Splits `[NAME` from the start of `bytes`.
+fn element_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let bytes = bytes.strip_prefix(b"[")?;
+    Some(bytes.split_at(bytes.iter().position(|byte| b" ]".contains(byte))?))
+}
+
+/// Some syslog libraries require an enterprise number after the name.
+fn is_watchfire(name: &[u8]) -> bool {
+    name == b"watchfire" || name.starts_with(b"watchfire@")
+}
+
+type Field<'a> = (&'a [u8], &'a [u8]);
+
+/// Consumes ` KEY="VALUE"`, or the `]` that ends the element. Escapes remain in the value.
+fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<Field<'a>>, Malformed> {
+    if let Some(after) = rest.strip_prefix(b"]") {
+        *rest = after;
+        return Ok(None);
+    }
+    let field = rest.strip_prefix(b" ").ok_or(Malformed::Syntax)?;
+    let (key, quoted) = split_at_byte(field, b'=').ok_or(Malformed::Syntax)?;
+    if key.iter().any(|byte| b" ]\"".contains(byte)) {
+        return Err(Malformed::Syntax);
+    }
+    let text = quoted.strip_prefix(b"\"").ok_or(Malformed::Syntax)?;
+    let mut end = 0;
+    loop {
+        match text.get(end).ok_or(Malformed::Syntax)? {
+            b'"' => break,
+            b'\\' => end += 2,
+            _ => end += 1,
+        }
+    }
+    *rest = &text[end + 1..];
+    Ok(Some((key, &text[..end])))
+}
+
+fn split_at_byte(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let at = bytes.iter().position(|byte| *byte == separator)?;
+    Some((&bytes[..at], &bytes[at + 1..]))
+}
+
+impl<'a> Line<'a> {
+    fn parse(mut fields: &'a [u8]) -> Result<Self, Malformed> {
+        let mut line = Self::default();
+        while let Some((key, value)) = next_field(&mut fields)? {
+            let field = match key {
+                b"origin" => &mut line.origin,
+                b"pool" => &mut line.pool,
+                b"server" => &mut line.server,
+                b"address" => &mut line.address,
+                b"status" => &mut line.status,
+                b"connect_time" => &mut line.connect_time,
+                b"termination" => &mut line.termination,
+                b"retries" => &mut line.retries,
+                b"first_server" => &mut line.first_server,
+                _ => return Err(Malformed::Field),
+            };
+            if field.replace(value).is_some() {
+                return Err(Malformed::Field);
+            }
+        }
+        if line.origin.or(line.server).or(line.address).is_none() {
+            return Err(Malformed::NoServer);
+        }
+        let tries = entries(line.address).count();
+        let mut lists = [line.status, line.connect_time].into_iter().flatten();
+        if lists.any(|list| entries(Some(list)).count() != tries.max(1)) {
+            return Err(Malformed::Lists);
+        }
+        Ok(line)
+    }
+
+    /// Calls `report` with the server of each failed try.
+    pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>)) {
+        let (origin, pool) = (present(self.origin), present(self.pool));
+        let (server, first_server) = (present(self.server), present(self.first_server));
+        // HAProxy prefixes the count with "+" if a retry went to another server.
+        let retries = present(self.retries);
+        let is_redispatched = retries.starts_with(b"+");
+        if is_redispatched && !first_server.is_empty() {
+            report(&Server::new(pool, first_server, &[]).with_origin(origin));
+        }
+        let is_retried = !is_redispatched && !matches!(retries, b"" | b"0");
+        let (mut statuses, mut connect_times) = (entries(self.status), entries(self.connect_time));
+        let mut addresses = entries(self.address);
+        for address in [addresses.next().unwrap_or_default()]
+            .into_iter()
+            .chain(addresses)
+        {
+            if self.has_failed(statuses.next(), connect_times.next()) || is_retried {
+                // If no server was available, nginx logs the upstream's name as the address.
+                let address = parse_address(address).map(|it| it.to_string());
+                let address = address.as_deref().unwrap_or_default().as_bytes();
+                if [origin, server, address].iter().any(|it| !it.is_empty()) {
+                    report(&Server::new(pool, server, address).with_origin(origin));
+                }
+            }
+        }
+    }
+
+    /// Returns whether a try failed. A line without any outcome is a report of a failure.
+    fn has_failed(&self, status: Option<&[u8]>, connect_time: Option<&[u8]>) -> bool {
+        match self.termination {
+            // The server refused, aborted or timed out before it sent the response headers.
+            Some([b'S' | b's', b'C' | b'H', ..]) => true,
+            // In any other abnormal state, a status of 5xx does not come from the server.
+            Some(state) if !state.starts_with(b"--") => false,
+            None if status.is_none() && connect_time.is_none() => true,
+            _ => matches!(status, Some([b'5', _, _])) || matches!(connect_time, Some(b"-")),
+        }
+    }
+}
+
+/// Returns a field's value, or an empty slice for the placeholders that proxies log.
+fn present(field: Option<&[u8]>) -> &[u8] {
+    match field {
+        None | Some(b"-" | b"<NOSRV>") => &[],
+        Some(value) => value,
+    }
+}
+
+/// Splits a list in which nginx separates tries with ", " and upstreams with " : ".
+fn entries(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
+    let words = list
+        .into_iter()
+        .flat_map(|it| it.split(|byte| *byte == b' '));
+    let words = words.filter(|word| *word != b":");
+    words.map(|word| word.strip_suffix(b",").unwrap_or(word))
+}
+
+/// Parses an address and port. HAProxy logs an IPv6 address without brackets.
+fn parse_address(bytes: &[u8]) -> Option<SocketAddr> {
+    let (ip, port) = std::str::from_utf8(bytes).ok()?.rsplit_once(':')?;
+    let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
+    Some(SocketAddr::new(ip, port.parse().ok()?))
+}

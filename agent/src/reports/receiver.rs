@@ -1,0 +1,181 @@
+//! Runs the loop of the reports thread: reads datagrams, matches them to origins and sends batches.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::poll::{PollFd, PollFlags, ppoll};
+use watchfire_table::{Lookup, Reader, Server};
+
+use super::batch::Batcher;
+use super::counters::{Count, IntakeCounters};
+use super::datagram::{self, Datagram};
+use crate::clock;
+use crate::gossip::command::{Command, CommandSender};
+use crate::limits::{
+    REPORT_DATAGRAM_BYTES, REPORT_LOG_BYTES, REPORT_LOG_INTERVAL, REPORT_READ_WINDOW,
+    REPORTS_PER_READ_WINDOW,
+};
+
+/// The state of the reports thread.
+pub(super) struct Receiver {
+    table: Reader,
+    gossip: CommandSender,
+    counters: Arc<IntakeCounters>,
+    batcher: Batcher,
+    /// The reports that may still be read before `window_end`.
+    budget: usize,
+    window_end: Instant,
+    /// Each cause that has been logged, and when it may be logged again.
+    muted: Vec<(Count, Instant)>,
+}
+
+impl Receiver {
+    pub(super) fn new(table: Reader, gossip: CommandSender, counters: Arc<IntakeCounters>) -> Self {
+        let now = Instant::now();
+        Self {
+            table,
+            gossip,
+            counters,
+            batcher: Batcher::new(now),
+            budget: 0,
+            window_end: now,
+            muted: Vec::new(),
+        }
+    }
+
+    /// Reads the non-blocking `socket` until `is_stopped` is set.
+    pub(super) fn run(mut self, socket: &UnixDatagram, is_stopped: &AtomicBool) {
+        // The extra byte shows that the kernel truncated a datagram.
+        let mut buffer = [0; REPORT_DATAGRAM_BYTES + 1];
+        while !is_stopped.load(Ordering::Acquire) {
+            let now = Instant::now();
+            self.send_due_batch(now);
+            if now >= self.window_end {
+                (self.budget, self.window_end) =
+                    (REPORTS_PER_READ_WINDOW, now + REPORT_READ_WINDOW);
+            }
+            let due_in = self.batcher.due_at().map(|at| at.duration_since(now));
+            if self.budget == 0 {
+                std::thread::sleep((self.window_end - now).min(due_in.unwrap_or(Duration::MAX)));
+                continue;
+            }
+            match socket.recv(&mut buffer) {
+                Ok(length) => {
+                    let reports = self.handle(now, &buffer[..length]);
+                    self.budget = self.budget.saturating_sub(reports.max(1));
+                    self.counters
+                        .add(Count::Pause, usize::from(self.budget == 0));
+                    self.counters.add(Count::Datagram, 1);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    let mut readable = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
+                    // If a signal interrupts the wait, the next iteration waits again.
+                    let _ = ppoll(&mut readable, due_in.map(Into::into), None);
+                }
+                Err(error) => {
+                    self.budget = 0;
+                    if self.may_log(now, Count::Pause) {
+                        tracing::warn!("failed to read the reports socket: {error}; retrying");
+                    }
+                }
+            }
+        }
+    }
+
+    fn send_due_batch(&mut self, now: Instant) {
+        if let Some(names) = self.batcher.take_due(now) {
+            let count = names.len();
+            if !self.gossip.offer(Command::Failures(names)) {
+                self.counters.add(Count::Limit, count);
+            }
+        }
+    }
+
+    /// Handles one datagram, and returns the number of reports in it.
+    fn handle(&mut self, now: Instant, bytes: &[u8]) -> usize {
+        if bytes.len() > REPORT_DATAGRAM_BYTES {
+            let cause = format_args!("it is longer than {REPORT_DATAGRAM_BYTES} bytes");
+            self.reject(now, Count::Oversized, bytes, cause);
+            return 0;
+        }
+        // The table comes first, because an origin's name may look like a syslog line.
+        let (name, now_ns) = (datagram::strip_newline(bytes), clock::now_ns());
+        if !matches!(self.table.get(name, now_ns), Lookup::NotInTable { .. }) {
+            self.accept(now, name);
+            return 1;
+        }
+        match datagram::parse(bytes) {
+            Ok(Datagram::Name) => {
+                let cause = format_args!("no origin has this name");
+                self.reject(now, Count::UnknownName, bytes, cause);
+                1
+            }
+            Ok(Datagram::Line(line)) => {
+                let mut reports = 0;
+                line.for_each_failure(|server| {
+                    reports += 1;
+                    match self.table.find(server, now_ns) {
+                        Some((name, _)) => self.accept(now, name.as_bytes()),
+                        None => {
+                            let cause = format_args!("no origin is named {}", Candidates(server));
+                            self.reject(now, Count::UnknownName, bytes, cause);
+                        }
+                    }
+                });
+                self.counters
+                    .add(Count::NoFailure, usize::from(reports == 0));
+                reports
+            }
+            Err(error) => {
+                self.reject(now, Count::Malformed, bytes, format_args!("{error}"));
+                0
+            }
+        }
+    }
+
+    fn accept(&mut self, now: Instant, name: &[u8]) {
+        if let Err(cause) = self.batcher.push(now, name) {
+            self.counters.add(cause, 1);
+        }
+    }
+
+    /// Counts a dropped report, and logs it unless the same `count` was logged recently.
+    fn reject(&mut self, now: Instant, count: Count, bytes: &[u8], cause: fmt::Arguments<'_>) {
+        self.counters.add(count, 1);
+        if self.may_log(now, count) {
+            let excerpt = &bytes[..bytes.len().min(REPORT_LOG_BYTES)];
+            tracing::warn!(
+                datagram = %excerpt.escape_ascii(),
+                "dropped a failure report: {cause}; compare the sender's configuration with \
+                 reports.md (logged at most once in {REPORT_LOG_INTERVAL:?})"
+            );
+        }
+    }
+
+    fn may_log(&mut self, now: Instant, count: Count) -> bool {
+        self.muted.retain(|(_, until)| now < *until);
+        let is_muted = self.muted.iter().any(|(muted, _)| *muted == count);
+        if !is_muted {
+            self.muted.push((count, now + REPORT_LOG_INTERVAL));
+        }
+        !is_muted
+    }
+}
+
+/// Displays the escaped names that a server can match.
+struct Candidates<'a>(&'a Server<'a>);
+
+impl fmt::Display for Candidates<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, name) in self.0.candidates().enumerate() {
+            let separator = if index == 0 { "" } else { " or " };
+            write!(f, "{separator}\"{}\"", name.as_bytes().escape_ascii())?;
+        }
+        Ok(())
+    }
+}
