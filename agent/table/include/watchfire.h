@@ -238,6 +238,44 @@ int watchfire_refresh(const watchfire_table *table);
 /* Returns the CLOCK_MONOTONIC time in nanoseconds, for use as now_ns. */
 uint64_t watchfire_now_ns(void);
 
+/* A socket that reports failed requests to the agent on this server. A report
+ * makes the origin's owner probe it early. It never changes a verdict or the
+ * table.
+ *
+ * Threads may share one reporter, and it remains usable in both processes after
+ * fork. It holds one file descriptor, which is closed on exec. */
+typedef struct watchfire_reporter watchfire_reporter;
+
+/* Creates a reporter for the agent's reports.socket at path, stores it in
+ * *reporter and returns 0. The socket need not exist yet. Each report looks up
+ * the path again, so the agent can start or restart at any time, and the path
+ * must remain valid after a chroot.
+ *
+ * On failure, returns a negative errno and sets *reporter to NULL. -EINVAL
+ * means that path is empty, or that its absolute form exceeds 107 bytes. */
+int watchfire_reporter_open(const char *path, watchfire_reporter **reporter);
+
+/* Closes a reporter, which no other thread may be using. Does nothing if
+ * reporter is NULL. */
+void watchfire_reporter_close(watchfire_reporter *reporter);
+
+/* Reports that a request to an origin has failed. name is the origin's name in
+ * the table, such as the result of watchfire_match. This function makes one
+ * system call, and neither blocks nor allocates. All proxies share the agent's
+ * queue, so report each origin at most once a second.
+ *
+ * Returns 0 if the report is in the agent's queue. Otherwise, the report is
+ * dropped, the reporter remains usable, and the result is a negative errno:
+ *
+ *   -ENOENT, -ECONNREFUSED   no agent receives reports at the path
+ *   -EAGAIN                  the agent's queue is full
+ *   -EACCES                  this process may not write to the socket
+ *   -EINVAL                  name is empty or contains a newline
+ *   -ENAMETOOLONG            name_bytes exceeds WATCHFIRE_NAME_BYTES
+ *   -EBADF                   reporter is NULL */
+int watchfire_report(const watchfire_reporter *reporter, const void *name,
+                     size_t name_bytes);
+
 #ifdef __cplusplus
 }
 #endif

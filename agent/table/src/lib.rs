@@ -36,6 +36,7 @@
 //! | --- | --- |
 //! | [`reader`] | the handle that a proxy uses |
 //! | [`rule`] | decides whether to use an origin or a pool |
+//! | [`report`] | reports failed requests to the agent |
 //! | [`entry`] | the data stored for one origin |
 //! | [`pop_state`] | whether the POP is braked or frozen |
 //! | [`answer`] | the lookup result for C, whose functions are in `c/` |
@@ -85,6 +86,8 @@ pub mod pop_state;
 #[cfg(not(loom))]
 pub mod reader;
 #[cfg(not(loom))]
+pub mod report;
+#[cfg(not(loom))]
 pub mod rule;
 #[cfg(not(loom))]
 pub mod server;
@@ -104,6 +107,7 @@ pub use self::{
     notice::Notice,
     pop_state::{Condition, PopState},
     reader::{Cursor, Moved, Reader},
+    report::{ReportError, Reporter},
     rule::{PoolRule, Usage, WhenStale},
     server::{OriginName, Server},
     verify::{Stat, Verification},

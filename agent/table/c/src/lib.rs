@@ -7,6 +7,8 @@
 // which word it takes.
 #![allow(unsafe_code)]
 
+pub mod report;
+
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

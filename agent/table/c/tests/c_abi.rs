@@ -129,6 +129,14 @@ fn c_matches_servers_to_origins() {
 }
 
 #[test]
+fn c_reports_without_blocking_across_restarts_forks_and_threads() {
+    let folder = folder();
+    let program = compile(folder.path(), "report", Link::Shared, &[]);
+    let output = Command::new(program).arg(folder.path()).output();
+    words(&output.expect("it runs"));
+}
+
+#[test]
 fn c_reads_what_rust_wrote() {
     let folder = folder();
     let path = folder.path().join("table");
