@@ -94,7 +94,7 @@ def count_instructions(server: Any, rounds: int, steps: list[Callable[[], None]]
     return results
 
 
-def measure(rounds: int, zone: bool) -> dict[str, float]:
+def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
     # Importing traffic starts a thread, which must not happen before the namespaces are entered.
     nginx, pops = map(importlib.import_module, ("nginx_proxy", "pop"))
     sandbox.need("valgrind", "apt-get install valgrind")
@@ -127,7 +127,8 @@ def measure(rounds: int, zone: bool) -> dict[str, float]:
         server = nginx.Server(pop.home, None, http_block("", zone), main=main)
         [baseline] = count_instructions(server, rounds, [lambda: None])
         print("With the module: a steady table, then a changing table", file=sys.stderr)
-        server = nginx.Server(pop.home, pop.table_path, http_block("watchfire;", zone), main=main)
+        http = ("watchfire_reports reports.sock;" if reports else "") + http_block("watchfire;", zone)
+        server = nginx.Server(pop.home, pop.table_path, http, main=main)
         steady, changing = count_instructions(server, rounds, [lambda: None, change_table])
         assert "watchfire (http)" not in server.log(), server.log()
     return {
@@ -143,6 +144,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=10, help="the requests to each upstream")
     parser.add_argument("--zone", action="store_true", help="keep the upstreams in shared memory")
+    parser.add_argument("--reports", action="store_true", help="enable failure reports")
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     args = parser.parse_args()
     if args.rounds < 1:
@@ -150,7 +152,7 @@ def main() -> int:
     sandbox.enter()
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard_limit, 20000), hard_limit))
-    result = measure(args.rounds, args.zone)
+    result = measure(args.rounds, args.zone, args.reports)
     if args.json:
         print(json.dumps(result))
     else:

@@ -56,6 +56,12 @@ def setUpModule():
     nginx_proxy.build()
 
 
+def load_tests(loader, tests, _pattern):
+    """Adds the tests of failure reports to this run, so that the modules are built only once."""
+    tests.addTests(loader.loadTestsFromName("test_nginx_reports"))
+    return tests
+
+
 def reached(upstream, count=12):
     """Returns every server that `count` successful requests to an http upstream tried."""
     tried = set()
