@@ -649,3 +649,10 @@ pub const TRIGGERS_PER_SECOND: u32 = 200;
 
 /// Maximum number of probes that failure reports trigger at once on one agent.
 pub const TRIGGER_BURST: u32 = 200;
+
+/// Maximum number of control probes in one round. An owner starts a round before a Down verdict if
+/// it has probed too few other checks to rule out an uplink failure.
+pub const CONTROL_PROBES: usize = 2;
+
+/// Minimum time between two rounds of control probes on one agent, for each address family.
+pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);

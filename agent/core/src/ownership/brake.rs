@@ -14,6 +14,7 @@
 //! Each node decides for itself; there is no vote. A held Down is not written,
 //! so tables need no filter.
 
+mod control;
 mod rules;
 mod survey;
 
@@ -23,7 +24,8 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
-use self::rules::{BrakeFacts, References, is_conclusive, is_foul, rule_of_family, sum};
+use self::control::ControlProbes;
+use self::rules::{BrakeFacts, References, checks, is_conclusive, is_foul, rule_of_family, sum};
 pub(super) use self::rules::{Families, Freed, Ruling, family_of};
 pub(super) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
@@ -50,6 +52,7 @@ pub struct Brake {
     nothing: Option<(Time, Families<bool>)>,
     /// Until then it has yet to show that its own way is back, see [`Brake::begins_anew`].
     unproven_until: Families<Time>,
+    pub(super) controls: Families<ControlProbes>,
 }
 
 /// What the brake makes of a Down.
@@ -57,9 +60,10 @@ pub struct Brake {
 pub(super) enum Clearance {
     /// It may go on.
     Open,
-    /// It is evaluated again at this time, because the path loses packets or too few checks have
-    /// been probed.
+    /// It is evaluated again at this time, because the path loses packets.
     OpensAt(Time),
+    /// It waits, because too few checks have been probed to rule out an uplink failure.
+    Lacks(Missing),
     /// It is held.
     Shut {
         /// It is the first that is.
@@ -67,10 +71,21 @@ pub(super) enum Clearance {
     },
 }
 
+/// The evidence that a Down is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Missing {
+    /// More scheduled probes, because checks are failing in several networks.
+    Sample,
+    /// A response to any probe that started after the failure.
+    Response,
+}
+
 /// New Downs of a family of addresses are held.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BrakeHold {
     pub(super) since: Time,
+    /// The first failure of the check that engaged the brake.
+    failing_since: Time,
     /// All references were Down meanwhile: what failed then says nothing now.
     pub(super) was_dark: bool,
 }
@@ -83,8 +98,17 @@ struct Free {
     since: Option<Time>,
     /// The path loses packets.
     lossy: bool,
-    /// See [`Brake::lacks_sample`].
-    lacks_sample: bool,
+    /// What the sample lacks. It is computed only when a Down depends on it.
+    sample: Option<SampleGaps>,
+}
+
+/// What the probes since a first failure cannot show.
+#[derive(Clone, Copy, Debug)]
+struct SampleGaps {
+    /// Checks are failing in several networks, and the failure ratio is not yet conclusive.
+    is_inconclusive: bool,
+    /// This node has probed few checks, but has enough networks for control probes.
+    needs_response: bool,
 }
 
 impl Brake {
@@ -131,11 +155,21 @@ impl Brake {
         }
         let (now, since) = (survey.now, path.failed_at);
         let Some(free) = self.free(survey, family, since) else {
-            let first = self.hold(now, family, survey.config);
+            let first = self.hold(now, since.unwrap_or(now), family, survey.config);
             return Clearance::Shut { first };
         };
-        if free.lacks_sample && since.is_some_and(|since| !survey.is_complete(check, since)) {
-            return Clearance::OpensAt(now + survey.config.telling / 2);
+        if let Some(since) = since.filter(|&since| survey.outruns_schedule(check, since)) {
+            let sample = (free.sample).unwrap_or_else(|| self.sample_gaps(survey, family, since));
+            self.free[family] = Some(Free {
+                sample: Some(sample),
+                ..free
+            });
+            if sample.is_inconclusive {
+                return Clearance::Lacks(Missing::Sample);
+            }
+            if sample.needs_response && !self.controls[family].has_response(since) {
+                return Clearance::Lacks(Missing::Response);
+            }
         }
         let isolated = survey.config.isolated + brake_extension(path.took.min(check.meta.timeout));
         let until = since.map_or(now, |since| since + isolated);
@@ -166,25 +200,24 @@ impl Brake {
                     at: survey.now,
                     since,
                     lossy: survey.loses_packets(),
-                    lacks_sample: self.lacks_sample(survey, since),
+                    sample: None,
                 });
                 self.free[family]
             }
         }
     }
 
-    /// Returns whether failure reports have revealed failures in several networks, and the schedule
-    /// has probed too few checks since `since` to tell whether the uplink has failed.
-    fn lacks_sample(&self, survey: &Survey<'_>, since: Option<Time>) -> bool {
-        let (now, config) = (survey.now, survey.config);
-        let Some(networks) = survey.reported_networks().filter(|_| config.enabled) else {
-            return false;
-        };
-        let own = survey.own(self.span(now, since, None, config));
-        let shares = own.into_iter().chain(self.others(now, config));
+    /// Returns what the probes since `since` cannot show about the uplink of `family`.
+    fn sample_gaps(&self, survey: &Survey<'_>, family: usize, since: Time) -> SampleGaps {
+        let config = survey.config;
+        let own = survey.own(SurveyWindow::Since(since));
+        let shares = own.into_iter().chain(self.others(survey.now, config));
         let pooled = shares.fold(FailureShare::default(), |all, it| sum(&all, &it));
-        (networks | pooled.networks).count_ones() >= config.networks
-            && !is_conclusive(&pooled, config)
+        SampleGaps {
+            is_inconclusive: pooled.networks.count_ones() >= config.networks
+                && !is_conclusive(&pooled, config),
+            needs_response: checks(&own[family]) < config.many && survey.has_networks(family),
+        }
     }
 
     /// What to do now with what is held of a family.
@@ -201,8 +234,9 @@ impl Brake {
     /// all that are held.
     fn ruling(&self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> Ruling {
         let (now, config) = (survey.now, survey.config);
-        let held_for = self.hold_on(family).map(|hold| now.since(hold.since));
-        let own = survey.own(self.span(now, since, held_for, config));
+        let hold = self.hold_on(family);
+        let held_for = hold.map(|hold| now.since(hold.since));
+        let own = survey.own(self.span(now, since, hold, config));
         let heard = self.others(now, config);
         let world = BrakeFacts {
             own: sum(&own[0], &own[1]),
@@ -228,11 +262,11 @@ impl Brake {
         &self,
         now: Time,
         since: Option<Time>,
-        held_for: Option<Duration>,
+        hold: Option<BrakeHold>,
         config: &BrakeConfig,
     ) -> SurveyWindow {
-        match (held_for, since) {
-            (Some(held_for), _) => SurveyWindow::Held(held_for),
+        match (hold, since) {
+            (Some(hold), _) => SurveyWindow::Held(hold.failing_since),
             (None, Some(since)) => SurveyWindow::Since(since),
             (None, None) => SurveyWindow::Lately(self.longest_heard(now, config)),
         }
@@ -323,8 +357,8 @@ impl Brake {
     /// Looks at this node's own probes, and whether others are to hear of them now.
     pub(super) fn tell(&mut self, survey: &Survey<'_>) {
         let (now, config) = (survey.now, survey.config);
-        let held_for = self.held_for(now);
-        let own = survey.own(self.span(now, None, held_for, config));
+        let hold = (self.holds.into_iter().flatten()).min_by_key(|hold| hold.since);
+        let own = survey.own(self.span(now, None, hold, config));
         if self.tells(now, &own, config) {
             self.telling = Some(own);
         }
@@ -366,7 +400,13 @@ impl Brake {
 
     /// From now on this node holds new Downs of a family. True if it held none of
     /// any.
-    fn hold(&mut self, now: Time, family: usize, config: &BrakeConfig) -> bool {
+    fn hold(
+        &mut self,
+        now: Time,
+        failing_since: Time,
+        family: usize,
+        config: &BrakeConfig,
+    ) -> bool {
         let first = self.held_since().is_none();
         if first {
             self.review_at = Some(now + config.review);
@@ -374,6 +414,7 @@ impl Brake {
         let was_dark = false;
         self.holds[family].get_or_insert(BrakeHold {
             since: now,
+            failing_since,
             was_dark,
         });
         first

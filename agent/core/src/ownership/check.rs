@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, Time, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, Reason, Time, Verdict};
 
 use super::config::OwnershipConfig;
 use super::path::PathState;
@@ -213,6 +213,18 @@ pub(super) struct Backoff {
 }
 
 impl Check {
+    /// Returns whether this node probes the check at its regular interval and knows of no failure.
+    pub(super) fn is_passing(&self) -> bool {
+        let passes = |it: Measured| it.verdict == Verdict::Up && it.contrary == 0;
+        (self.probing()).is_some_and(|it| it.measured.is_none_or(passes)) && !self.is_down()
+    }
+
+    /// Returns whether the last probe passed without a response, which proves nothing of the path.
+    pub(super) fn is_silent(&self) -> bool {
+        let measured = self.probing().and_then(|probing| probing.measured);
+        measured.is_some_and(|it| it.reason == Reason::Silent.cause())
+    }
+
     pub(super) fn new(id: CheckId, ix: CheckIx, meta: Meta, now: Time) -> Self {
         Self {
             id,

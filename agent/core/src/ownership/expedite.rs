@@ -1,11 +1,13 @@
-//! Brings a check's next probe forward because of a failure report.
+//! Brings a check's next probe forward, because of a failure report or for the brake.
 
-use watchfire_wire::{CheckId, Time, Verdict};
+use watchfire_wire::{CheckId, Time};
 
-use super::brake::family_of;
-use super::check::{Check, Measured};
+use super::brake::{Missing, family_of};
+use super::check::Check;
 use super::context::Ctx;
 use super::machine::Ownership;
+use super::ranks::CheckIx;
+use super::reconcile::Reconciler;
 use crate::io::Output;
 
 impl Ownership {
@@ -13,26 +15,14 @@ impl Ownership {
     /// The pace of any other check is up to `fast_interval`, `down_interval` and the brake.
     #[must_use]
     pub fn is_passing(&self, check: CheckId) -> bool {
-        let Some(check) = self.check(check) else {
-            return false;
-        };
-        let passes = |it: Measured| it.verdict == Verdict::Up && it.contrary == 0;
-        check
-            .probing()
-            .is_some_and(|it| it.measured.is_none_or(passes))
-            && !check.is_down()
-            && !self.brake().is_held()[family_of(check.meta.network)]
+        let is_held = |check: &Check| self.brake().is_held()[family_of(check.meta.network)];
+        (self.check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
     }
 
     /// Requests the next probe of `check` now, and marks its result as triggered by a report.
     pub fn expedite(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
-        let Some(ix) = self.checks.ix(check) else {
-            return;
-        };
-        let until = ctx.now + self.checks[ix].meta.timeout + ctx.config.outcome_slack;
-        if let Some(probing) = self.checks[ix].probing_mut() {
-            probing.path.expedited_until = Some(until);
-            ctx.out.push_back(Output::Expedite { check });
+        if let Some(ix) = self.checks.ix(check) {
+            request_probe(ctx, &mut self.checks[ix], true);
         }
     }
 
@@ -40,10 +30,51 @@ impl Ownership {
     #[must_use]
     pub fn is_expedited(&self, now: Time, check: CheckId) -> bool {
         let probing = self.check(check).and_then(Check::probing);
-        probing.is_some_and(|it| it.path.is_expedited(now))
+        probing.is_some_and(|it| it.path.is_reported && it.path.is_expedited(now))
     }
 
     fn check(&self, id: CheckId) -> Option<&Check> {
         Some(&self.checks[self.checks.ix(id)?])
+    }
+}
+
+impl Reconciler<'_, '_> {
+    /// Defers the Down of `ix` for the `missing` evidence, and returns when to evaluate it again.
+    pub(super) fn defer_down(&mut self, ix: CheckIx, missing: Missing) -> Time {
+        let now = self.ctx.now;
+        if let Some(probing) = self.checks[ix].probing_mut() {
+            probing.path.deferred_at.get_or_insert(now);
+        }
+        if missing == Missing::Sample {
+            return now + self.ctx.config.brake.telling / 2;
+        }
+        let controls = &mut self.brake.controls[family_of(self.checks[ix].meta.network)];
+        for control in controls.start_round(now, self.checks, &self.checks[ix]) {
+            request_probe(self.ctx, &mut self.checks[control], false);
+        }
+        controls.recheck_at(now)
+    }
+
+    /// Repeats the failed probe of `ix` if its Down was deferred for long, and returns the deadline
+    /// for the result. If an outage has ended meanwhile, second opinions would overrule this node
+    /// on all such checks, and it would consider itself blind.
+    pub(super) fn refresh_failure(&mut self, ix: CheckIx) -> Option<Time> {
+        let now = self.ctx.now;
+        let deferred_at = self.checks[ix].probing_mut()?.path.deferred_at.take();
+        if deferred_at.is_some_and(|at| now.since(at) >= self.ctx.config.brake.telling / 2) {
+            request_probe(self.ctx, &mut self.checks[ix], false);
+        }
+        let deadline = self.checks[ix].probing()?.path.expedited_until;
+        deadline.filter(|&deadline| deadline > now)
+    }
+}
+
+/// Requests the next probe of `check` now, if this node probes it.
+fn request_probe(ctx: &mut Ctx<'_>, check: &mut Check, is_reported: bool) {
+    let (id, timeout) = (check.id, check.meta.timeout);
+    if let Some(probing) = check.probing_mut() {
+        probing.path.expedited_until = Some(ctx.now + timeout + ctx.config.outcome_slack);
+        probing.path.is_reported = is_reported;
+        ctx.out.push_back(Output::Expedite { check: id });
     }
 }

@@ -18,9 +18,13 @@ pub(super) struct PathState {
     /// It failed all through a hold that ended because what fails does fail: until
     /// it passes, that is no news.
     pub(super) believed: bool,
-    /// Until this time, the next outcome is that of a probe that a failure report triggered.
+    /// Until this time, the next outcome is that of a probe that was brought forward.
     pub(super) expedited_until: Option<Time>,
-    /// A triggered probe found the failure of `failed_at`, so that failure is not a random sample.
+    /// A failure report, and not the brake, brought the last such probe forward.
+    pub(super) is_reported: bool,
+    /// When the Down of the last outcome began to wait for evidence about the uplink.
+    pub(super) deferred_at: Option<Time>,
+    /// An early probe found the failure of `failed_at`, so that failure is not a random sample.
     pub(super) was_triggered: bool,
 }
 
@@ -34,6 +38,7 @@ impl PathState {
     pub(super) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {
         let is_triggered = self.is_expedited(now);
         self.expedited_until = None;
+        self.deferred_at = None;
         if reason == Reason::Silent.cause() {
             self.failing = false;
             return false;

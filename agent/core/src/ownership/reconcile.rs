@@ -87,6 +87,7 @@ impl Reconciler<'_, '_> {
         let check = &mut self.checks[ix];
         let (current, good) = (check.generation == report.generation, !check.is_down());
         let (interval, timeout) = (check.meta.interval, check.meta.timeout);
+        let family = family_of(check.meta.network);
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
             return;
@@ -104,6 +105,9 @@ impl Reconciler<'_, '_> {
                 let took = Duration::from_micros(latency_us.into());
                 if probing.path.see(now, good, reason, took) {
                     self.brake.failed(now, &self.ctx.config.brake);
+                }
+                if reason.reason().is_some_and(Reason::is_answer) {
+                    self.brake.controls[family].record_response(now - took);
                 }
                 if verdict == Verdict::Unknown && probing.measured.is_none() && self.ctx.load.late {
                     probing.silent_until = Some(now + self.ctx.config.undecided_silence);
@@ -369,14 +373,14 @@ impl Reconciler<'_, '_> {
 
     fn is_braked(&mut self, ix: CheckIx) -> bool {
         let survey = Survey::new(self.ctx, self.roster, self.checks);
-        match self.brake.gate(&survey, &self.checks[ix]) {
-            Clearance::Open => return false,
-            Clearance::OpensAt(until) => {
-                if let Some(probing) = self.checks[ix].probing_mut() {
-                    probing.waits_until = Some(until);
-                }
-            }
-            Clearance::Shut { first: false } => {}
+        let waits_until = match self.brake.gate(&survey, &self.checks[ix]) {
+            Clearance::Open => match self.refresh_failure(ix) {
+                None => return false,
+                deadline => deadline,
+            },
+            Clearance::OpensAt(until) => Some(until),
+            Clearance::Lacks(missing) => Some(self.defer_down(ix, missing)),
+            Clearance::Shut { first: false } => None,
             Clearance::Shut { first: true } => {
                 let failing = failing(self.checks, self.brake.is_held());
                 self.ctx.counters.brakes += 1;
@@ -385,7 +389,11 @@ impl Reconciler<'_, '_> {
                     held: failing.checks,
                     networks: failing.networks,
                 });
+                None
             }
+        };
+        if let Some(probing) = self.checks[ix].probing_mut() {
+            probing.waits_until = waits_until;
         }
         true
     }

@@ -172,7 +172,7 @@ pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool
 }
 
 /// Whole checks that were probed.
-const fn checks(failure_share: &FailureShare) -> u64 {
+pub(super) const fn checks(failure_share: &FailureShare) -> u64 {
     (failure_share.probed / 1_000) as u64
 }
 

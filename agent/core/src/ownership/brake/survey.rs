@@ -5,11 +5,11 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use watchfire_wire::message::replica::FailureShare;
-use watchfire_wire::{Reason, Time, Verdict};
+use watchfire_wire::{Time, Verdict};
 
 use super::rules::{Families, References, family_of};
 use crate::mutations::Mutation;
-use crate::ownership::check::{Check, Measured};
+use crate::ownership::check::Check;
 use crate::ownership::checks::Checks;
 use crate::ownership::config::{BrakeConfig, OwnershipConfig};
 use crate::ownership::context::Ctx;
@@ -42,8 +42,8 @@ pub(crate) enum SurveyWindow {
     /// What failed first in a window as long as anybody's failures go back; those of others
     /// do for so long.
     Lately(Duration),
-    /// All that was probed while this node has held, for so long.
-    Held(Duration),
+    /// What is still failing, of the checks probed since the failure that engaged the brake.
+    Held(Time),
 }
 
 /// Those that fail and are held.
@@ -182,8 +182,7 @@ impl<'a> Survey<'a> {
         let all = failures.of_family[0] + failures.of_family[1];
         let since_oldest = (failures.oldest).map_or(Duration::ZERO, |(at, _)| self.now.since(at));
         let lasts = match span {
-            SurveyWindow::Held(lasts) => lasts,
-            SurveyWindow::Since(since) => self.now.since(since),
+            SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
             SurveyWindow::Lately(heard) => {
                 let longest = since_oldest.max(heard);
                 longest.clamp(self.config.telling, self.config.window + failures.extension)
@@ -221,36 +220,33 @@ impl<'a> Survey<'a> {
             return None;
         }
         let reach = match span {
-            SurveyWindow::Since(since) => self.now.since(since),
-            SurveyWindow::Lately(_) | SurveyWindow::Held(_) => {
-                self.config.window + path.took + seen.extension()
-            }
+            SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
+            SurveyWindow::Lately(_) => self.config.window + path.took + seen.extension(),
         };
         path.failed_at.filter(|&at| self.now.since(at) <= reach)
     }
 
-    /// Returns whether a failure report, and not the schedule, has revealed the last failure.
+    /// Returns whether an early probe, and not the schedule, has revealed the last failure.
     const fn is_triggered(&self, seen: &Seen<'_>) -> bool {
         seen.path.was_triggered && !self.ownership.mutations.on(Mutation::ReportsBiasTheBrake)
     }
 
-    /// Returns the networks in which a check is failing or awaits a triggered probe, as a set like
-    /// [`FailureShare::networks`]. Returns `None` if no failure report is involved.
-    pub(super) fn reported_networks(&self) -> Option<u64> {
-        let (mut networks, mut is_reported) = (0, false);
-        for seen in self.checks.own().filter_map(counts) {
-            let is_expedited = seen.path.is_expedited(self.now);
-            if is_expedited || seen.path.failing {
-                networks |= network_bit(seen.check.meta.network);
-                is_reported |= is_expedited || self.is_triggered(&seen);
-            }
-        }
-        is_reported.then_some(networks)
+    /// Returns whether `check`, which first failed at `since`, can have reached Down before the
+    /// schedule has probed a sample of the other checks.
+    pub(super) fn outruns_schedule(&self, check: &Check, since: Time) -> bool {
+        let was_triggered = check.probing().is_some_and(|it| it.path.was_triggered);
+        self.config.enabled
+            && (was_triggered || check.meta.interval > self.config.window)
+            && self.now.since(since) < self.checks.interval(check)
     }
 
-    /// Returns whether the schedule has probed `check` and its like once since `since`.
-    pub(super) fn is_complete(&self, check: &Check, since: Time) -> bool {
-        self.now.since(since) >= self.checks.interval(check)
+    /// Returns whether this node's checks of `family` span enough networks to engage the brake.
+    pub(super) fn has_networks(&self, family: usize) -> bool {
+        let usable = (self.checks.own()).filter(|check| !check.is_down() && !check.is_silent());
+        let networks = usable.map(|check| check.meta.network);
+        let networks = networks.filter(|&network| family_of(network) == family);
+        let bits = networks.fold(0, |bits, network| bits | network_bit(network));
+        bits.count_ones() >= self.config.networks
     }
 
     fn failures(&self, span: SurveyWindow) -> Failures {
@@ -278,12 +274,14 @@ impl<'a> Survey<'a> {
             let part = part_of(window.saturating_sub(lag), self.checks.interval(seen.check));
             network.checks += 1;
             network.probed += part;
-            // Reports select the failing checks, so a triggered failure counts only with the
-            // probability that the schedule would have found it within the window.
-            if matches!(span, SurveyWindow::Held(_)) || self.is_triggered(&seen) {
-                network.failed += if seen.path.failing { part } else { 0 };
-            } else if self.first_failure(span, &seen).is_some() {
+            // A failure counts in full only if the schedule found it within the window. An earlier
+            // or triggered one counts with the probability that the schedule would have found it.
+            let is_held = matches!(span, SurveyWindow::Held(_));
+            let is_first = self.first_failure(span, &seen).is_some();
+            if is_first && (seen.path.failing || !is_held) {
                 network.failed += 1_000;
+            } else if seen.path.failing && (is_held || self.is_triggered(&seen)) {
+                network.failed += part;
             }
         }
         networks
@@ -432,8 +430,7 @@ pub(crate) fn would_be_down(check: &Check) -> bool {
 /// these may a failure be news. Where silence is well it says nothing of the path.
 fn counts(check: &Check) -> Option<Seen<'_>> {
     let probing = check.probing().filter(|it| !it.path.believed)?;
-    let speaks = |measured: Measured| measured.reason != Reason::Silent.cause();
-    (!check.is_down() && probing.measured.is_some_and(speaks)).then_some(Seen {
+    (!check.is_down() && probing.measured.is_some() && !check.is_silent()).then_some(Seen {
         check,
         path: &probing.path,
     })
@@ -441,6 +438,8 @@ fn counts(check: &Check) -> Option<Seen<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_wire::Reason;
+
     use super::*;
 
     #[test]

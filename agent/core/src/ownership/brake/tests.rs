@@ -314,8 +314,8 @@ fn each_family_is_held_and_let_go_alone() {
     let config = BrakeConfig::default();
     let mut brake = Brake::default();
     let now = Time::from_millis(1_000);
-    assert!(brake.hold(now, 1, &config), "the first");
-    assert!(!brake.hold(now + config.telling, 0, &config));
+    assert!(brake.hold(now, now, 1, &config), "the first");
+    assert!(!brake.hold(now + config.telling, now, 0, &config));
     assert_eq!(brake.held_since(), Some(now));
     assert!(!brake.reviews(now, &config));
     assert!(brake.reviews(now + config.review, &config));
