@@ -39,51 +39,49 @@ fn only_a_triggered_probe_decides_and_the_reporter_is_shown() {
         count.fetch_add(1, Ordering::Relaxed);
         Does::Status(current.load(Ordering::Relaxed))
     });
-    let mut pop = Pop::new(3);
+    let mut pop = Pop::new(2);
+    pop.agents[1].edit("[node]", "[node]\ncapacity = 0");
     for agent in &mut pop.agents {
         agent.edit("[origins]", "[reports]\nsocket = \"reports\"\n\n[origins]");
         agent.start();
     }
     let deadline = Instant::now() + TIMEOUT;
     let members = |agent: &Agent| agent.status()["members"].as_array().unwrap().len();
-    while pop.agents.iter().any(|agent| members(agent) < 3) {
+    while pop.agents.iter().any(|agent| members(agent) < 2) {
         assert!(Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(50));
     }
     // With this interval, only a report can cause another probe during the test.
     for agent in &pop.agents {
         agent.write_origins(&format!(
-            "[[origin]]\nname = 'shop'\naddress = '{}'\ninterval = '24h'\n\
+            "[[origin]]\nname = 'shop'\naddress = '{}'\ninterval = '1h'\n\
              fast_interval = '100ms'\ntimeout = '10s'\nrise = 1\n",
             origin.addr
         ));
         agent.reload();
     }
     pop.wait_for(Up, 1, TIMEOUT);
-    let probes_here = |agent: &&Agent| why(agent)["probed_here"] == true;
-    let owner = || {
-        let name = why(&pop.agents[0])["owner"].clone();
-        pop.agents.iter().find(|it| name == it.name).unwrap()
+    let [owner, reporter] = &pop.agents[..] else {
+        unreachable!()
     };
-    let reporter = pop.agents.iter().find(|it| !probes_here(it)).unwrap();
 
     let before = probes.load(Ordering::Relaxed);
-    report_until(reporter, || why(owner())["triggered"]["outcome"] == "pass");
+    report_until(reporter, || why(owner)["triggered"]["outcome"] == "pass");
     assert!(probes.load(Ordering::Relaxed) > before);
     assert_eq!(reporter.count(Up), 1);
     let by = format!("by a report from {}; the probe", reporter.name);
-    assert!(text(owner(), &["why", "shop"]).contains(&by));
+    assert!(text(owner, &["why", "shop"]).contains(&by));
     assert!(text(reporter, &["why", "shop"]).contains("by this server's proxy, to "));
 
     status.store(503, Ordering::Relaxed);
     report_until(reporter, || reporter.count(Down) == 1);
     pop.wait_for(Down, 1, TIMEOUT);
-    let history = why(owner())["history"].clone();
+    let history = why(owner)["history"].clone();
     let last = history.as_array().unwrap().last().unwrap();
     assert_eq!(last["reported_by"], reporter.name, "{last}");
-    let events = text(owner(), &["events"]);
+    let events = text(owner, &["events"]);
     assert!(events.contains(&format!("(reported by {})", reporter.name)));
-    let counters = owner().status()["counters"].clone();
+    let counters = owner.status()["counters"].clone();
     assert_eq!(counters["reports_confirmed"], 1, "{counters}");
     assert!(
         counters["reports_refuted"].as_u64() >= Some(1),
