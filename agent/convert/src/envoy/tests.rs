@@ -136,10 +136,6 @@ fn tls_trust_and_names_are_converted() {
         &validation(&format!("{ca}, trust_chain_verification: ACCEPT_UNTRUSTED")),
         "verify=false; no ca_file",
     );
-    assert_keys(
-        &validation("trusted_ca: { filename: /etc/ssl/certs/ca-certificates.crt }"),
-        "verify=true; no ca_file",
-    );
     let automatic = tls("auto_host_sni: true");
     assert_keys(
         &automatic.replace("endpoint: {", "endpoint: { hostname: shop.example,"),

@@ -11,17 +11,6 @@ use crate::keys::KeyValues;
 
 const VERSIONS: &[&str] = &["TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"];
 
-/// The CA bundles of operating systems. A check trusts the system's bundle by default, and
-/// `ca_file` accepts fewer certificates than such a bundle contains.
-const SYSTEM_BUNDLES: &[&str] = &[
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-    "/etc/ssl/certs/ca-bundle.crt",
-    "/etc/ssl/certs/ca-certificates.crt",
-];
-
 #[derive(Default)]
 pub(super) struct Tls {
     keys: KeyValues,
@@ -165,8 +154,7 @@ impl Tls {
             return;
         }
         self.keys.set("verify", true);
-        let path = ca.and_then(|ca| read_path(ca, "ca_file"));
-        if let Some(path) = path.filter(|path| !SYSTEM_BUNDLES.contains(path)) {
+        if let Some(path) = ca.and_then(|ca| read_path(ca, "ca_file")) {
             self.keys.set("ca_file", path);
         }
         // Envoy ignores the matchers if it verifies the SNI name.
