@@ -46,7 +46,7 @@ MODULES = {
         "credentials http_client state",
         "demo dns history",
         "gossip",
-        "sources",
+        "reports sources",
         "admin",
         "metrics",
         "daemon",
