@@ -514,7 +514,7 @@ class Manual(unittest.TestCase):
         self.assertRegex(run("dpkg-deb", "--field", http_package, "Depends"), r"^nginx-abi-\d")
         run("dpkg", "--install", self.library_package(), http_package)
         config = root / "etc/nginx/nginx.conf"
-        [printed] = code_blocks("nginx.md", "nginx")
+        printed = code_blocks("nginx.md", "nginx")[0]
         config.write_text(printed.partition("stream {")[0])
         run("nginx", "-t")
 

@@ -15,9 +15,15 @@ from typing import Any
 import nginx_proxy
 from nginx_proxy import Server, get
 from pop import DOWN, UP, Pop, origins_file
-from sandbox import TIMEOUT_S, wait_until
+from sandbox import TIMEOUT_S, code_blocks, wait_until
 from scenarios import PORT
-from test_nginx import FRONTEND, HTTP_METHODS, RANDOM_METHODS, STREAM_METHODS, dns_server
+from test_nginx import (
+    FRONTEND,
+    HTTP_METHODS,
+    RANDOM_METHODS,
+    STREAM_METHODS,
+    dns_server,
+)
 from traffic import Origin
 
 # REPORT_INTERVAL_MS and RETRY_INTERVAL_MS in the module
@@ -356,6 +362,13 @@ class Reports(unittest.TestCase):
 
 
 class Directives(unittest.TestCase):
+    def test_the_example_in_the_manual_is_valid(self) -> None:
+        home = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        [printed] = [it for it in code_blocks("nginx.md", "nginx") if "watchfire_reports" in it]
+        http = printed.removeprefix("http {").removesuffix("}\n")
+        result = Server(home, home / "table", http).check()
+        self.assertEqual(result.returncode, 0, result.stderr)
+
     def test_invalid_directives_are_rejected(self) -> None:
         def shop(directives: str) -> str:
             return f"upstream shop {{ server {HEALTHY}; {directives} }}"

@@ -159,7 +159,7 @@ get_remedy(ngx_err_t error)
     case NGX_EAGAIN:
         return "the agent's queue is full; if this persists, raise net.unix.max_dgram_qlen";
     case NGX_EACCES:
-        return "give the workers' user write access to the socket";
+        return "add the workers' user to the agent's reports.group";
     default:
         return "check that the agent is running and that its reports.socket is this path";
     }
