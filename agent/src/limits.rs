@@ -358,3 +358,7 @@ pub(crate) const REPORT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of bytes of a dropped report that the agent logs. The rest is omitted.
 pub(crate) const REPORT_LOG_BYTES: usize = 256;
+
+/// Maximum time that `watchfire origin report` waits for space in the reports socket's queue. At
+/// the timeout, the command fails.
+pub(crate) const REPORT_SEND_TIMEOUT: Duration = Duration::from_secs(5);

@@ -33,7 +33,7 @@ pub(super) struct RawReports {
     /// - Type: string
     /// - Default: the value of `table.group`
     /// - Resolves to: `"proxies"`
-    /// - Example: `"haproxy"`
+    /// - Example: `"www-data"`
     group: Option<String>,
 }
 

@@ -27,6 +27,7 @@ mod member;
 mod origin;
 mod page;
 mod probes;
+mod report;
 mod routing;
 mod run;
 mod serve;

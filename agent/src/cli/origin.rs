@@ -10,11 +10,11 @@ use serde_json::json;
 use watchfire_api::{AdminCall, Done, OverrideRequest, OverrideStatus, OverridesQuery};
 use watchfire_core::limits::NAMES_PER_DECISION;
 
-use super::added;
 use super::answer::{Failure, print_json};
 use super::asking::AgentQuery;
 use super::text::{ago, columns, counted};
 use super::why::shown_as;
+use super::{added, report};
 use crate::clock;
 
 #[derive(Subcommand)]
@@ -50,6 +50,12 @@ pub(super) enum OriginVerb {
     Remove(added::Remove),
     /// List the origins that were added to the local agent with `watchfire origin add`.
     Added(AgentQuery),
+    /// Report failed requests to origins, so that they are probed immediately.
+    ///
+    /// A report only brings the next probe forward, and the probes still decide the verdict. The
+    /// local agent must have a `[reports]` section. The agents drop repeated reports about the same
+    /// origin, so success does not guarantee a probe.
+    Report(report::Report),
 }
 
 /// What is said with a decision, and to whom.
@@ -154,6 +160,7 @@ pub(super) fn run(verb: &OriginVerb) -> Result<(), Failure> {
         OriginVerb::Add(options) => added::add(options),
         OriginVerb::Remove(options) => added::remove(options),
         OriginVerb::Added(asking) => added::list(asking),
+        OriginVerb::Report(options) => report::run(options),
     }
 }
 

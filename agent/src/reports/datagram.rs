@@ -10,6 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use watchfire_table::Server;
 
+/// The syslog severity `err`. A lower number is more severe.
+const SEVERITY_ERROR: u8 = 3;
+
 /// A datagram that is well-formed.
 #[derive(Debug)]
 pub(crate) enum Datagram<'a> {
@@ -51,7 +54,7 @@ pub(crate) struct Line<'a> {
     connect_time: Option<&'a [u8]>,
     termination: Option<&'a [u8]>,
     retries: Option<&'a [u8]>,
-    first_server: Option<&'a [u8]>,
+    tried: Option<&'a [u8]>,
 }
 
 /// Removes one trailing newline.
@@ -70,11 +73,18 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
         return Ok(Datagram::Name);
     };
     let (priority, rest) = split_at_byte(rest, b'>').ok_or(Malformed::Header)?;
-    if !(1..=3).contains(&priority.len()) || !priority.iter().all(u8::is_ascii_digit) {
-        return Err(Malformed::Header);
-    }
+    let priority = std::str::from_utf8(priority).ok();
+    let priority: u8 = priority
+        .and_then(|it| it.parse().ok())
+        .ok_or(Malformed::Header)?;
     let fields = match rest.strip_prefix(b"1 ") {
-        Some(header) => find_in_rfc5424(header)?,
+        Some(header) => match find_in_rfc5424(header) {
+            // HAProxy sends its alerts, such as "Server is DOWN", to every log target.
+            Err(Malformed::NoStructuredData) if priority % 8 < SEVERITY_ERROR => {
+                return Ok(Datagram::Line(Line::default()));
+            }
+            fields => fields?,
+        },
         None => find_in_rfc3164(rest)?,
     };
     Line::parse(fields).map(Datagram::Line)
@@ -166,7 +176,7 @@ impl<'a> Line<'a> {
                 b"connect_time" => &mut line.connect_time,
                 b"termination" => &mut line.termination,
                 b"retries" => &mut line.retries,
-                b"first_server" => &mut line.first_server,
+                b"tried" => &mut line.tried,
                 _ => return Err(Malformed::Field),
             };
             if field.replace(value).is_some() {
@@ -187,20 +197,16 @@ impl<'a> Line<'a> {
     /// Calls `report` with the server of each failed try.
     pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>)) {
         let (origin, pool) = (present(self.origin), present(self.pool));
-        let (server, first_server) = (present(self.server), present(self.first_server));
-        // HAProxy prefixes the count with "+" if a retry went to another server.
-        let retries = present(self.retries);
-        let is_redispatched = retries.starts_with(b"+");
-        if is_redispatched && !first_server.is_empty() {
-            report(&Server::new(pool, first_server, &[]).with_origin(origin));
+        // The list starts with the last try, which the other fields describe.
+        let earlier = present(self.tried).split(|byte| *byte == b'/').skip(1);
+        for name in earlier.filter(|name| !name.is_empty()) {
+            report(&Server::new(pool, name, &[]).with_origin(origin));
         }
-        let is_retried = !is_redispatched && !matches!(retries, b"" | b"0");
+        // HAProxy prefixes the count with "+" if a retry went to another server.
+        let is_retried = matches!(self.retries, Some([b'1'..=b'9', ..]));
+        let server = present(self.server);
         let (mut statuses, mut connect_times) = (entries(self.status), entries(self.connect_time));
-        let mut addresses = entries(self.address);
-        for address in [addresses.next().unwrap_or_default()]
-            .into_iter()
-            .chain(addresses)
-        {
+        for address in entries(self.address.or(Some(b""))) {
             if self.has_failed(statuses.next(), connect_times.next()) || is_retried {
                 // If no server was available, nginx logs the upstream's name as the address.
                 let address = parse_address(address).map(|it| it.to_string());
@@ -217,6 +223,8 @@ impl<'a> Line<'a> {
         match self.termination {
             // The server refused, aborted or timed out before it sent the response headers.
             Some([b'S' | b's', b'C' | b'H', ..]) => true,
+            // The server's response was invalid.
+            Some([b'P', b'H', ..]) => matches!(status, Some(b"502")),
             // In any other abnormal state, a status of 5xx does not come from the server.
             Some(state) if !state.starts_with(b"--") => false,
             None if status.is_none() && connect_time.is_none() => true,
@@ -247,4 +255,119 @@ fn parse_address(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = std::str::from_utf8(bytes).ok()?.rsplit_once(':')?;
     let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
     Some(SocketAddr::new(ip, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NGINX: &str = "<190>Jan  2 03:04:05 edge-1 nginx: ";
+    const HAPROXY: &str = "<131>1 2030-01-02T03:04:05.000006+00:00 - haproxy 7 - ";
+
+    /// Returns the most specific name of each failed try.
+    fn failures(header: &str, rest: &str) -> Result<Vec<String>, Malformed> {
+        let text = format!("{header}{rest}");
+        let Datagram::Line(line) = parse(text.as_bytes())? else {
+            panic!("{text} is not a syslog line");
+        };
+        let mut names = Vec::new();
+        line.for_each_failure(|server| {
+            let name = server.candidates().next().unwrap();
+            names.push(name.as_bytes().escape_ascii().to_string());
+        });
+        Ok(names)
+    }
+
+    #[test]
+    fn only_the_failed_tries_of_a_line_are_reported() {
+        let cases = [
+            (r#"origin="o""#, "o"),
+            (
+                r#"address="1.1.1.1:1, [::1]:2 : 1.1.1.3:3" status="502, 404 : 504""#,
+                "1.1.1.1:1 1.1.1.3:3",
+            ),
+            (
+                r#"address="1.1.1.1:1, [::1]:2" connect_time="0.001, -""#,
+                "[::1]:2",
+            ),
+            (r#"address="1.1.1.1:1" status="-""#, ""),
+            (r#"address="shop, unix:/s" status="502, 502""#, ""),
+            (
+                r#"server="a" address="::1:80" status="503" termination="SC""#,
+                "a/[::1]:80",
+            ),
+            (r#"server="a" status="504" termination="sH""#, "a"),
+            (r#"server="a" status="502" termination="PH""#, "a"),
+            (r#"server="a" status="500" termination="--""#, "a"),
+            (r#"server="a" status="503" termination="CC""#, ""),
+            (r#"server="a" status="0" termination="sD""#, ""),
+            (r#"server="a" termination="--" retries="2""#, "a"),
+            (
+                r#"server="c" termination="--" retries="+2" tried="c/b/a/""#,
+                "b a",
+            ),
+            (r#"server="c" termination="--" retries="+1" tried="-""#, ""),
+            (
+                r#"server="<NOSRV>" address="-:-" status="503" termination="SC""#,
+                "",
+            ),
+        ];
+        for (fields, expected) in cases {
+            for header in [NGINX, HAPROXY, "<14>Jan 12 03:04:05 script[7]: "] {
+                let names = failures(header, &format!("[watchfire {fields}]\n"));
+                assert_eq!(names.unwrap().join(" "), expected, "{fields}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_element_in_other_text_is_not_a_report() {
+        let element = r#"[watchfire origin="victim"]"#;
+        let in_request = format!("192.0.2.1 \"GET /a: {element}");
+        assert_eq!(failures(NGINX, &in_request), Err(Malformed::NoElement));
+        let escaped = element.replace('"', "\\\"");
+        for text in [
+            format!("- {element}"),
+            format!("[a] {element}"),
+            format!("[a b=\"]{escaped}\"]"),
+        ] {
+            assert_eq!(failures(HAPROXY, &text), Err(Malformed::NoStructuredData));
+        }
+        let text = format!(r#"[a b="c"][watchfire@32473 origin="o"]{element} {element}"#);
+        assert_eq!(failures(HAPROXY, &text).unwrap(), ["o"]);
+    }
+
+    #[test]
+    fn an_alert_of_haproxy_is_not_malformed() {
+        let names = failures("<129>1 - - haproxy 7 - ", "- Server shop/a is DOWN");
+        assert_eq!(names, Ok(Vec::new()));
+    }
+
+    #[test]
+    fn each_error_has_its_cause() {
+        let cases = [
+            ("<x>", "", Malformed::Header),
+            ("<13>", "[watchfire origin=\"o\"]", Malformed::Header),
+            (NGINX, "[watchfire origin=\"o", Malformed::Syntax),
+            (NGINX, "[watchfire origin=o]", Malformed::Syntax),
+            (NGINX, "[watchfire orign=\"o\"]", Malformed::Field),
+            (
+                NGINX,
+                r#"[watchfire origin="a" origin="b"]"#,
+                Malformed::Field,
+            ),
+            (NGINX, "[watchfire pool=\"p\"]", Malformed::NoServer),
+            (
+                NGINX,
+                r#"[watchfire address="a" status="502, 502"]"#,
+                Malformed::Lists,
+            ),
+        ];
+        for (header, rest, error) in cases {
+            assert_eq!(failures(header, rest), Err(error), "{rest}");
+        }
+        for name in [&b""[..], b"\n", b"a\nb", b"a\0", b"\xff"] {
+            assert_eq!(parse(name).unwrap_err(), Malformed::Name);
+        }
+    }
 }

@@ -125,6 +125,8 @@ fn operate(session: &mut Session) {
         "origin added",
         "origin remove extra",
         "origin remove extra",
+        "origin report db",
+        "origin report absent",
         "member evict edge-9 --why broken",
         "member list",
         "member forget edge-9",

@@ -7,6 +7,7 @@
 
 mod mutate;
 mod origin;
+mod reports;
 mod resolver;
 mod targets;
 

@@ -8,7 +8,7 @@ use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
 
-use crate::{origin, resolver};
+use crate::{origin, reports, resolver};
 
 /// Takes one input; it panics if that is not taken as it should.
 type Take = Box<dyn Fn(&[u8])>;
@@ -149,6 +149,11 @@ pub(crate) fn all() -> Vec<FuzzTarget> {
             name: "resolv-conf",
             corpus: resolver::SYSTEM_FILES,
             take: Box::new(resolver::take_system_files),
+        },
+        FuzzTarget {
+            name: "reports",
+            corpus: reports::DATAGRAMS,
+            take: Box::new(reports::take_datagram),
         },
         FuzzTarget {
             name: "keys",

@@ -26,6 +26,7 @@ gossip = { bind = "127.0.0.1:7946", key_file = "pop.key" }
 probe = { backend = "epoll", allow = ["127.0.0.0/8"], user_agent = "watchfire" }
 table = { path = "table", capacity = 256 }
 admin = { socket = "admin.sock", listen = "127.0.0.1:9947", token_file = "api.token" }
+reports = { socket = "reports.sock" }
 origins = { files = ["origins.toml"], watch = false }
 defaults = { interval = "2s", timeout = "2s", rise = 1, fall = 1 }
 "#;
