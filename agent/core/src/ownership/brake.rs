@@ -380,7 +380,9 @@ impl Brake {
             self.foul_at = Some(now);
         }
         let lately = self.foul_at.is_some_and(|at| now.since(at) < config.heard);
+        // Members that hold because others do can release only on the evidence of many checks.
         let foul = lately
+            || self.held_since().is_some()
             || self
                 .heard
                 .values()
