@@ -54,6 +54,8 @@ pub(crate) enum Action {
         health: OriginHealth,
         why: Option<Fault>,
     },
+    /// A host's proxy reports failed requests to the origins of these checks.
+    ProxyReports { host: usize, checks: Vec<u32> },
     /// A node's path to the origins dies or comes back.
     Blind { host: usize, on: bool },
     /// The way to the origins changes for the whole POP, or is as it was.

@@ -132,6 +132,11 @@ impl Agent {
         self.host.report(now, report);
     }
 
+    /// See [`Host::report_failures`].
+    pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {
+        self.host.report_failures(now, names);
+    }
+
     /// See [`Host::configure`].
     pub fn configure(&mut self, now: Time, change: &OriginChange) {
         self.host.configure(now, change);

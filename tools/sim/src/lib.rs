@@ -40,6 +40,7 @@ pub mod options;
 pub mod oracle;
 pub mod plot;
 pub mod report;
+pub mod reports;
 pub mod run;
 pub mod stats;
 pub mod storm;

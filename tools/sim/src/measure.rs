@@ -40,6 +40,18 @@ pub struct Measures {
     pub mass_transitions: u64,
     /// Seconds that it lasted, times nodes.
     pub mass_node_s: u64,
+    /// Failure reports that agents received from their proxies.
+    pub proxy_reports: u64,
+    /// Datagrams that contained failure reports.
+    pub report_datagrams: u64,
+    /// Probes that failure reports triggered.
+    pub triggered_probes: u64,
+    /// Control probes, with which owners tested their own network paths.
+    pub control_probes: u64,
+    /// The time from an origin's first report until it is Down in all tables, in milliseconds.
+    pub report_to_down_ms: Sample,
+    /// The time from an origin's first report to each later probe of it, in milliseconds.
+    pub report_to_probe_ms: Sample,
     /// Events that the simulator carried out.
     pub steps: u64,
 }
@@ -62,6 +74,12 @@ impl Measures {
         self.mass_bytes += other.mass_bytes;
         self.mass_transitions += other.mass_transitions;
         self.mass_node_s += other.mass_node_s;
+        self.proxy_reports += other.proxy_reports;
+        self.report_datagrams += other.report_datagrams;
+        self.triggered_probes += other.triggered_probes;
+        self.control_probes += other.control_probes;
+        self.report_to_down_ms.extend(&other.report_to_down_ms);
+        self.report_to_probe_ms.extend(&other.report_to_probe_ms);
         self.steps += other.steps;
     }
 

@@ -8,6 +8,7 @@ use crate::cpu::turn::TurnOrder;
 use crate::cpu::{Cores, Costs};
 use crate::faults::{Fault, FaultSet};
 use crate::options::{CpuOptions, Options};
+use crate::reports::{ReportOptions, ReportScenario};
 use crate::run;
 use crate::storm::{self, Storm, Trial};
 use crate::trace::History;
@@ -55,7 +56,15 @@ pub fn hunt(mutation: Mutation) -> Hunt {
         checks: 240,
         ..small
     };
+    let reported = |scenario| Options {
+        nodes: 8,
+        checks: 500,
+        ..ReportOptions::new(scenario).in_typical_pop()
+    };
     let options = match mutation {
+        Mutation::ReportsNotDeduplicated => reported(ReportScenario::Burst),
+        Mutation::ReportsNeverBackOff => reported(ReportScenario::Healthy),
+        Mutation::ReportsBiasTheBrake => reported(ReportScenario::Mass),
         Mutation::NoBrake | Mutation::BrakeNeverLetsGo => beyond(Uplink::Dead),
         Mutation::BrakeHidesAThird => beyond(Uplink::Third),
         Mutation::NewAddressIsNewCheck | Mutation::DeadResolverIsNoAddress => Options {

@@ -1,11 +1,15 @@
 //! What a run is asked for.
 
+use watchfire_wire::message::PROTOCOL;
+use watchfire_wire::message::reports::PROTOCOL_REPORTS;
+
 use crate::agent::Mutation;
 use crate::clock::SECOND_US;
 use crate::cpu::costs::Costs;
 use crate::cpu::machine::Cores;
 use crate::cpu::turn::TurnOrder;
-use crate::faults::FaultSet;
+use crate::faults::{Fault, FaultSet};
+use crate::reports::ReportOptions;
 use crate::uplink::Uplink;
 
 /// What a run is asked for.
@@ -50,6 +54,8 @@ pub struct Options {
     pub overrides: bool,
     /// Origins have names, whose addresses change.
     pub by_name: bool,
+    /// A scenario with failure reports, which replaces the standard workload.
+    pub reports: Option<ReportOptions>,
 }
 
 impl Options {
@@ -57,6 +63,30 @@ impl Options {
     #[must_use]
     pub fn names(&self) -> usize {
         self.names.unwrap_or(self.checks).max(1)
+    }
+
+    /// Returns the highest protocol version that the agent on `host` supports.
+    pub(crate) const fn protocol_max(&self, host: usize) -> u8 {
+        let supports_reports = if self.faults.has(Fault::MixedVersions) {
+            host.is_multiple_of(2)
+        } else {
+            self.reports.is_some()
+        };
+        if supports_reports {
+            PROTOCOL_REPORTS
+        } else {
+            PROTOCOL
+        }
+    }
+
+    /// Returns whether the origins are spread over enough networks for the brake to engage.
+    pub(crate) const fn has_many_networks(&self) -> bool {
+        self.uplink.is_some() || self.reports.is_some()
+    }
+
+    /// Returns whether some origins have IPv6 addresses.
+    pub(crate) fn has_ipv6(&self) -> bool {
+        self.uplink == Some(Uplink::Ipv6)
     }
 
     /// How many of the first checks are references.
@@ -107,6 +137,7 @@ impl Default for Options {
             hogs: 0,
             overrides: false,
             by_name: false,
+            reports: None,
         }
     }
 }

@@ -165,6 +165,11 @@ impl Summary {
             "spread_ms_p50": at(&m.spread_ms, 0.5),
             "spread_ms_p99": at(&m.spread_ms, 0.99),
             "mass_spread_ms_p99": at(&m.mass_spread_ms, 0.99),
+            "report_to_down_ms_p50": at(&m.report_to_down_ms, 0.5),
+            "report_to_down_ms_p99": at(&m.report_to_down_ms, 0.99),
+            "proxy_reports": m.proxy_reports,
+            "triggered_probes": m.triggered_probes,
+            "control_probes": m.control_probes,
             "false_positives": m.false_positives,
             "false_downs": m.false_downs,
             "duplicate_probe_ratio": m.duplicate_ratio(),
@@ -201,6 +206,19 @@ pub fn replay(options: &Options, seed: u64) -> String {
         options.timeout_us.is_some(),
         format!(" --timeout-ms {}", options.timeout_us() / 1_000),
     );
+    if let Some(fast_us) = options.fast_us {
+        option(true, format!(" --fast-interval-ms {}", fast_us / 1_000));
+    }
+    if let Some(it) = options.reports {
+        let (delay_ms, duration_ms) = (it.delay_us / 1_000, it.duration_us / 1_000);
+        option(
+            true,
+            format!(
+                " --reports {} --reported-percent {} --report-delay-ms {delay_ms} --duration-ms {duration_ms}",
+                it.scenario, it.reported_percent
+            ),
+        );
+    }
     option(options.mixed_timeouts, " --mixed-timeouts".to_owned());
     option(
         options.quiet_s != defaults.quiet_s,

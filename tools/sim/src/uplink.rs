@@ -15,6 +15,8 @@ pub enum Uplink {
     CalmWithoutBrake,
     /// The uplink drops all packets.
     Dead,
+    /// The uplink refuses all connections at once.
+    Refusing,
     /// The latency of the uplink exceeds the probe timeout.
     Slow,
     /// The uplink drops 30 % of the packets, which fails more than half of the probes.

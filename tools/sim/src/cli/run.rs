@@ -10,7 +10,9 @@ use clap::Args;
 use watchfire_sim::agent::{Mutation, can_plant};
 use watchfire_sim::cpu::Cores;
 use watchfire_sim::faults::{Fault, FaultSet};
+use watchfire_sim::measure::Measures;
 use watchfire_sim::options::{CpuOptions, Options};
+use watchfire_sim::reports::{ReportOptions, ReportScenario};
 use watchfire_sim::run::{self, SeedResult, Summary};
 use watchfire_sim::stats::Sample;
 use watchfire_sim::trace::History;
@@ -44,6 +46,10 @@ pub(crate) struct RunVerb {
     /// Check interval, in milliseconds.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..=600_000))]
     interval_ms: u64,
+    /// Interval while a check's verdict is about to change, in milliseconds [default: the check
+    /// interval].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(100..=600_000))]
+    fast_interval_ms: Option<u64>,
     /// Probe timeout, in milliseconds. The timeout may exceed the interval [default: half of the
     /// interval].
     #[arg(long, value_parser = clap::value_parser!(u64).range(10..=30_000))]
@@ -72,6 +78,18 @@ pub(crate) struct RunVerb {
     /// Number of outages per seed with `--uplink series`.
     #[arg(long, default_value_t = 6, requires = "uplink")]
     outages: u32,
+    /// Replace the standard workload with a scenario in which the proxies report failed requests.
+    #[arg(long, value_enum, conflicts_with_all = ["uplink", "cores", "by_name", "overrides"])]
+    reports: Option<ReportScenario>,
+    /// Percentage of the origins that the proxies report during an uplink outage or during faults.
+    #[arg(long, default_value_t = 100, requires = "reports", value_parser = clap::value_parser!(u32).range(..=100))]
+    reported_percent: u32,
+    /// Time from the start of a failure until the proxies notice it, in milliseconds.
+    #[arg(long, default_value_t = 0, requires = "reports", value_parser = clap::value_parser!(u64).range(..=600_000))]
+    report_delay_ms: u64,
+    /// Duration of the uplink outage or of the reports about a healthy origin, in milliseconds.
+    #[arg(long, default_value_t = 120_000, requires = "reports", value_parser = clap::value_parser!(u64).range(1..=1_800_000))]
+    duration_ms: u64,
     /// Simulate CPU time: `own` gives each agent a core, and a number sets how many cores all
     /// agents share.
     ///
@@ -95,6 +113,10 @@ pub(crate) struct RunVerb {
 
 impl RunVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
+        anyhow::ensure!(
+            self.fast_interval_ms <= Some(self.interval_ms),
+            "--fast-interval-ms must not exceed --interval-ms"
+        );
         let options = Options {
             nodes: self.nodes.into(),
             checks: self.checks as usize,
@@ -102,6 +124,13 @@ impl RunVerb {
             loss: self.loss,
             interval_us: self.interval_ms * 1_000,
             timeout_us: self.timeout_ms.map(|ms| ms * 1_000),
+            fast_us: self.fast_interval_ms.map(|ms| ms * 1_000),
+            reports: self.reports.map(|scenario| ReportOptions {
+                scenario,
+                reported_percent: self.reported_percent,
+                delay_us: self.report_delay_ms * 1_000,
+                duration_us: self.duration_ms * 1_000,
+            }),
             mixed_timeouts: self.mixed_timeouts,
             quiet_s: self.quiet_s,
             sealed: self.sealed,
@@ -178,25 +207,30 @@ fn show(options: &Options, summary: &Summary) {
         "{} nodes, {} checks, {} seeds, faults: {}",
         options.nodes, options.checks, summary.seeds, options.faults
     );
-    let line = |name: &str, sample: &Sample| {
-        let at = |share| {
-            sample
-                .percentile(share)
-                .map_or("-".to_owned(), |ms| format!("{ms:.1}"))
-        };
-        println!(
-            "  {name:<44} p50 {:>9}  p99 {:>9}  max {:>9} ms  ({} values)",
-            at(0.5),
-            at(0.99),
-            at(1.0),
-            sample.len()
-        );
-    };
-    line("crash to the first member that knows", &m.detect_first_ms);
-    line("crash to the last", &m.detect_all_ms);
-    line("takeover gap beyond the interval", &m.takeover_gap_ms);
-    line("one transition, written to in every table", &m.spread_ms);
-    line("a mass of them, each", &m.mass_spread_ms);
+    if options.reports.is_some() {
+        show_reports(m);
+    } else {
+        show_workload(options, m);
+    }
+    if !options.faults.is_empty() {
+        println!("  faults fired: {:?}", summary.fired.by_name());
+    }
+    match &summary.replay {
+        None => println!("no violation in {} events", m.steps),
+        Some(replay) => println!(
+            "{} violations in {} seeds; the first again: {replay}",
+            summary.violations,
+            summary.failed.len()
+        ),
+    }
+}
+
+fn show_workload(options: &Options, m: &Measures) {
+    show_sample("crash to the first member that knows", &m.detect_first_ms);
+    show_sample("crash to the last", &m.detect_all_ms);
+    show_sample("takeover gap beyond the interval", &m.takeover_gap_ms);
+    show_sample("one transition, written to in every table", &m.spread_ms);
+    show_sample("a mass of them, each", &m.mass_spread_ms);
     println!("  living members held for dead: {}", m.false_positives);
     println!("  good origins called Down: {}", m.false_downs);
     println!(
@@ -212,17 +246,30 @@ fn show(options: &Options, summary: &Summary) {
         "  mass transition: {:.0} bytes per transition and replica",
         m.mass_bytes_per_slot(options.nodes)
     );
-    if !options.faults.is_empty() {
-        println!("  faults fired: {:?}", summary.fired.by_name());
-    }
-    match &summary.replay {
-        None => println!("no violation in {} events", m.steps),
-        Some(replay) => println!(
-            "{} violations in {} seeds; the first again: {replay}",
-            summary.violations,
-            summary.failed.len()
-        ),
-    }
+}
+
+fn show_reports(m: &Measures) {
+    show_sample("first report to Down in every table", &m.report_to_down_ms);
+    println!(
+        "  {} reports, forwarded in {} datagrams; {} triggered probes; {} control probes",
+        m.proxy_reports, m.report_datagrams, m.triggered_probes, m.control_probes
+    );
+    println!("  good origins called Down: {}", m.false_downs);
+}
+
+fn show_sample(name: &str, sample: &Sample) {
+    let at = |share| {
+        sample
+            .percentile(share)
+            .map_or("-".to_owned(), |ms| format!("{ms:.1}"))
+    };
+    println!(
+        "  {name:<44} p50 {:>9}  p99 {:>9}  max {:>9} ms  ({} values)",
+        at(0.5),
+        at(0.99),
+        at(1.0),
+        sample.len()
+    );
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -5,7 +5,7 @@ use watchfire_core::io::Input;
 use crate::action::Action;
 use crate::agent::keys;
 use crate::course::probing::is_unmeasurable;
-use crate::course::{command, feed, lying, operators, phases, process};
+use crate::course::{command, feed, lying, operators, phases, process, proxies};
 use crate::cpu::{ProcessCommand, gossip_of, probes_of};
 use crate::faults::Fault;
 use crate::oracle::{lies, uplink};
@@ -49,6 +49,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
             health,
             why,
         } => turn_origins(world, &checks, health, why),
+        Action::ProxyReports { host, checks } => proxies::report_failures(world, host, &checks),
         Action::Blind { host, on } => blind(world, host, on),
         Action::Uplink(uplink) => world.uplink = uplink,
         Action::WithoutUplink(hosts) => {

@@ -4,12 +4,12 @@ use watchfire_core::io::Published;
 use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::{CheckId, First};
+use watchfire_wire::{CheckId, First, Verdict};
 
 use crate::course::{bulk, lying, probing, process};
 use crate::cpu::ProbeCommand;
 use crate::faults::Fault;
-use crate::oracle::{events, truth, writes};
+use crate::oracle::{events, reports, truth, writes};
 use crate::world::World;
 use crate::world::event::WorldEvent;
 use crate::world::places::Party;
@@ -74,6 +74,7 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             world.log(host, || format!("stops probing check {check}"));
             world.oracles.reasons_to_write += 1;
             world.hosts[host].probed.remove(&check);
+            world.hosts[host].failed.remove(&check);
             probing::command(world, host, ProbeCommand::Stop(check));
         }
         ProbeEffect::Attend(check) => {
@@ -82,6 +83,7 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
         }
         ProbeEffect::Expedite(check) => {
             let check = world.catalog.number(check);
+            reports::judge_early_probe(world, host, check);
             probing::command(world, host, ProbeCommand::Expedite(check));
         }
         ProbeEffect::Hurry(hurry) => {
@@ -151,6 +153,7 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
     }
     match Party::of(to, world.hosts.len()) {
         Some(Party::Host(target)) => {
+            reports::judge_datagram(world, host, target, &bytes);
             let sent_us = world.sent_us(host);
             let arrivals = world.net.carry(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
@@ -200,5 +203,8 @@ fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>)
     }
     if old.is_none_or(|old| old.verdict != new.verdict) {
         world.oracles.changed_us[check as usize] = now_us;
+        if new.verdict == Verdict::Down {
+            reports::note_down(world, host, check);
+        }
     }
 }

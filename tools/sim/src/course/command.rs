@@ -35,8 +35,6 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         .map(host_addr)
         .collect();
     let mixed = world.options.faults.has(Fault::MixedVersions);
-    let protocol_max =
-        watchfire_wire::message::PROTOCOL + u8::from(mixed && host.is_multiple_of(2));
     let boot_id = world.rng.bits();
     let rng_seed = world.rng.seed_bytes();
     let it = &mut world.hosts[host];
@@ -59,8 +57,9 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         names: world.options.names(),
         rng_seed,
         sealed: world.options.sealed,
-        protocol_max,
-        brake: (world.options.uplink).is_some_and(|uplink| uplink != Uplink::CalmWithoutBrake),
+        protocol_max: world.options.protocol_max(host),
+        brake: world.options.has_many_networks()
+            && world.options.uplink != Some(Uplink::CalmWithoutBrake),
         foreign_least: (world.options.faults.has(Fault::Liar)).then_some(limits::FOREIGN_LEAST),
         mutation: world.options.mutation,
     };

@@ -7,7 +7,7 @@ use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input};
 use watchfire_core::prefetch::prefetch;
 use watchfire_host::Effect;
 use watchfire_probe_core::engine;
-use watchfire_wire::{Time, Verdict};
+use watchfire_wire::{Reason, Time, Verdict};
 
 use crate::agent::Agent;
 use crate::course::{bulk, carry, lying};
@@ -158,6 +158,14 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
     let (check, kind) = (world.catalog.number(report.check), &report.kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::note_outcome(world, host, check);
+    }
+    if let engine::ReportKind::Measured { reason, .. } = kind {
+        let failed = &mut world.hosts[host].failed;
+        if *reason == Reason::Passed {
+            failed.remove(&check);
+        } else {
+            failed.insert(check);
+        }
     }
     if matches!(kind, engine::ReportKind::Measured { verdict, .. } if *verdict == Verdict::Unknown)
     {

@@ -16,6 +16,7 @@ mod operators;
 mod phases;
 pub(crate) mod probing;
 mod process;
+mod proxies;
 mod step;
 mod worker;
 

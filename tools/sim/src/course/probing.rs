@@ -7,6 +7,7 @@ use crate::action::Phase;
 use crate::clock::SECOND_US;
 use crate::cpu::{ProbeCommand, probes_of};
 use crate::faults::Fault;
+use crate::oracle::reports;
 use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::origin::OriginHealth;
@@ -69,7 +70,8 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, 
         return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
     }
     if let Some(outcome) = through_uplink(world, host, check) {
-        return (outcome, timeout_us);
+        let is_refused = outcome == SimOutcome::Fail(Reason::ConnectRefused);
+        return (outcome, if is_refused { LATENCY_US.0 } else { timeout_us });
     }
     let took_us = world.rng.range(LATENCY_US.0, LATENCY_US.1);
     if let Some(outcome) = at_left_address(world, host, check) {
@@ -97,6 +99,7 @@ fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<SimOutco
     let timeout = SimOutcome::Fail(Reason::ConnectTimeout);
     match world.uplink? {
         Uplink::Dead | Uplink::Restart => Some(timeout),
+        Uplink::Refusing => Some(SimOutcome::Fail(Reason::ConnectRefused)),
         Uplink::Ipv6 => has_ipv6(check, &world.options).then_some(timeout),
         Uplink::Slow => Some(SimOutcome::Fail(Reason::FirstByteTimeout)),
         Uplink::Lossy => world.rng.chance(LOST).then_some(timeout),
@@ -143,6 +146,7 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
         world.load.dead_us.entry(check).or_insert(now_us);
     }
     count_probe(world);
+    reports::note_probe(world, check);
     let interval_us = world.options.interval_us;
     if let Some(watch) = &mut world.oracles.crash
         && let Some(last_us) = watch.orphans.remove(&check)

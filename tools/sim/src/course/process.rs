@@ -18,6 +18,7 @@ pub(crate) fn kill(world: &mut World, host: usize) {
         world.oracles.coverage.excuse(check, world.now_us);
     }
     it.probed.clear();
+    it.failed.clear();
     end_threads(world, host);
     let it = &mut world.hosts[host];
     it.writes.clear();

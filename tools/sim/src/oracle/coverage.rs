@@ -52,7 +52,10 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
     } else {
         takeover_bound_us(&world.options)
     };
-    world.options.period_us() + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
+    // An early probe replaces the scheduled one if that is due within an eighth of the interval.
+    let replaced_us = (world.options.reports).map_or(0, |_| world.options.interval_us / 8);
+    let gap_us = world.options.period_us() + replaced_us;
+    gap_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
 }
 
 /// Processes still start that wait for each other's processors, or the last has not had the time

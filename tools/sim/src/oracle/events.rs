@@ -3,7 +3,7 @@
 use watchfire_core::io::Event as NodeEvent;
 use watchfire_wire::{CheckId, Verdict};
 
-use super::membership;
+use super::{membership, reports};
 use crate::action::Phase;
 use crate::limits;
 use crate::measure::SpreadWatch;
@@ -12,6 +12,7 @@ use crate::world::World;
 /// A node says something, which is noted and judged.
 pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
     world.log(host, || format!("{event:?}"));
+    reports::judge_event(world, host, event);
     match *event {
         NodeEvent::Suspected(_) => world.load.suspected += 1,
         NodeEvent::Died(actor) => membership::on_death(world, host, actor),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::gate::GateOracle;
+use super::reports::ReportMemory;
 use watchfire_core::overrides::{Decision, DecisionId};
 use watchfire_wire::Actor;
 
@@ -31,6 +32,7 @@ pub(crate) struct Oracles {
     pub(crate) violations: Vec<Violation>,
     pub(crate) coverage: Coverage,
     pub(crate) gate: GateOracle,
+    pub(crate) reports: ReportMemory,
     /// When any table last changed its mind about each check.
     pub(crate) changed_us: Vec<u64>,
     pub(crate) overrides: Made,
@@ -69,6 +71,7 @@ impl Oracles {
             violations: Vec::new(),
             coverage: Coverage::new(options),
             gate: GateOracle::default(),
+            reports: ReportMemory::default(),
             changed_us: vec![0; options.checks],
             overrides: Made::default(),
             calm_since_us: 0,

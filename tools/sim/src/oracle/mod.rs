@@ -11,6 +11,7 @@ pub(crate) mod lies;
 mod membership;
 pub(crate) mod memory;
 mod overrides;
+pub(crate) mod reports;
 pub(crate) mod truth;
 pub(crate) mod uplink;
 pub(crate) mod writes;

@@ -5,6 +5,7 @@
 mod liar;
 mod names;
 pub(crate) mod overrides;
+mod reports;
 mod series;
 mod turmoil;
 mod uplink;
@@ -47,10 +48,11 @@ pub(crate) fn plan(options: &Options, rng: &mut SeededRng) -> Plan {
     if options.by_name {
         at_us = at_us.max(names::plan(settled_us, &mut plan));
     }
-    match options.uplink {
-        Some(Uplink::Series) => series::plan(options, rng, at_us, &mut plan),
-        Some(uplink) => uplink::plan(options, uplink, at_us, &mut plan),
-        None => standard(options, rng, at_us, &mut plan),
+    match (options.reports, options.uplink) {
+        (Some(it), _) => reports::plan(options, it, rng, (settled_us, at_us), &mut plan),
+        (None, Some(Uplink::Series)) => series::plan(options, rng, at_us, &mut plan),
+        (None, Some(uplink)) => uplink::plan(options, uplink, at_us, &mut plan),
+        (None, None) => standard(options, rng, at_us, &mut plan),
     }
     if options.overrides && options.uplink.is_some_and(Uplink::is_calm) {
         overrides::plan_some(settled_us, &mut plan);

@@ -44,6 +44,8 @@ pub(crate) struct SimHost {
     pub(crate) probes: Option<Box<ProbeThread>>,
     /// The checks that it was told to probe.
     pub(crate) probed: BTreeSet<u32>,
+    /// The checks whose last reported probe failed.
+    pub(crate) failed: BTreeSet<u32>,
     pub(crate) disk_epoch: u64,
     pub(crate) disk_overrides: Arc<KeptOverrides>,
     pub(crate) capacity: u16,
@@ -116,6 +118,7 @@ impl SimHost {
             tick_due_us: u64::MAX,
             probes: None,
             probed: BTreeSet::new(),
+            failed: BTreeSet::new(),
             disk_epoch: 0,
             disk_overrides: Arc::default(),
             capacity: CAPACITY,

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::options::Options;
-use crate::uplink::Uplink;
 
 /// Who sent a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,19 +47,20 @@ pub(crate) fn host_addr(host: usize) -> SocketAddr {
 
 /// Where the origin of a check listens.
 pub(crate) fn origin_addr(check: u32, options: &Options) -> SocketAddr {
-    let place = match options.uplink {
-        Some(_) => place(check, ORIGINS, options),
-        None => Ipv4Addr::from_bits(ORIGINS | check).into(),
+    let place = if options.has_many_networks() {
+        place(check, ORIGINS, options)
+    } else {
+        Ipv4Addr::from_bits(ORIGINS | check).into()
     };
     SocketAddr::new(place, 80)
 }
 
 /// The check whose origin listens there.
 pub(crate) fn check_at(addr: SocketAddr, options: &Options) -> u32 {
-    match (addr.ip(), options.uplink) {
-        (place, Some(_)) => check_of(place, options),
-        (IpAddr::V4(place), None) => place.to_bits() & !ORIGINS,
-        (IpAddr::V6(_), None) => 0,
+    match (addr.ip(), options.has_many_networks()) {
+        (place, true) => check_of(place, options),
+        (IpAddr::V4(place), false) => place.to_bits() & !ORIGINS,
+        (IpAddr::V6(_), false) => 0,
     }
 }
 
@@ -105,5 +105,5 @@ const IPV6_ORIGINS: u128 = 0x2001_0db8 << 96;
 
 /// Whether the origin of a check has an IPv6 address.
 pub(crate) fn has_ipv6(check: u32, options: &Options) -> bool {
-    options.uplink == Some(Uplink::Ipv6) && network(check, options) % 10 < 3
+    options.has_ipv6() && network(check, options) % 10 < 3
 }

@@ -1,0 +1,25 @@
+//! The proxies report failed requests to their agents.
+
+use std::sync::Arc;
+
+use watchfire_wire::message::reports::PROTOCOL_REPORTS;
+
+use crate::course::feed;
+use crate::oracle::reports;
+use crate::world::World;
+
+/// Passes a proxy's reports about the origins of `checks` to its agent. They are lost if the agent
+/// is not running or does not support reports.
+pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
+    let it = &world.hosts[host];
+    let is_running = it.agent.is_some() && it.stalled_until_us <= world.now_us;
+    if !is_running || world.options.protocol_max(host) < PROTOCOL_REPORTS {
+        return;
+    }
+    reports::note_reports(world, checks);
+    let name = |&check: &u32| Arc::clone(world.catalog.name(check));
+    let names: Vec<Arc<str>> = checks.iter().map(name).collect();
+    feed::with(world, host, |agent, now| {
+        agent.report_failures(now, names.iter().map(|name| &**name));
+    });
+}

@@ -1,0 +1,198 @@
+//! The bounds on the probes and the gossip that failure reports cause.
+//!
+//! The numbers are those of the Budget invariant. They are repeated here, and not imported from
+//! the core, so that a change of the core's limits fails until the invariant is changed too.
+
+use std::collections::BTreeMap;
+
+use watchfire_core::io::{Event, Released};
+use watchfire_wire::message::reports::PROTOCOL_REPORTS;
+use watchfire_wire::{Verdict, frame};
+
+use crate::clock::SECOND_US;
+use crate::limits::{DATAGRAM_BURST, DATAGRAMS_PER_S};
+use crate::load::Bucket;
+use crate::world::World;
+
+/// The minimum times between the successive triggered probes of a check by one member, in seconds.
+/// The last value applies to all further probes.
+const TRIGGER_GAPS_S: [u64; 4] = [1, 2, 4, 8];
+
+/// A pause of this length starts [`TRIGGER_GAPS_S`] again, and so does a Down verdict.
+const TRIGGER_PAUSE_US: u64 = 60 * SECOND_US;
+
+/// The rate per second and the burst of one member's triggered probes.
+const TRIGGERS: f64 = 200.0;
+
+/// The rate per second and the burst of one member's datagrams with reports.
+const REPORT_DATAGRAMS: f64 = 20.0;
+
+/// The rate per second of one member's control probes, for each address family. The burst is half
+/// of it.
+const CONTROL_PROBES: f64 = 4.0;
+
+/// What the oracles remember of failure reports.
+#[derive(Debug, Default)]
+pub(crate) struct ReportMemory {
+    /// The state of each process, by host and boot count.
+    processes: BTreeMap<(usize, u32), Process>,
+    /// The first report of each check since its origin last changed.
+    first_report_us: BTreeMap<u32, u64>,
+}
+
+/// The allowances of one process. All times are those of its own clock.
+#[derive(Debug)]
+struct Process {
+    /// The time of each check's last triggered probe, and the number of probes before that one.
+    triggered: BTreeMap<u32, (u64, usize)>,
+    triggers: Bucket,
+    control_probes: Bucket,
+    report_datagrams: Bucket,
+    datagrams: Bucket,
+}
+
+impl Process {
+    fn of(world: &mut World, host: usize) -> &mut Self {
+        // The core's buckets hold whole tokens, and also keep the fraction of the next one.
+        let bucket = |per_s, burst| Bucket::new(per_s, burst + 1.0);
+        let processes = &mut world.oracles.reports.processes;
+        let entry = processes.entry((host, world.hosts[host].boots));
+        entry.or_insert_with(|| Self {
+            triggered: BTreeMap::new(),
+            triggers: bucket(TRIGGERS, TRIGGERS),
+            control_probes: bucket(CONTROL_PROBES, CONTROL_PROBES / 2.0),
+            report_datagrams: bucket(REPORT_DATAGRAMS, REPORT_DATAGRAMS),
+            datagrams: Bucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
+        })
+    }
+
+    /// Records a triggered probe, and returns the bound that it exceeds.
+    fn trigger(&mut self, now_us: u64, check: u32) -> Option<String> {
+        let last = self.triggered.get(&check).copied();
+        let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
+        let earlier = last.map_or(0, |(_, earlier)| earlier + 1);
+        self.triggered.insert(check, (now_us, earlier));
+        if self.triggers.take(now_us, 1.0).is_some() {
+            return Some(format!("more than {TRIGGERS} triggered probes per second"));
+        }
+        let (last_us, earlier) = last?;
+        let (gap_us, min_s) = (now_us - last_us, TRIGGER_GAPS_S[earlier.min(3)]);
+        (gap_us < min_s * SECOND_US).then(|| {
+            format!(
+                "two triggered probes of check {check} are {} ms apart; the minimum is {min_s} s",
+                gap_us / 1_000
+            )
+        })
+    }
+}
+
+/// Checks the bounds when `host` brings the next probe of `check` forward.
+pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
+    let (now, id) = (world.local(host), world.catalog.id(check));
+    let Some(agent) = &world.hosts[host].agent else {
+        return;
+    };
+    let triggers = agent.node().reports().triggers(now, id);
+    let exceeded = if triggers.is_some_and(|it| it.last_at == now) {
+        world.measures.triggered_probes += 1;
+        Process::of(world, host).trigger(now.0, check)
+    } else if world.hosts[host].failed.contains(&check) {
+        // The owner repeats a failed probe before it acts on a Down that has waited.
+        None
+    } else if world.hosts[host].failed.is_empty() {
+        Some(format!(
+            "a control probe of check {check}, although no probe has failed"
+        ))
+    } else {
+        world.measures.control_probes += 1;
+        let families = 1.0 + f64::from(u8::from(world.options.has_ipv6()));
+        let bucket = &mut Process::of(world, host).control_probes;
+        let excess = bucket.take(now.0, 1.0 / families);
+        excess.map(|_| format!("more than {CONTROL_PROBES} control probes per second"))
+    };
+    if let Some(words) = exceeded {
+        world.violate(Some(host), "budget", || words);
+    }
+}
+
+/// Checks the protocol version of a datagram from `host` to `target`, and the sender's rates.
+pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, bytes: &[u8]) {
+    let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
+        return;
+    };
+    let supported = world.options.protocol_max(target);
+    if protocol > supported {
+        world.violate(Some(host), "protocol", || {
+            format!("sent version {protocol} to node {target}, which supports {supported}")
+        });
+    }
+    if world.options.reports.is_none() {
+        return;
+    }
+    let (now_us, is_report) = (world.local(host).0, protocol == PROTOCOL_REPORTS);
+    world.measures.report_datagrams += u64::from(is_report);
+    let process = Process::of(world, host);
+    let all = process.datagrams.take(now_us, 1.0).map(|_| "datagrams");
+    let reports = (process.report_datagrams).take(now_us, f64::from(u8::from(is_report)));
+    if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
+        world.violate(Some(host), "bounds", || format!("sent too many {what}"));
+    }
+}
+
+/// Checks that the brake engages and releases only with a reason, and that no member turns blind.
+pub(crate) fn judge_event(world: &mut World, host: usize, event: &Event) {
+    let Some(reports) = world.options.reports else {
+        return;
+    };
+    let words = match event {
+        Event::Braked { .. } if !reports.scenario.may_brake() => {
+            "engaged the brake, although the uplink works and few origins have failed"
+        }
+        Event::Released(Released::Passing) if world.uplink.is_some() => {
+            "released the brake during the outage"
+        }
+        Event::Blind(true) => "considers itself blind, although its route is like all others",
+        _ => return,
+    };
+    if world.options.faults.is_empty() {
+        world.violate(Some(host), "brake", || words.to_owned());
+    }
+}
+
+/// Records that a proxy has reported `checks`.
+pub(crate) fn note_reports(world: &mut World, checks: &[u32]) {
+    world.measures.proxy_reports += checks.len() as u64;
+    for &check in checks {
+        let first_us = world.oracles.reports.first_report_us.entry(check);
+        let first_us = first_us.or_insert(world.now_us);
+        if *first_us < world.origins.since_us(check) {
+            *first_us = world.now_us;
+        }
+    }
+}
+
+/// Records a probe of `check`, as its origin sees it.
+pub(crate) fn note_probe(world: &mut World, check: u32) {
+    if let Some(first_us) = world.oracles.reports.first_report_us.get(&check) {
+        let after_ms = (world.now_us - first_us) as f64 / 1e3;
+        world.measures.report_to_probe_ms.push(after_ms);
+    }
+}
+
+/// Records that the table of `host` has changed to Down for `check`.
+pub(crate) fn note_down(world: &mut World, host: usize, check: u32) {
+    let Some(&first_us) = world.oracles.reports.first_report_us.get(&check) else {
+        return;
+    };
+    if let Some((_, earlier)) = Process::of(world, host).triggered.get_mut(&check) {
+        *earlier = 0;
+    }
+    let shows_down = |host: usize| {
+        let shown = world.hosts[host].table.verdicts[check as usize];
+        shown.is_some_and(|it| it.verdict == Verdict::Down)
+    };
+    if first_us >= world.origins.since_us(check) && world.living().all(shows_down) {
+        let took_ms = (world.now_us - first_us) as f64 / 1e3;
+        world.measures.report_to_down_ms.push(took_ms);
+    }
+}

@@ -1,0 +1,169 @@
+//! Plans the scenarios in which the proxies send failure reports.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use watchfire_testkit::SeededRng;
+
+use super::uplink::down_within_us;
+use crate::action::{Action, Phase, Plan};
+use crate::clock::SECOND_US;
+use crate::options::Options;
+use crate::reports::{ReportOptions, ReportScenario};
+use crate::uplink::Uplink;
+use crate::world::origin::OriginHealth;
+
+/// A proxy reports each failing origin once per second, in one of this many batches.
+const BATCHES_PER_SECOND: u64 = 20;
+
+/// The number of origins that fail in [`ReportScenario::Single`].
+const SINGLE_FAILURES: usize = 10;
+
+/// The limit on the time from the first report of a single origin until it is Down in all tables.
+const SINGLE_DOWN_WITHIN_US: u64 = SECOND_US;
+
+/// Appends the scenario to `plan`. The POP has formed at `settled_us`, and its faults have ended
+/// at `calm_us`.
+pub(super) fn plan(
+    options: &Options,
+    reports: ReportOptions,
+    rng: &mut SeededRng,
+    (settled_us, calm_us): (u64, u64),
+    plan: &mut Plan,
+) {
+    let mut planner = Planner {
+        options,
+        reports,
+        rng,
+        plan,
+    };
+    // The handovers of a new POP take up to two intervals.
+    let from_us = calm_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
+    let end_us = match reports.scenario {
+        ReportScenario::Single => planner.fail_one_by_one(from_us),
+        ReportScenario::Burst => planner.report_healthy(from_us..from_us + SECOND_US),
+        ReportScenario::Healthy => planner.report_healthy(from_us..from_us + reports.duration_us),
+        ReportScenario::UplinkDrops => planner.cut_uplink(from_us, Uplink::Dead),
+        ReportScenario::UplinkRefuses => planner.cut_uplink(from_us, Uplink::Refusing),
+        ReportScenario::Mass => planner.fail_together(from_us),
+        ReportScenario::Faults => {
+            let checks = planner.choose_percent(reports.reported_percent);
+            planner.report(&checks, settled_us / 2..from_us);
+            from_us
+        }
+    };
+    // A Down origin needs two passing probes, and a check that has moved needs a handover.
+    let rest_us = end_us + 2 * options.period_us();
+    plan.push((rest_us, Action::Phase(Phase::Rest)));
+    plan.push((rest_us + 20 * SECOND_US, Action::Phase(Phase::End)));
+}
+
+/// The methods that plan a scenario return the time at which it ends.
+struct Planner<'a> {
+    options: &'a Options,
+    reports: ReportOptions,
+    rng: &'a mut SeededRng,
+    plan: &'a mut Plan,
+}
+
+impl Planner<'_> {
+    fn fail_one_by_one(&mut self, mut at_us: u64) -> u64 {
+        for check in self.choose(SINGLE_FAILURES) {
+            let first_us = self.fail(&[check], at_us, 2 * SECOND_US);
+            let down_us = first_us + SINGLE_DOWN_WITHIN_US;
+            self.plan.push((down_us, Action::JudgeDowns));
+            at_us = down_us + self.rng.range(SECOND_US, 5 * SECOND_US);
+        }
+        self.recover(at_us)
+    }
+
+    fn fail_together(&mut self, at_us: u64) -> u64 {
+        let checks = self.choose_percent(5);
+        // Reports must be faster than the schedule alone, even with a few lost messages.
+        let within_us = down_within_us(self.options).min(20 * SECOND_US);
+        let down_us = self.fail(&checks, at_us, within_us) + within_us;
+        self.plan.push((down_us, Action::JudgeDowns));
+        self.recover(down_us)
+    }
+
+    fn report_healthy(&mut self, during: Range<u64>) -> u64 {
+        let checks = self.choose(1);
+        self.report(&checks, during.clone());
+        during.end
+    }
+
+    fn cut_uplink(&mut self, from_us: u64, uplink: Uplink) -> u64 {
+        let end_us = from_us + self.reports.duration_us;
+        self.plan.push((from_us, Action::Uplink(Some(uplink))));
+        self.plan.push((end_us, Action::Uplink(None)));
+        let checks = self.choose_percent(self.reports.reported_percent);
+        let delay_us = self.reports.delay_us;
+        self.report(&checks, from_us + delay_us..end_us + delay_us);
+        // Afterwards, a real failure must be detected as usual.
+        let at_us = end_us + 3 * self.options.period_us();
+        let dead = self.choose(1);
+        let down_us = self.fail(&dead, at_us, SECOND_US) + SINGLE_DOWN_WITHIN_US;
+        self.plan.push((down_us, Action::JudgeDowns));
+        self.recover(down_us)
+    }
+
+    /// Makes the origins refuse connections and the proxies report them for `reported_us`. Returns
+    /// the time of the first report.
+    fn fail(&mut self, checks: &[u32], at_us: u64, reported_us: u64) -> u64 {
+        self.set_health(checks.to_vec(), at_us, OriginHealth::Refusing);
+        let from_us = at_us + self.reports.delay_us;
+        self.report(checks, from_us..from_us + reported_us)
+    }
+
+    fn recover(&mut self, at_us: u64) -> u64 {
+        let all = (0..self.options.checks as u32).collect();
+        self.set_health(all, at_us, OriginHealth::Good);
+        at_us
+    }
+
+    fn set_health(&mut self, checks: Vec<u32>, at_us: u64, health: OriginHealth) {
+        let why = None;
+        let action = Action::Origins {
+            checks,
+            health,
+            why,
+        };
+        self.plan.push((at_us, action));
+    }
+
+    /// Makes every proxy report each of `checks` once per second. Returns the time of the first
+    /// report.
+    fn report(&mut self, checks: &[u32], during: Range<u64>) -> u64 {
+        let batch_us = SECOND_US / BATCHES_PER_SECOND;
+        let mut first_us = during.end;
+        for host in 0..self.options.nodes {
+            let offset_us = during.start + self.rng.below(batch_us);
+            let mut batches: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+            for &check in checks {
+                let start_us = offset_us + self.rng.below(BATCHES_PER_SECOND) * batch_us;
+                first_us = first_us.min(start_us);
+                batches.entry(start_us).or_default().push(check);
+            }
+            for (start_us, checks) in batches {
+                for at_us in (start_us..during.end).step_by(SECOND_US as usize) {
+                    let checks = checks.clone();
+                    self.plan
+                        .push((at_us, Action::ProxyReports { host, checks }));
+                }
+            }
+        }
+        first_us
+    }
+
+    fn choose_percent(&mut self, percent: u32) -> Vec<u32> {
+        self.choose((self.options.checks * percent as usize).div_ceil(100))
+    }
+
+    /// Returns `count` different checks, or all checks if there are fewer.
+    fn choose(&mut self, count: usize) -> Vec<u32> {
+        let mut left: Vec<u32> = (0..self.options.checks as u32).collect();
+        (0..count.min(left.len()))
+            .map(|_| left.swap_remove(self.rng.index(left.len())))
+            .collect()
+    }
+}

@@ -1,0 +1,123 @@
+//! Failure reports and the brake, at an interval of 30 s with a fast interval of 200 ms.
+
+use watchfire_sim::faults::Fault;
+use watchfire_sim::measure::Measures;
+use watchfire_sim::options::Options;
+use watchfire_sim::reports::{ReportOptions, ReportScenario};
+use watchfire_sim::run;
+use watchfire_sim::trace::History;
+
+const SECOND_US: u64 = 1_000_000;
+
+/// Runs one seed, requires that no oracle fails, and returns the measurements.
+fn measure(options: Options) -> Measures {
+    let (result, _) = run::one(options, 1, History::default());
+    assert!(
+        result.violations.is_empty(),
+        "{:#?}\n{}",
+        result.violations,
+        run::replay(&options, 1)
+    );
+    result.measures
+}
+
+fn pop(nodes: usize, checks: usize, reports: ReportOptions) -> Options {
+    Options {
+        nodes,
+        checks,
+        ..reports.in_typical_pop()
+    }
+}
+
+#[test]
+fn a_reported_origin_is_down_in_all_tables_within_a_second() {
+    let measures = measure(ReportOptions::new(ReportScenario::Single).in_typical_pop());
+    assert_eq!(measures.report_to_down_ms.len(), 10);
+    assert!(measures.report_to_down_ms.max() <= Some(1_000.0));
+    assert_eq!(measures.triggered_probes, 10);
+    assert!(measures.control_probes <= 20);
+}
+
+#[test]
+fn reports_from_168_servers_cause_one_probe() {
+    let options = Options {
+        interval_us: 5 * SECOND_US,
+        ..pop(168, 4, ReportOptions::new(ReportScenario::Burst))
+    };
+    let measures = measure(options);
+    assert_eq!(measures.proxy_reports, 168);
+    assert_eq!(measures.report_datagrams, 167);
+    assert_eq!(measures.triggered_probes, 1);
+}
+
+#[test]
+fn endless_reports_about_a_healthy_origin_back_off() {
+    let reports = ReportOptions {
+        duration_us: 300 * SECOND_US,
+        ..ReportOptions::new(ReportScenario::Healthy)
+    };
+    let measures = measure(pop(6, 12, reports));
+    let probes_ms = measures.report_to_probe_ms.values().iter();
+    let probes = probes_ms.filter(|ms| (10_000.0..300_000.0).contains(*ms));
+    let (probes, scheduled) = (probes.count(), 10);
+    assert!((30..=scheduled + 290 / 5).contains(&probes), "{probes}");
+    assert_eq!(measures.control_probes, 0);
+}
+
+#[test]
+fn a_long_uplink_outage_causes_no_down() {
+    for (scenario, reported_percent, delay_us) in [
+        (ReportScenario::UplinkDrops, 100, 2 * SECOND_US),
+        (ReportScenario::UplinkDrops, 10, 0),
+        (ReportScenario::UplinkRefuses, 100, 0),
+        (ReportScenario::UplinkRefuses, 10, 0),
+        (ReportScenario::UplinkRefuses, 0, 0),
+    ] {
+        let reports = ReportOptions {
+            reported_percent,
+            delay_us,
+            ..ReportOptions::new(scenario)
+        };
+        assert_eq!(measure(pop(4, 200, reports)).false_downs, 0);
+    }
+}
+
+#[test]
+fn members_with_few_checks_release_their_brakes_after_an_outage() {
+    let reports = ReportOptions::new(ReportScenario::UplinkDrops);
+    assert_eq!(measure(pop(3, 30, reports)).report_to_down_ms.len(), 1);
+}
+
+#[test]
+fn the_end_of_a_short_outage_makes_no_member_blind() {
+    let reports = ReportOptions {
+        reported_percent: 20,
+        duration_us: 600_000,
+        ..ReportOptions::new(ReportScenario::UplinkRefuses)
+    };
+    assert_eq!(measure(pop(4, 200, reports)).false_downs, 0);
+}
+
+#[test]
+fn a_reported_mass_failure_does_not_engage_the_brake() {
+    let measures = measure(pop(4, 400, ReportOptions::new(ReportScenario::Mass)));
+    assert_eq!(measures.report_to_down_ms.len(), 20);
+}
+
+#[test]
+fn reports_stay_bounded_during_faults_in_a_mixed_pop() {
+    let faults = [
+        Fault::MixedVersions,
+        Fault::Crash,
+        Fault::Drain,
+        Fault::Loss,
+        Fault::Partition,
+        Fault::Flapping,
+    ];
+    let options = Options {
+        faults: faults.into_iter().collect(),
+        ..pop(6, 40, ReportOptions::new(ReportScenario::Faults))
+    };
+    let measures = measure(options);
+    assert!(measures.report_datagrams > 0 && measures.triggered_probes > 0);
+}
