@@ -222,11 +222,11 @@ class Reports(unittest.TestCase):
         with self.accept() as connection:
             connection.sendall(b"HTTP/1.1 503 X\r\nContent-Length: 4\r\n\r\n")
             self.assertEqual(self.wait_for_report(), MANUAL)
-            before = self.count_failures()
             connection.sendall(b"body")
             self.assertEqual(connection.recv(1), b"")
         self.assertIn(b" 503 ", client.recv(4096))
-        self.assertEqual(self.count_failures(), before)
+        # The end of the response did not count the status again.
+        self.assertEqual(self.count_failures(), 2)
 
     def test_a_status_that_a_stale_response_hides_is_reported(self) -> None:
         self.listen()
