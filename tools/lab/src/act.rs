@@ -63,6 +63,23 @@ pub(crate) enum Act {
     },
     /// Turns origins bad, and waits until all tables show it.
     Flip(Flip),
+    /// Sets the rate of client requests, in requests per second and origin.
+    Traffic { per_origin: f64 },
+    /// Fails one origin after another under client traffic.
+    Trials(Trials),
+    /// Makes clients provoke errors from a healthy origin on all proxies.
+    Provoke {
+        origin: usize,
+        #[serde(rename = "for")]
+        length: Length,
+    },
+    /// Counts the probes, the proxies' tries and the gossip since the last action.
+    Capture {
+        #[serde(rename = "for")]
+        length: Length,
+    },
+    /// Records the increase of the agents' counters since the previous step of this kind.
+    Counters,
     /// Takes origins out by the command line, each on some agent: without an end,
     /// or for a time.
     Override {
@@ -157,6 +174,22 @@ pub(crate) struct Flip {
     /// Whether they are turned good again, and that is waited for too.
     #[serde(default)]
     pub(crate) and_back: bool,
+}
+
+/// A series of origin failures. Each origin keeps failing after its trial.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Trials {
+    /// The number of trials that must count.
+    pub(crate) times: usize,
+    /// The kinds of failure, which are used in rotation.
+    pub(crate) how: Vec<OriginFailure>,
+    /// The minimum time between the starts of two trials.
+    pub(crate) apart: Length,
+    /// The time after which a trial counts as missed.
+    pub(crate) within: Length,
+    /// Restricts the trials to the origins that these agents probe.
+    pub(crate) probed_by: Option<Pick>,
 }
 
 const fn once() -> usize {

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::clock::{self, Us};
 use crate::faults::fakes;
-use crate::homes::{Homes, origin_name};
+use crate::homes::{Homes, metrics_address, origin_name};
 use crate::net::{self, Namespaces};
 use crate::scenario::PopSpec;
 use crate::shell;
@@ -89,7 +89,20 @@ impl Agents {
             bail!("this scenario changes the agents' program: name the other build with --other");
         }
         self.agents[index].by_other = other;
-        Ok(())
+        // The released build rejects `[reports]`.
+        self.homes.set_accepts_reports(index, !other)
+    }
+
+    /// Returns whether an agent uses the build that `--other` names.
+    pub(crate) fn uses_other(&self, index: usize) -> bool {
+        self.agents[index].by_other
+    }
+
+    /// Returns the metrics page of an agent in a POP that has proxies.
+    pub(crate) fn scrape(&self, index: usize) -> Result<String> {
+        let namespace = format!("--net=/run/netns/{}", self.net.agent(index));
+        let url = format!("http://{}/metrics", metrics_address(index));
+        shell::run(&["nsenter", &namespace, "curl", "-fsS", "-m", "5", &url])
     }
 
     /// Gives an agent a wrong clock from its next start on.

@@ -107,6 +107,9 @@ struct Common {
     /// Second agent binary for upgrade scenarios, such as the last release
     #[arg(long, value_name = "FILE")]
     other: Option<PathBuf>,
+    /// HTTP module for nginx, for scenarios that run nginx beside the agents
+    #[arg(long, value_name = "FILE")]
+    nginx_module: Option<PathBuf>,
     /// Write a JSON report of all scenarios to this file
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -214,6 +217,7 @@ fn play_by(
             let options = Options {
                 program: &program,
                 other: common.other.as_deref(),
+                nginx_module: common.nginx_module.as_deref(),
                 keep: text.as_deref(),
             };
             played.push(by(scenario, &options, seed));

@@ -7,7 +7,7 @@
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -32,13 +32,32 @@ impl LabDaemon {
         stderr: &Path,
         is_ready: impl Fn() -> bool,
     ) -> Result<Self> {
-        let program = command[0];
         let mut launcher = net::inside(namespace);
         if shell::run(&["chrt", "-f", PRIORITY, "true"]).is_ok() {
             launcher.args(["chrt", "-f", PRIORITY]);
         } else {
             launcher.args(["nice", "-n", "-20"]);
         }
+        Self::launch(launcher, command, stderr, is_ready)
+    }
+
+    /// Works like [`start`](Self::start), but the process competes with the agents for CPU time.
+    pub(crate) fn start_at_normal_priority(
+        namespace: &str,
+        command: &[&str],
+        stderr: &Path,
+        is_ready: impl Fn() -> bool,
+    ) -> Result<Self> {
+        Self::launch(net::inside(namespace), command, stderr, is_ready)
+    }
+
+    fn launch(
+        mut launcher: Command,
+        command: &[&str],
+        stderr: &Path,
+        is_ready: impl Fn() -> bool,
+    ) -> Result<Self> {
+        let program = command[0];
         let child = launcher
             .args(command)
             .stdin(Stdio::null())
@@ -51,7 +70,7 @@ impl LabDaemon {
         let deadline = clock::now() + clock::us(START_TIMEOUT);
         while !is_ready() {
             if let Some(status) = daemon.0.try_wait()? {
-                // chrt and nice exit with 127 if the program is not installed.
+                // chrt, nice and setpriv exit with 127 if the program is not installed.
                 if status.code() == Some(127) {
                     bail!(shell::missing(program));
                 }

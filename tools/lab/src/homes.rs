@@ -38,6 +38,8 @@ struct Home {
     /// What the agent is called.
     name: String,
     dir: PathBuf,
+    /// Whether the agent has a socket for failure reports.
+    accepts_reports: bool,
 }
 
 impl Homes {
@@ -60,7 +62,11 @@ impl Homes {
             let name = format!("n{index}");
             let dir = dir.join("agents").join(&name);
             fs::create_dir_all(&dir)?;
-            homes.homes.push(Home { name, dir });
+            homes.homes.push(Home {
+                name,
+                dir,
+                accepts_reports: true,
+            });
             homes.write_config(index)?;
             homes.give_origins(index, "all")?;
             homes.give_key(index, &[1])?;
@@ -90,6 +96,9 @@ impl Homes {
         for keys in [text, self.profile_keys(address), self.name_keys(address)] {
             packaged::merge(&mut config, keys.parse()?);
         }
+        if self.pop.proxies.is_some() {
+            packaged::merge(&mut config, self.proxy_keys(index).parse()?);
+        }
         let more = self.pop.agent_toml.parse();
         packaged::merge(&mut config, more.context("pop.agent_toml is invalid TOML")?);
         let file = home.dir.join("agent.toml");
@@ -113,6 +122,34 @@ impl Homes {
             self.pop.table_capacity.unwrap_or(roomy.max(LEAST_NAMES)),
             self.pop.watch
         )
+    }
+
+    /// Returns the keys that the agent `index` needs beside a proxy.
+    fn proxy_keys(&self, index: usize) -> String {
+        let mut keys = format!("metrics.listen = \"{}\"\n", metrics_address(index));
+        if self.homes[index].accepts_reports {
+            keys += &format!(
+                "reports.socket = \"{}\"\n",
+                self.report_socket(index).display()
+            );
+        }
+        keys
+    }
+
+    /// Sets whether the agent `index` has a socket for failure reports from its next start on.
+    pub(crate) fn set_accepts_reports(&mut self, index: usize, accepts: bool) -> Result<()> {
+        self.homes[index].accepts_reports = accepts;
+        self.write_config(index)
+    }
+
+    /// Returns the path of an agent's socket for failure reports.
+    pub(crate) fn report_socket(&self, index: usize) -> PathBuf {
+        self.homes[index].dir.join("reports.sock")
+    }
+
+    /// Returns the directory of the proxy beside an agent.
+    pub(crate) fn proxy_dir(&self, index: usize) -> PathBuf {
+        self.homes[index].dir.join("proxy")
     }
 
     /// Returns the keys that the agent at `address` needs for origins that are given by name.
@@ -276,6 +313,12 @@ impl Homes {
     pub(crate) fn socket(&self, index: usize) -> PathBuf {
         self.homes[index].dir.join("admin.sock")
     }
+}
+
+/// Returns the loopback address on which an agent beside a proxy serves its metrics.
+pub(crate) fn metrics_address(agent: usize) -> String {
+    let [_, b, c, d] = net::agent_address(agent).octets();
+    format!("127.{b}.{c}.{d}:9946")
 }
 
 /// The name of an origin in the tables.

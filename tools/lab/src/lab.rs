@@ -26,6 +26,8 @@ use crate::observe::{TableWatcher, Truth};
 use crate::origins::OriginServer;
 use crate::packets::Packets;
 use crate::places::ROOM;
+use crate::proxies::Proxies;
+use crate::runner::Options;
 use crate::sampler::{Pids, Sampler};
 use crate::scenario::Scenario;
 use crate::shell;
@@ -50,6 +52,7 @@ pub(crate) struct Lab {
     /// Packets and CPU, second by second.
     pub(crate) sampler: Sampler,
     pub(crate) faults: Faults,
+    proxies: Option<Proxies>,
     pub(crate) agents: Agents,
     pub(crate) origins: OriginServer,
     pub(crate) resolver: Option<PopResolver>,
@@ -63,6 +66,8 @@ pub(crate) struct Lab {
     pids: Pids,
     rng: ChaCha8Rng,
     pub(crate) metrics: BTreeMap<String, f64>,
+    /// The values at the last `counters` step, by agent and name.
+    pub(crate) counters: BTreeMap<(usize, String), f64>,
     pub(crate) timeline: Vec<(Us, String)>,
     pub(crate) exits: Vec<Exit>,
     /// When the run began.
@@ -94,7 +99,7 @@ impl Lab {
     /// Makes namespaces, files, origins and all that watches; starts no agent.
     pub(crate) fn set_up(
         scenario: &Scenario,
-        programs: (&Path, Option<&Path>),
+        options: &Options<'_>,
         id: &str,
         seed: u64,
     ) -> Result<Self> {
@@ -112,6 +117,7 @@ impl Lab {
         let distance = distance.transpose()?;
         let packets = Packets::start(&net, all)?;
         let origins = OriginServer::start(&net, &dir, pop)?;
+        let programs = (options.program, options.other);
         let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE)?;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for (pick, offset) in &pop.clocks {
@@ -142,6 +148,7 @@ impl Lab {
             },
         );
         Ok(Self {
+            proxies: Proxies::start(&net, &agents.homes, pop, options.nginx_module, seed)?,
             sampler: Sampler::start(packets.clone(), pids.clone()),
             journal: LogReader::start(origins.log(), logs, pop.checks),
             observer,
@@ -159,6 +166,7 @@ impl Lab {
             pids,
             rng,
             metrics: BTreeMap::new(),
+            counters: BTreeMap::new(),
             timeline: Vec::new(),
             exits: Vec::new(),
             begun: clock::now(),
@@ -169,6 +177,11 @@ impl Lab {
             voided: 0,
             stalled: BTreeSet::new(),
         })
+    }
+
+    /// Returns the proxies, or an error if the scenario has none.
+    pub(crate) fn proxies(&self) -> Result<&Proxies> {
+        self.proxies.as_ref().context("this step needs pop.proxies")
     }
 
     /// Says what happens, for whoever watches and for the report.

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `scenario` | what is played, and the bounds |
 //! | `runner`, `lab`, `steps` | playing it |
-//! | `net`, `packets`, `agents`, `origins`, `names`, `distance` | the world |
+//! | `net`, `packets`, `agents`, `origins`, `names`, `distance`, `proxies` | the world |
 //! | `observe`, `journal`, `sampler`, `canary`, `procs` | what is written down |
 //! | `analysis` | what follows from it, as pure functions |
 //! | `faults` | what is done on purpose |
@@ -37,6 +37,7 @@ mod packaged;
 mod packets;
 mod places;
 mod procs;
+mod proxies;
 mod report;
 mod runner;
 mod sampler;

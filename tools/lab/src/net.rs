@@ -27,6 +27,9 @@ pub(crate) const GOSSIP_PORT: u16 = 7946;
 /// The port that origins listen on.
 pub(crate) const ORIGIN_PORT: u16 = 8080;
 
+/// The port that origins serve client traffic on, which distinguishes tries from probes.
+pub(crate) const ORIGIN_TRAFFIC_PORT: u16 = 8081;
+
 /// The port that origins serve HTTPS on.
 pub(crate) const ORIGIN_TLS_PORT: u16 = 8443;
 

@@ -12,7 +12,7 @@ use crate::clock::{self, Us};
 use crate::daemon::LabDaemon;
 use crate::names::certificate::OriginCertificate;
 use crate::names::zone::NamedOrigins;
-use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TLS_PORT};
+use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TLS_PORT, ORIGIN_TRAFFIC_PORT};
 use crate::scenario::PopSpec;
 
 /// One nginx and what it makes fail.
@@ -170,6 +170,12 @@ fn configuration(dir: &Path, certificate: Option<&OriginCertificate>) -> String 
          location / {{\n\
          if (-f {dir}/bad/$server_addr) {{ return 503; }}\n\
          return 200 'ok';\n\
-         }}\n}}\n}}\n"
+         }}\n}}\n\
+         server {{\n\
+         listen {ORIGIN_TRAFFIC_PORT} backlog=16384;\naccess_log off;\n\
+         if (-f {dir}/bad/$server_addr) {{ return 503; }}\n\
+         if ($arg_fail = $server_addr) {{ return 503; }}\n\
+         return 200 'ok';\n\
+         }}\n}}\n"
     )
 }

@@ -86,6 +86,8 @@ pub(crate) struct Options<'a> {
     pub(crate) program: &'a Path,
     /// Another build of it, for scenarios that change it.
     pub(crate) other: Option<&'a Path>,
+    /// The nginx module, for scenarios that run nginx beside the agents.
+    pub(crate) nginx_module: Option<&'a Path>,
     /// Where the agents' text is kept, if it is.
     pub(crate) keep: Option<&'a Path>,
 }
@@ -121,7 +123,7 @@ pub(crate) fn with_lab(
     let number = RUNS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let id = run_id(number);
     let played = Reaper::start(&id).and_then(|reaper| {
-        let mut lab = Lab::set_up(scenario, (options.program, options.other), &id, seed)?;
+        let mut lab = Lab::set_up(scenario, options, &id, seed)?;
         let failed = act(&mut lab).err();
         let run = judge(&mut lab, scenario, seed, failed.map(|e| format!("{e:#}")));
         if let Some(dir) = options.keep {

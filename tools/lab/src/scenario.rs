@@ -8,11 +8,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-use crate::act::{Act, Whence};
+use crate::act::{Act, OriginFailure, Whence};
 use crate::distance::DistanceSpec;
 use crate::names::zone::NamedOrigins;
 use crate::net::{CHECKS, Layout};
 use crate::packaged;
+use crate::proxies::ProxyKind;
 use crate::words::{Bound, Length, Pick};
 
 /// Most agents that a scenario may have: the addresses of one POP.
@@ -20,6 +21,9 @@ pub(crate) const AGENTS: usize = 1_000;
 
 /// Most references.
 const REFERENCES: usize = 5;
+
+/// Maximum rate of client requests, per second and origin.
+const REQUESTS_PER_ORIGIN_MAX: f64 = 1_000.0;
 
 /// The keys of `[pop]` that the packaged configuration decides if `packaged` is set.
 const PACKAGED_KEYS: [&str; 7] = [
@@ -68,6 +72,8 @@ pub(crate) struct PopSpec {
     pub(crate) names: Option<NamedOrigins>,
     /// The delay and the loss between the agents and the origins.
     pub(crate) distance: Option<DistanceSpec>,
+    /// The proxy that runs on each server.
+    pub(crate) proxies: Option<ProxyKind>,
     /// From one probe to the next. It is required unless `packaged` is set.
     #[serde(default)]
     pub(crate) interval: Length,
@@ -137,8 +143,38 @@ impl PopSpec {
         if (self.names.is_some() || self.distance.is_some()) && self.layout != Layout::Shared {
             bail!("[pop.names] and [pop.distance] need pop.layout = \"shared\"");
         }
+        if self.proxies.is_some() && (self.names.is_some() || self.distance.is_some()) {
+            bail!("pop.proxies conflicts with [pop.names] and [pop.distance]: remove one of them");
+        }
         self.names.iter().try_for_each(NamedOrigins::validate)?;
         self.distance.iter().try_for_each(DistanceSpec::validate)
+    }
+
+    /// Rejects `act` if it needs proxies that the POP lacks, or if its traffic is invalid.
+    fn validate_traffic(&self, act: &Act) -> Result<()> {
+        match act {
+            Act::Traffic { .. }
+            | Act::Trials(_)
+            | Act::Provoke { .. }
+            | Act::Capture { .. }
+            | Act::Counters
+                if self.proxies.is_none() =>
+            {
+                bail!("the steps for client traffic need proxies: set pop.proxies");
+            }
+            Act::Traffic { per_origin }
+                if !(0.0..=REQUESTS_PER_ORIGIN_MAX).contains(per_origin) =>
+            {
+                bail!("per_origin is {per_origin}: use 0 to {REQUESTS_PER_ORIGIN_MAX}");
+            }
+            Act::Trials(it) if it.how.is_empty() || it.how.contains(&OriginFailure::Silent) => {
+                bail!("`how` of the step `trials` is invalid: list \"refuse\", \"status\" or both");
+            }
+            Act::Provoke { origin, .. } if *origin >= self.checks => {
+                bail!("origin {origin} does not exist: use an index below pop.checks");
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -262,6 +298,7 @@ impl Scenario {
         }
         pop.validate_origins()?;
         for step in &self.steps {
+            pop.validate_traffic(&step.act)?;
             if matches!(step.act, Act::Queries { .. }) && pop.names.is_none() {
                 bail!("the step `queries` needs a resolver: add [pop.names]");
             }
@@ -324,6 +361,7 @@ mod tests {
         let names = |keys: &str| format!("packaged = true\nnames = {{ {keys} }}");
         let valid = names("forms = ['a'], ttl = '5s'");
         assert!(with_pop(&valid, "{ do = 'queries', ttls = 2 }").is_ok());
+        let proxies = "packaged = true\nproxies = 'nginx'";
         let lossy = "packaged = true\ndistance = { round_trip = '1s', loss_percent = 101 }";
         for (keys, steps, cause) in [
             ("", "", "pop.interval is missing"),
@@ -348,6 +386,13 @@ mod tests {
                 "0 to 100",
             ),
             (lossy, "", "less than 100"),
+            ("packaged = true", "{ do = 'counters' }", "set pop.proxies"),
+            (proxies, "{ do = 'traffic', per_origin = -1 }", "0 to 1000"),
+            (
+                proxies,
+                "{ do = 'provoke', origin = 1, for = '1s' }",
+                "does not exist",
+            ),
         ] {
             let error = with_pop(keys, steps).unwrap_err().to_string();
             assert!(error.contains(cause), "{keys}: {error}");

@@ -1,11 +1,14 @@
 //! What steps do. Each file is one kind of step; here is the list.
 
+mod counters;
 mod flips;
 mod flood;
 mod lives;
 mod measure;
 mod overrides;
 mod queries;
+mod traffic;
+mod trials;
 mod wait;
 mod world;
 
@@ -45,6 +48,7 @@ const fn leaves_stalls_out(act: &Act) -> bool {
             | Act::Crashes { .. }
             | Act::Rolling { .. }
             | Act::Flip(_)
+            | Act::Trials(_)
             | Act::Override { .. }
     )
 }
@@ -74,6 +78,11 @@ fn perform(lab: &mut Lab, name: &str, act: &Act) -> Result<()> {
         Act::Freeze { agents, length } => lives::freeze(lab, agents, *length),
         Act::Twin { of } => lives::twin(lab, name, *of),
         Act::Flip(flip) => flips::flip(lab, name, flip),
+        Act::Traffic { per_origin } => traffic::set_rate(lab, *per_origin),
+        Act::Trials(spec) => trials::run(lab, name, spec),
+        Act::Provoke { origin, length } => traffic::provoke(lab, name, *origin, *length),
+        Act::Capture { length } => traffic::capture(lab, name, *length),
+        Act::Counters => counters::record(lab, name),
         Act::Override {
             origins,
             length,
@@ -138,6 +147,11 @@ const fn kind(act: &Act) -> &'static str {
         Act::Rolling { .. } => "rolling",
         Act::Freeze { .. } => "freeze",
         Act::Flip(_) => "flip",
+        Act::Traffic { .. } => "traffic",
+        Act::Trials(_) => "trials",
+        Act::Provoke { .. } => "provoke",
+        Act::Capture { .. } => "capture",
+        Act::Counters => "counters",
         Act::Override { .. } => "override",
         Act::Kept { .. } => "kept",
         Act::Heal { .. } => "heal",

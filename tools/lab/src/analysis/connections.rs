@@ -1,0 +1,56 @@
+//! Statistics of the captured connections to the origins.
+
+use super::span::Stretch;
+use crate::clock::Us;
+
+/// The meaning of a captured packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PacketKind {
+    /// An agent or a proxy's health check opens a connection.
+    Probe,
+    /// An origin refuses a probe, or responds to it with 503.
+    FailedProbe,
+    /// A proxy opens a connection for a client's request.
+    Try,
+    /// An origin refuses a try, or responds to it with 503.
+    FailedTry,
+}
+
+/// A packet between a server of the POP and an origin.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packet {
+    pub(crate) at: Us,
+    pub(crate) kind: PacketKind,
+    /// The index of the agent, and of the proxy beside it.
+    pub(crate) server: usize,
+    pub(crate) origin: usize,
+}
+
+/// Returns the `packets` of one `kind`.
+pub(crate) fn of_kind(packets: &[Packet], kind: PacketKind) -> impl Iterator<Item = &Packet> {
+    packets.iter().filter(move |it| it.kind == kind)
+}
+
+/// Returns the largest number of the sorted `times` in any period of the length `window`.
+pub(crate) fn peak(times: &[Us], window: Us) -> usize {
+    let counts = times.iter().enumerate().map(|(first, &from)| {
+        let period = Stretch {
+            from,
+            to: from + window,
+        };
+        times[first..].partition_point(|&at| period.holds(at))
+    });
+    counts.max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peak_uses_a_sliding_window() {
+        assert_eq!(peak(&[0, 8, 9, 11, 17, 18], 10), 4);
+        assert_eq!(peak(&[0, 10, 20], 10), 1);
+        assert_eq!(peak(&[], 10), 0);
+    }
+}
