@@ -490,130 +490,6 @@ pub const KEY_NAMED_EVERY: Duration = Duration::from_secs(10);
 /// frames, and an older frame is rejected as a replay.
 pub const REPLAY_WORDS: usize = 17;
 
-#[cfg(test)]
-mod tests {
-    use watchfire_wire::Cause;
-    use watchfire_wire::Vote;
-    use watchfire_wire::limits::DATAGRAM_BYTES;
-    use watchfire_wire::message::replica::{
-        Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
-    };
-    use watchfire_wire::message::{Body, Packet};
-    use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
-
-    use super::*;
-    use crate::gate::{Gate, Sealing};
-    use crate::rng::Rng;
-
-    #[test]
-    fn the_fullest_bodies_fit_their_datagrams() {
-        let mut gate = Gate::new(Sealing::Insecure, Rng::from_seed([0; 32]));
-        let from = Actor {
-            node: NodeId(1),
-            epoch: 2,
-            boot: 3,
-        };
-        let floor = Floor {
-            node: from.node,
-            epoch: 1,
-        };
-        let check = CheckId([7; 16]);
-        let slot = Slot {
-            check,
-            seq: 1,
-            term: 1,
-            priority: 1,
-            hold: Hold::Live,
-            value: Value {
-                verdict: Verdict::Up,
-                reason: Cause::PASSED,
-                contrary: 0,
-                agreed: 0,
-                dissented: 0,
-                latency_us: 0,
-                since_ms: 0,
-                confirmed_by: from.node,
-            },
-        };
-        for bytes in [508, 600, DATAGRAM_BYTES, 8_900] {
-            let claim = Claim {
-                actor: from,
-                seq: 1,
-                digest: 2,
-            };
-            let question = Question {
-                ask: 1,
-                check,
-                wait_ms: 1,
-            };
-            let opinion = Opinion {
-                ask: 1,
-                check,
-                answer: Vote::Pass,
-            };
-            let delta = Delta {
-                actor: from,
-                lo: 0,
-                hi: 9,
-                trim: 0,
-                snapshot: true,
-                slots: vec![slot; slots_per_part(bytes)],
-            };
-            let bodies = [
-                Replica::Pull {
-                    pull: 1,
-                    claims: vec![claim; claims_per_pull(bytes)],
-                    cover: Some(Cover {
-                        first: from,
-                        last: from,
-                    }),
-                    floors: vec![floor; FLOORS_PER_PULL],
-                },
-                Replica::Part {
-                    pull: 1,
-                    answer: 1,
-                    index: 0,
-                    count: 1,
-                    deltas: vec![delta],
-                    floors: Vec::new(),
-                },
-                Replica::Notify {
-                    heads: vec![
-                        Head {
-                            actor: from,
-                            seq: 1
-                        };
-                        heads_per_notify(bytes)
-                    ],
-                    hops: 1,
-                },
-                Replica::Ask {
-                    questions: vec![question; questions_per_datagram(bytes)],
-                },
-                Replica::Opinion {
-                    opinions: vec![opinion; questions_per_datagram(bytes)],
-                },
-                Replica::SetPart {
-                    set: 1,
-                    from: 0,
-                    last: u64::MAX,
-                    differ: u64::MAX,
-                    prefixes: vec![7; prefixes_per_part(bytes)],
-                },
-            ];
-            for body in bodies {
-                let packet = Packet {
-                    from,
-                    body: Body::Replica(body),
-                    rumors: Vec::new(),
-                };
-                let sealed = gate.seal(&packet, bytes).map(|frame| frame.len());
-                assert!(sealed.is_ok(), "{sealed:?}");
-            }
-        }
-    }
-}
-
 /// Time after a proxy's failure report during which an agent drops its proxy's further reports
 /// about the same check. It doubles with each accepted report.
 pub const REPORT_FORWARD_HOLDOFF: Duration = Duration::from_millis(500);
@@ -656,3 +532,6 @@ pub const CONTROL_PROBES: usize = 2;
 
 /// Minimum time between two rounds of control probes on one agent, for each address family.
 pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests;
