@@ -57,9 +57,9 @@ pub fn hunt(mutation: Mutation) -> Hunt {
         ..small
     };
     let reported = |scenario| Options {
-        nodes: 8,
-        checks: 500,
-        ..ReportOptions::new(scenario).in_typical_pop()
+        nodes: 4,
+        checks: 400,
+        ..Options::with_reports(ReportOptions::new(scenario))
     };
     let options = match mutation {
         Mutation::ReportsNotDeduplicated => reported(ReportScenario::Burst),

@@ -9,7 +9,7 @@ use crate::cpu::costs::Costs;
 use crate::cpu::machine::Cores;
 use crate::cpu::turn::TurnOrder;
 use crate::faults::{Fault, FaultSet};
-use crate::reports::ReportOptions;
+use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;
 
 /// What a run is asked for.
@@ -59,6 +59,21 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the options for `reports` in a POP of 16 members and 1,000 checks, with an interval
+    /// of 30 s, a fast interval of 200 ms and a timeout of 500 ms.
+    #[must_use]
+    pub fn with_reports(reports: ReportOptions) -> Self {
+        Self {
+            nodes: 16,
+            checks: 1_000,
+            interval_us: 30 * SECOND_US,
+            fast_us: Some(200_000),
+            timeout_us: Some(500_000),
+            reports: Some(reports),
+            ..Self::default()
+        }
+    }
+
     /// Origin names.
     #[must_use]
     pub fn names(&self) -> usize {
@@ -82,6 +97,11 @@ impl Options {
     /// Returns whether the origins are spread over enough networks for the brake to engage.
     pub(crate) const fn has_many_networks(&self) -> bool {
         self.uplink.is_some() || self.reports.is_some()
+    }
+
+    /// Returns whether the checks use HTTP instead of TCP.
+    pub(crate) fn uses_http(&self) -> bool {
+        (self.reports).is_some_and(|it| it.scenario == ReportScenario::SingleHttp)
     }
 
     /// Returns whether some origins have IPv6 addresses.

@@ -5,7 +5,6 @@ use std::fmt;
 use clap::ValueEnum;
 
 use crate::clock::SECOND_US;
-use crate::options::Options;
 
 /// What the proxies report, and what has really happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -13,6 +12,8 @@ pub enum ReportScenario {
     /// Ten origins start to refuse connections, one after the other. Each must be Down in all
     /// tables within 1 s of its first report.
     Single,
+    /// The same as `single`, but the checks use HTTP and the origins respond with the status 503.
+    SingleHttp,
     /// Every proxy reports the same healthy origin once.
     Burst,
     /// Every proxy keeps reporting the same healthy origin.
@@ -63,21 +64,6 @@ impl ReportOptions {
             reported_percent: 100,
             delay_us: 0,
             duration_us: 120 * SECOND_US,
-        }
-    }
-
-    /// Returns a POP of 16 members and 1,000 checks, with an interval of 30 s, a fast interval of
-    /// 200 ms and a timeout of 500 ms.
-    #[must_use]
-    pub fn in_typical_pop(self) -> Options {
-        Options {
-            nodes: 16,
-            checks: 1_000,
-            interval_us: 30 * SECOND_US,
-            fast_us: Some(200_000),
-            timeout_us: Some(500_000),
-            reports: Some(self),
-            ..Options::default()
         }
     }
 }

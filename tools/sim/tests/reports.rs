@@ -25,17 +25,26 @@ fn pop(nodes: usize, checks: usize, reports: ReportOptions) -> Options {
     Options {
         nodes,
         checks,
-        ..reports.in_typical_pop()
+        ..Options::with_reports(reports)
     }
 }
 
 #[test]
 fn a_reported_origin_is_down_in_all_tables_within_a_second() {
-    let measures = measure(ReportOptions::new(ReportScenario::Single).in_typical_pop());
+    let measures = measure(Options::with_reports(ReportOptions::new(
+        ReportScenario::Single,
+    )));
     assert_eq!(measures.report_to_down_ms.len(), 10);
     assert!(measures.report_to_down_ms.max() <= Some(1_000.0));
     assert_eq!(measures.triggered_probes, 10);
     assert!(measures.control_probes <= 20);
+}
+
+#[test]
+fn an_origin_that_responds_with_503_needs_no_control_probes() {
+    let measures = measure(pop(4, 200, ReportOptions::new(ReportScenario::SingleHttp)));
+    assert_eq!(measures.report_to_down_ms.len(), 10);
+    assert_eq!(measures.control_probes, 0);
 }
 
 #[test]

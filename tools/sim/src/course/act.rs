@@ -56,12 +56,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
             let all = 0..world.hosts.len();
             world.without_uplink = all.map(|host| hosts.contains(&host)).collect();
         }
-        Action::Resolvers { dead } => {
-            if let Some(dns) = &mut world.dns {
-                dns.is_dead = dead;
-                dns.changed_us = world.now_us;
-            }
-        }
+        Action::Resolvers { dead } => set_resolvers_dead(world, dead),
         Action::Move => {
             if let Some(dns) = &mut world.dns {
                 dns.moved_us = Some(world.now_us);
@@ -114,6 +109,13 @@ fn kill(world: &mut World, host: usize, why: Fault) {
         world.fired.count(why);
         phases::watch_crash(world, host);
         process::kill(world, host);
+    }
+}
+
+const fn set_resolvers_dead(world: &mut World, is_dead: bool) {
+    if let Some(dns) = &mut world.dns {
+        dns.is_dead = is_dead;
+        dns.changed_us = world.now_us;
     }
 }
 

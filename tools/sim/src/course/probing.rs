@@ -89,6 +89,8 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, 
             }
             (SimOutcome::Pass, took_us)
         }
+        // The connection succeeds, and the exchange reveals the status.
+        OriginHealth::Unavailable => (SimOutcome::Pass, took_us),
         OriginHealth::Refusing => (SimOutcome::Fail(Reason::ConnectRefused), took_us),
         OriginHealth::Hanging => (SimOutcome::Fail(Reason::FirstByteTimeout), timeout_us),
     }

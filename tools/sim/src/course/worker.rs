@@ -23,6 +23,9 @@ const ECONNREFUSED: i32 = 111;
 
 const ECANCELED: i32 = 125;
 
+/// The time from an HTTP request to its response, in microseconds.
+const RESPONSE_US: u64 = 3_000;
+
 /// A turn of a probe thread, if there is reason for one; otherwise it goes
 /// to sleep.
 pub(crate) fn work(world: &mut World, host: usize) -> bool {
@@ -84,14 +87,20 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
         while let Some((slot, how)) = probes.happened.pop_front() {
             events += 1;
             let engine = &mut probes.engine;
+            let is_half_open = engine.target(slot).socket_mode.is_half_open();
             match how {
+                SocketEvent::Received(bytes) => {
+                    engine.on_event(now, slot, Completion::Received(bytes));
+                }
                 SocketEvent::Connected => engine.on_event(now, slot, Completion::Connected),
                 SocketEvent::Failed(during, errno) => {
                     engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
                 SocketEvent::Closed => {}
             }
-            engine.on_event(now, slot, Completion::Closed);
+            if is_half_open || how == SocketEvent::Closed {
+                engine.on_event(now, slot, Completion::Closed);
+            }
         }
         probes.beat = now;
         while let Some(command) = probes.commands.pop_front() {
@@ -118,6 +127,9 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
         SocketAction::Cancel(slot) => {
             let how = SocketEvent::Failed(During::Connect, ECANCELED);
             (slot, Some((1, how)))
+        }
+        SocketAction::Exchange(slot) if world.options.uses_http() => {
+            (slot, Some((RESPONSE_US, respond(world, host, slot))))
         }
         // A half-open probe closes by itself and exchanges nothing.
         SocketAction::Close { slot, .. }
@@ -174,6 +186,17 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
         probing::note(world, host, check);
     }
     how.map(|how| (took_us, how))
+}
+
+/// Returns the origin's response to an HTTP request.
+fn respond(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
+    let target = at_work(&mut world.hosts[host]).engine.target(slot);
+    let check = check_at(target.addr, &world.options);
+    SocketEvent::Received(if world.origins.health(check).is_good() {
+        b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    } else {
+        b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    })
 }
 
 fn hand_over_reports(world: &mut World, host: usize) {

@@ -82,6 +82,8 @@ pub(crate) enum ProbeCommand {
 pub(crate) enum SocketEvent {
     /// It is connected, and reset at once.
     Connected,
+    /// An HTTP response has arrived.
+    Received(&'static [u8]),
     /// That failed.
     Failed(During, i32),
     /// It is closed.

@@ -76,7 +76,8 @@ impl Process {
             return Some(format!("more than {TRIGGERS} triggered probes per second"));
         }
         let (last_us, earlier) = last?;
-        let (gap_us, min_s) = (now_us - last_us, TRIGGER_GAPS_S[earlier.min(3)]);
+        let min_s = TRIGGER_GAPS_S[earlier.min(TRIGGER_GAPS_S.len() - 1)];
+        let gap_us = now_us - last_us;
         (gap_us < min_s * SECOND_US).then(|| {
             format!(
                 "two triggered probes of check {check} are {} ms apart; the minimum is {min_s} s",

@@ -40,7 +40,7 @@ pub(super) fn plan(
     // The handovers of a new POP take up to two intervals.
     let from_us = calm_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
     let end_us = match reports.scenario {
-        ReportScenario::Single => planner.fail_one_by_one(from_us),
+        ReportScenario::Single | ReportScenario::SingleHttp => planner.fail_one_by_one(from_us),
         ReportScenario::Burst => planner.report_healthy(from_us..from_us + SECOND_US),
         ReportScenario::Healthy => planner.report_healthy(from_us..from_us + reports.duration_us),
         ReportScenario::UplinkDrops => planner.cut_uplink(from_us, Uplink::Dead),
@@ -107,10 +107,15 @@ impl Planner<'_> {
         self.recover(down_us)
     }
 
-    /// Makes the origins refuse connections and the proxies report them for `reported_us`. Returns
+    /// Makes the origins fail and the proxies report them for `reported_us`. Returns
     /// the time of the first report.
     fn fail(&mut self, checks: &[u32], at_us: u64, reported_us: u64) -> u64 {
-        self.set_health(checks.to_vec(), at_us, OriginHealth::Refusing);
+        let health = if self.options.uses_http() {
+            OriginHealth::Unavailable
+        } else {
+            OriginHealth::Refusing
+        };
+        self.set_health(checks.to_vec(), at_us, health);
         let from_us = at_us + self.reports.delay_us;
         self.report(checks, from_us..from_us + reported_us)
     }

@@ -64,7 +64,12 @@ impl Catalog {
 /// What each check is.
 fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
     let spec = |check: usize| {
-        let mut spec = CheckDraft::tcp(origin_addr(check as u32, options));
+        let target = origin_addr(check as u32, options);
+        let mut spec = if options.uses_http() {
+            CheckDraft::http(target, "/health")
+        } else {
+            CheckDraft::tcp(target)
+        };
         spec.interval = Duration::from_micros(options.interval_us);
         spec.timeout = Duration::from_micros(options.timeout_us_of(check as u32));
         spec.fast_interval = options.fast_us.map(Duration::from_micros);

@@ -12,6 +12,8 @@ pub(crate) enum OriginHealth {
     Refusing,
     /// It accepts and says nothing.
     Hanging,
+    /// It accepts connections, and responds to HTTP requests with the status 503.
+    Unavailable,
 }
 
 impl OriginHealth {
