@@ -337,6 +337,10 @@ pub(crate) const REPORT_DATAGRAM_BYTES: usize = 2_048;
 /// stops reading until the window ends, and the kernel rejects datagrams once its queue is full.
 pub(crate) const REPORTS_PER_READ_WINDOW: usize = 1_000;
 
+/// Number of bytes that count as one report toward [`REPORTS_PER_READ_WINDOW`]. A longer datagram
+/// counts as several reports, because it takes longer to parse.
+pub(crate) const REPORT_COST_BYTES: usize = 256;
+
 /// Period to which [`REPORTS_PER_READ_WINDOW`] applies.
 pub(crate) const REPORT_READ_WINDOW: Duration = Duration::from_millis(100);
 

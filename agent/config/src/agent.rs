@@ -365,9 +365,7 @@ impl AgentConfig {
             resolver,
             brake,
             join_patience,
-            reports: raw
-                .reports
-                .map(|it| it.resolve(base, table.group.as_deref())),
+            reports: raw.reports.map(|it| it.resolve(base, &table)),
             table,
             admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
             admin_group,

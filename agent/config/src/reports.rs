@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::table::TableConfig;
+
 /// The path of the reports socket in the guides, and the default of `watchfire origin report`.
 pub const REPORTS_SOCKET: &str = "/run/watchfire/reports.sock";
 
@@ -38,11 +40,11 @@ pub(super) struct RawReports {
 }
 
 impl RawReports {
-    /// Resolves the path from `base`, and applies `table_group` as the default group.
-    pub(super) fn resolve(self, base: &Path, table_group: Option<&str>) -> ReportsConfig {
+    /// Resolves the path from `base`, and applies the group of `table` as the default group.
+    pub(super) fn resolve(self, base: &Path, table: &TableConfig) -> ReportsConfig {
         ReportsConfig {
             socket: base.join(self.socket),
-            group: self.group.or_else(|| table_group.map(str::to_owned)),
+            group: self.group.or_else(|| table.group.clone()),
         }
     }
 }

@@ -141,9 +141,7 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
     let names = configuration.names();
     let mut shutdown = Shutdown::default();
-    configuration.share_out(&gossip.commands).await;
-    configuration.send_trigger_quotas(&gossip.commands).await;
-    configuration.watch();
+    configuration.start(&gossip.commands).await;
     loop {
         tokio::select! {
             ended = &mut gossip.ended => {

@@ -17,8 +17,8 @@ use super::datagram::{self, Datagram};
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
 use crate::limits::{
-    REPORT_DATAGRAM_BYTES, REPORT_LOG_BYTES, REPORT_LOG_INTERVAL, REPORT_READ_WINDOW,
-    REPORTS_PER_READ_WINDOW,
+    REPORT_COST_BYTES, REPORT_DATAGRAM_BYTES, REPORT_LOG_BYTES, REPORT_LOG_INTERVAL,
+    REPORT_READ_WINDOW, REPORTS_PER_READ_WINDOW,
 };
 
 /// The state of the reports thread.
@@ -67,7 +67,8 @@ impl Receiver {
             match socket.recv(&mut buffer) {
                 Ok(length) => {
                     let reports = self.handle(now, &buffer[..length]);
-                    self.budget = self.budget.saturating_sub(reports.max(1));
+                    let cost = reports.max(length.div_ceil(REPORT_COST_BYTES)).max(1);
+                    self.budget = self.budget.saturating_sub(cost);
                     self.counters
                         .add(Count::Pause, usize::from(self.budget == 0));
                     self.counters.add(Count::Datagram, 1);

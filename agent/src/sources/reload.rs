@@ -147,7 +147,7 @@ impl Configuration {
 
     /// Sends the tenants' quotas for triggered probes to the gossip thread. An agent without a
     /// reports socket needs them too, because other members forward reports to it.
-    pub(crate) async fn send_trigger_quotas(&self, gossip: &CommandSender) {
+    async fn send_trigger_quotas(&self, gossip: &CommandSender) {
         let quotas = self.active.trigger_quotas(&self.agent.quotas);
         gossip.send(Command::TriggerQuotas(quotas)).await;
     }
@@ -180,8 +180,11 @@ impl Configuration {
         self.readings.plan(reply, &self.agent);
     }
 
-    /// From now on files that change are read, if the configuration says so.
-    pub(crate) fn watch(&mut self) {
+    /// Sends the initial rate limits and quotas to the gossip thread, and starts watching the files
+    /// if the configuration enables that.
+    pub(crate) async fn start(&mut self, gossip: &CommandSender) {
+        self.share_out(gossip).await;
+        self.send_trigger_quotas(gossip).await;
         self.active.compact();
         self.readings.go_on(&self.agent);
     }

@@ -19,7 +19,7 @@ use crate::support::{Agent, Pop, free_addresses, watchfire};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One agent whose origins are probed only at the start and after a report.
+/// A POP whose origins are probed only at the start and after a report.
 struct Fixture {
     pop: Pop,
     names: Vec<String>,
@@ -29,7 +29,12 @@ struct Fixture {
 
 impl Fixture {
     fn new(names: &[&str]) -> Self {
-        let (pop, probes) = (Pop::new(1), Arc::<Mutex<Vec<usize>>>::default());
+        Self::in_pop(Pop::new(1), names)
+    }
+
+    /// Gives the origins and the reports socket to the first agent of `pop`.
+    fn in_pop(pop: Pop, names: &[&str]) -> Self {
+        let probes = Arc::<Mutex<Vec<usize>>>::default();
         let recorded = Arc::clone(&probes);
         let origin = Origin::new("127.0.0.1", move |path| {
             recorded.lock().unwrap().push(path[1..].parse().unwrap());
@@ -49,7 +54,7 @@ impl Fixture {
     }
 
     fn start(mut self) -> Self {
-        self.pop.agents[0].start();
+        self.pop.agents.iter_mut().for_each(Agent::start);
         self.pop
             .wait_for(TableVerdict::Up, self.names.len(), TIMEOUT);
         self.agent().status();
@@ -294,31 +299,41 @@ fn config_check_rejects_an_unusable_socket() {
 }
 
 #[test]
-fn a_tenant_without_spare_quota_gets_no_triggered_probe_until_a_reload_raises_it() {
-    let fixture = Fixture::new(&["limited", "free"]);
-    // This check uses the whole quota of the tenant, except for the probes of `limited`.
-    let origins = fs::read_to_string(fixture.agent().origins_file()).unwrap();
-    let filler = Origin::new("127.0.0.1", |_| Does::Status(200));
-    fixture.agent().write_origins(&format!(
-        "{origins}[[origin]]\nname = 'filler'\naddress = '{}'\nkind = 'http'\nrise = 1\n\
+fn a_prober_without_a_socket_applies_the_tenants_quota_from_each_load() {
+    let mut fixture = Fixture::in_pop(Pop::new(2), &["limited", "free"]);
+    // Together with `limited`, this check uses all of the tenant's one probe per second.
+    let filler = format!(
+        "[[origin]]\nname = 'filler'\naddress = '{}'\nkind = 'http'\nrise = 1\n\
          interval = '1000278us'\ntimeout = '20s'\ntenant = 'tenant-0'\n",
-        filler.addr
-    ));
-    let quota = "[tenants.tenant-0]\nprobes_per_s_max = 1\n[origins]";
-    fixture.agent().edit("[origins]", quota);
-    let mut fixture = fixture;
+        Origin::new("127.0.0.1", |_| Does::Status(200)).addr
+    );
+    let origins = fs::read_to_string(fixture.agent().origins_file()).unwrap() + &filler;
     fixture.names.push("filler".into());
+    for agent in &fixture.pop.agents {
+        agent.write_origins(&origins);
+        agent.edit(
+            "[origins]",
+            "[tenants.tenant-0]\nprobes_per_s_max = 1\n[origins]",
+        );
+    }
+    fixture.agent().edit("[node]", "[node]\ncapacity = 0");
     let fixture = fixture.start();
+    let prober = &fixture.pop.agents[1];
+    let report_until = |name: &str, is_done: &dyn Fn() -> bool| {
+        prober.wait(name, TIMEOUT, || {
+            fixture.send(name.as_bytes());
+            is_done()
+        });
+    };
+    let is_probed = |index| fixture.probes.lock().unwrap().contains(&index);
 
-    fixture.send(b"limited");
-    fixture.wait_for_counter("reports_triggered", 1);
-    fixture.send(b"free");
-    fixture.assert_probed(&["free"]);
-
-    fixture.agent().edit("_max = 1\n", "_max = 100\n");
-    fixture.agent().reload();
-    fixture.agent().wait("a triggered probe", TIMEOUT, || {
-        fixture.send(b"limited");
-        fixture.probes.lock().unwrap().contains(&0)
+    report_until("limited", &|| {
+        prober.status()["counters"]["reports_triggered"] != 0
     });
+    report_until("free", &|| is_probed(1));
+    assert!(!is_probed(0));
+
+    prober.edit("_max = 1\n", "_max = 100\n");
+    prober.reload();
+    report_until("limited", &|| is_probed(0));
 }
