@@ -139,14 +139,12 @@ impl Lab {
         let pids: Pids = Arc::new(Mutex::new(vec![None; all]));
         let observer = TableWatcher::start(tables, pop.checks);
         let configured = pop.configured.unwrap_or(pop.checks);
-        observer.board().set_truth(
-            configured..pop.checks,
-            Truth {
-                configured: false,
-                good: true,
-                settled: false,
-            },
-        );
+        let absent = Truth {
+            configured: false,
+            good: true,
+            settled: false,
+        };
+        observer.board().set_truth(configured..pop.checks, absent);
         Ok(Self {
             proxies: Proxies::start(&net, &agents.homes, pop, options.nginx_module, seed)?,
             sampler: Sampler::start(packets.clone(), pids.clone()),
