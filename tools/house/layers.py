@@ -34,7 +34,7 @@ MODULES = {
     "agent/host/src/": ["effect limits", "cpu_budget origins", "dns publish", "probing", "host"],
     "agent/core/src/": [
         "compact counters hasher limits mutations node_map prefetch rate rng rtt",
-        "budget query replay",
+        "budget query replay reports",
         "gate holdings swim",
         # The node's outputs name decisions, and these travel as replication's news does.
         "io+overrides+replica",

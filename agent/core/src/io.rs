@@ -387,15 +387,6 @@ pub enum Event {
     Implausible(Actor, Implausible),
     /// A check changed its verdict by this node's own write.
     Transition(CheckId, Verdict, Verdict),
-    /// A probe that a failure report triggered has finished.
-    Triggered {
-        /// The check.
-        check: CheckId,
-        /// The member whose proxy sent the report.
-        reporter: NodeId,
-        /// Whether the probe failed.
-        failed: bool,
-    },
     /// Second opinions disagreed with a Down.
     Dissent(CheckId),
     /// A round of second opinions about a Down is over: who was asked, and what

@@ -52,18 +52,8 @@ pub(super) fn event(event: Event, host: &Host<FileHome>) {
             member = name_of(node, actor.node),
             "replicated state differed from another member's copy, so this agent pulled a repair"
         ),
-        // The recorder's.
+        // The recorder logs these.
         Event::Transition(..) | Event::Opinions(..) => {}
-        Event::Triggered {
-            check,
-            reporter,
-            failed,
-        } => tracing::debug!(
-            %check,
-            reported_by = name_of(node, reporter),
-            failed,
-            "a failure report triggered a probe"
-        ),
         Event::Dissent(check) => {
             let origins: Vec<_> = host.catalogue().all_names_of(check).cloned().collect();
             let origins = origins.join(", ");

@@ -7,7 +7,7 @@ use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict};
 
 use super::Node;
-use crate::io::{Event, Output, Report, ReportKind};
+use crate::io::{Report, ReportKind};
 use crate::reports::FailureReports;
 use crate::swim::Member;
 
@@ -93,16 +93,10 @@ impl Node {
         };
         let passes = [Reason::Passed, Reason::Degraded, Reason::Silent].map(Reason::cause);
         let (check, failed) = (report.check, !passes.contains(&reason));
-        if !self.ownership.is_expedited(now, check) {
-            if !failed {
-                self.reports.record_pass(check);
-            }
-        } else if let Some(reporter) = self.reports.record_result(check, failed) {
-            self.out.push_back(Output::Event(Event::Triggered {
-                check,
-                reporter,
-                failed,
-            }));
+        if self.ownership.is_expedited(now, check) {
+            self.reports.record_result(check, failed);
+        } else if !failed {
+            self.reports.record_pass(check);
         }
     }
 

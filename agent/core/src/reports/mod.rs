@@ -186,13 +186,13 @@ impl FailureReports {
         true
     }
 
-    /// Records the result of a triggered probe, and returns the member that reported the check.
-    pub(crate) fn record_result(&mut self, check: CheckId, failed: bool) -> Option<NodeId> {
-        let trigger = &mut self.triggered.get_mut(check)?.last;
-        (trigger.failed, trigger.is_failing) = (Some(failed), failed);
-        self.counters.confirmed += u64::from(failed);
-        self.counters.refuted += u64::from(!failed);
-        Some(trigger.reporter)
+    /// Records the result of a triggered probe.
+    pub(crate) fn record_result(&mut self, check: CheckId, failed: bool) {
+        if let Some(series) = self.triggered.get_mut(check) {
+            (series.last.failed, series.last.is_failing) = (Some(failed), failed);
+            self.counters.confirmed += u64::from(failed);
+            self.counters.refuted += u64::from(!failed);
+        }
     }
 
     /// Records that a probe of `check` has passed.

@@ -135,18 +135,8 @@ impl Spreads {
                 }
                 None
             }
-            ProbeEffect::Attend(check) if self.checks.contains_key(&check) => {
-                for part in &self.checks[&check].parts {
-                    out(ProbeEffect::Attend(part.id));
-                }
-                None
-            }
-            ProbeEffect::Expedite(check) if self.checks.contains_key(&check) => {
-                for part in &self.checks[&check].parts {
-                    out(ProbeEffect::Expedite(part.id));
-                }
-                None
-            }
+            ProbeEffect::Attend(check) => self.tell_parts(check, ProbeEffect::Attend, out),
+            ProbeEffect::Expedite(check) => self.tell_parts(check, ProbeEffect::Expedite, out),
             ProbeEffect::Ask {
                 check,
                 spec,
@@ -161,6 +151,20 @@ impl Spreads {
                 None
             }
         }
+    }
+
+    /// Issues `command` for each address of `check`, or for `check` itself if it has only one.
+    fn tell_parts(
+        &self,
+        check: CheckId,
+        command: fn(CheckId) -> ProbeEffect,
+        mut out: impl FnMut(ProbeEffect),
+    ) -> Option<Report> {
+        match self.checks.get(&check) {
+            Some(spread) => spread.parts.iter().for_each(|part| out(command(part.id))),
+            None => out(command(check)),
+        }
+        None
     }
 
     /// Asks at each address, and remembers who wants to know.
