@@ -73,7 +73,7 @@ pub(crate) enum Act {
         #[serde(rename = "for")]
         length: Length,
     },
-    /// Counts the probes, the proxies' tries and the gossip since the last action.
+    /// Counts the probes, the proxies' tries and the gossip since the previous step started.
     Capture {
         #[serde(rename = "for")]
         length: Length,

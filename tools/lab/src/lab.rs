@@ -27,7 +27,6 @@ use crate::origins::OriginServer;
 use crate::packets::Packets;
 use crate::places::ROOM;
 use crate::proxies::Proxies;
-use crate::runner::Options;
 use crate::sampler::{Pids, Sampler};
 use crate::scenario::Scenario;
 use crate::shell;
@@ -72,6 +71,8 @@ pub(crate) struct Lab {
     pub(crate) exits: Vec<Exit>,
     /// When the run began.
     pub(crate) begun: Us,
+    /// When the last completed step started.
+    pub(crate) previous_step_at: Us,
     /// When the last step that did something ended.
     pub(crate) acted: Us,
     /// Since when what was last waited for was so.
@@ -99,7 +100,8 @@ impl Lab {
     /// Makes namespaces, files, origins and all that watches; starts no agent.
     pub(crate) fn set_up(
         scenario: &Scenario,
-        options: &Options<'_>,
+        programs: (&Path, Option<&Path>),
+        nginx_module: Option<&Path>,
         id: &str,
         seed: u64,
     ) -> Result<Self> {
@@ -117,7 +119,6 @@ impl Lab {
         let distance = distance.transpose()?;
         let packets = Packets::start(&net, all)?;
         let origins = OriginServer::start(&net, &dir, pop)?;
-        let programs = (options.program, options.other);
         let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE)?;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for (pick, offset) in &pop.clocks {
@@ -146,7 +147,7 @@ impl Lab {
         };
         observer.board().set_truth(configured..pop.checks, absent);
         Ok(Self {
-            proxies: Proxies::start(&net, &agents.homes, pop, options.nginx_module, seed)?,
+            proxies: Proxies::start(&net, &agents.homes, pop, nginx_module, seed)?,
             sampler: Sampler::start(packets.clone(), pids.clone()),
             journal: LogReader::start(origins.log(), logs, pop.checks),
             observer,
@@ -168,6 +169,7 @@ impl Lab {
             timeline: Vec::new(),
             exits: Vec::new(),
             begun: clock::now(),
+            previous_step_at: clock::now(),
             acted: clock::now(),
             reached: 0,
             missed: None,

@@ -123,7 +123,8 @@ pub(crate) fn with_lab(
     let number = RUNS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let id = run_id(number);
     let played = Reaper::start(&id).and_then(|reaper| {
-        let mut lab = Lab::set_up(scenario, options, &id, seed)?;
+        let programs = (options.program, options.other);
+        let mut lab = Lab::set_up(scenario, programs, options.nginx_module, &id, seed)?;
         let failed = act(&mut lab).err();
         let run = judge(&mut lab, scenario, seed, failed.map(|e| format!("{e:#}")));
         if let Some(dir) = options.keep {

@@ -13,7 +13,6 @@ use crate::distance::DistanceSpec;
 use crate::names::zone::NamedOrigins;
 use crate::net::{CHECKS, Layout};
 use crate::packaged;
-use crate::proxies::ProxyKind;
 use crate::words::{Bound, Length, Pick};
 
 /// Most agents that a scenario may have: the addresses of one POP.
@@ -114,6 +113,16 @@ pub(crate) struct PopSpec {
     /// These agents' clocks are wrong by so much (`faketime`'s words: "+2h").
     #[serde(default)]
     pub(crate) clocks: Vec<(Pick, String)>,
+}
+
+/// The proxy that runs on each server of the POP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ProxyKind {
+    /// nginx with the Watchfire module, which reports failed tries.
+    Nginx,
+    /// HAProxy with its own health checks and without Watchfire.
+    Haproxy,
 }
 
 impl PopSpec {

@@ -8,7 +8,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use serde::Deserialize;
 
 use self::capture::Capture;
 pub(crate) use self::clients::ClientState;
@@ -16,7 +15,7 @@ use self::clients::Clients;
 use crate::daemon::LabDaemon;
 use crate::homes::Homes;
 use crate::net::Namespaces;
-use crate::scenario::PopSpec;
+use crate::scenario::{PopSpec, ProxyKind};
 
 /// The number of origins in an upstream or backend. They are in different networks.
 pub(crate) const POOL_SIZE: usize = 4;
@@ -24,16 +23,6 @@ pub(crate) const POOL_SIZE: usize = 4;
 /// Returns the number of pools that `origins` origins form.
 pub(crate) const fn pool_count(origins: usize) -> usize {
     origins.div_ceil(POOL_SIZE)
-}
-
-/// The proxy that runs on each server of the POP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ProxyKind {
-    /// nginx with the Watchfire module, which reports failed tries.
-    Nginx,
-    /// HAProxy with its own health checks and without Watchfire.
-    Haproxy,
 }
 
 /// The proxies of one run.

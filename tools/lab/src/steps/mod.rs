@@ -31,8 +31,9 @@ const MAKE_UP: usize = 3;
 /// The lab cannot do it. That agents fail is no error but a metric.
 pub(crate) fn play(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
     let name = step.name.as_deref().unwrap_or_else(|| kind(&step.act));
-    let from = lab.acted;
+    let (from, started) = (lab.acted, clock::now());
     perform(lab, name, &step.act)?;
+    lab.previous_step_at = started;
     let to = clock::now();
     if !leaves_stalls_out(&step.act) && lab.canary.stood_still(Stretch { from, to }) {
         lab.note_stall(name);

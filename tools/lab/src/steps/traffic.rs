@@ -23,9 +23,9 @@ pub(super) fn set_rate(lab: &mut Lab, per_origin: f64) -> Result<()> {
     Ok(())
 }
 
-/// Measures from the end of the last action until `length` has passed.
+/// Measures for `length`, and includes the previous step, whose effects begin before it ends.
 pub(super) fn capture(lab: &mut Lab, name: &str, length: Length) -> Result<()> {
-    let window = Window::open(lab, lab.acted)?;
+    let window = Window::open(lab, lab.previous_step_at)?;
     lab.pass(length.0)?;
     window.close(lab, name).map(drop)
 }
