@@ -21,7 +21,7 @@ pub struct Options {
     pub checks: usize,
     /// The faults.
     pub faults: FaultSet,
-    /// The share of datagrams lost under [`Fault::Loss`](crate::faults::Fault::Loss).
+    /// The share of datagrams lost under [`Fault::Loss`].
     pub loss: f64,
     /// From one probe of a check to the next, microseconds.
     pub interval_us: u64,
