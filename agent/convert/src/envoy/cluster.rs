@@ -73,7 +73,7 @@ const HEALTH_STATUSES: &[&str] = &[
     "DEGRADED",
 ];
 
-/// What the endpoints of a cluster have in common.
+/// The settings that all endpoints of a cluster share.
 struct Cluster<'a> {
     name: &'a str,
     checks: Vec<Check>,

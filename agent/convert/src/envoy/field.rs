@@ -33,7 +33,7 @@ pub(super) struct Scope {
     findings: RefCell<Findings>,
 }
 
-/// What an unknown field means for the origins that depend on a [`Scope`].
+/// The effect of an unknown field on the origins that depend on a [`Scope`].
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Unknown {
     /// Any field in the scope can change a verdict.

@@ -98,11 +98,11 @@ struct Free {
     since: Option<Time>,
     /// The path loses packets.
     lossy: bool,
-    /// What the sample lacks. It is computed only when a Down depends on it.
+    /// The gaps in the sample. They are computed only when a Down depends on them.
     sample: Option<SampleGaps>,
 }
 
-/// What the probes since a first failure cannot show.
+/// The reasons why the probes since a first failure cannot rule out an uplink failure.
 #[derive(Clone, Copy, Debug)]
 struct SampleGaps {
     /// Checks are failing in several networks, and the failure ratio is not yet conclusive.
@@ -207,7 +207,7 @@ impl Brake {
         }
     }
 
-    /// Returns what the probes since `since` cannot show about the uplink of `family`.
+    /// Returns the gaps in the sample of probes since `since`, for the address family `family`.
     fn sample_gaps(&self, survey: &Survey<'_>, family: usize, since: Time) -> SampleGaps {
         let config = survey.config;
         let own = survey.own(SurveyWindow::Since(since));

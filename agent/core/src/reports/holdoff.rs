@@ -17,7 +17,7 @@ pub struct ReportSeries<T> {
     pub last_at: Time,
     /// The number of accepted reports.
     pub count: u32,
-    /// What is known about the last report.
+    /// The details of the last accepted report.
     pub last: T,
 }
 

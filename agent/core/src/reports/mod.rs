@@ -31,7 +31,7 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(REPORT_MEMORY.as_secs() / 6)
 const PERSISTENT_GAP: Duration = Duration::from_secs(10);
 
 crate::counters::counters! {
-    /// What became of failure reports. A report about an origin counts once for each of its checks.
+    /// Counts failure reports by outcome. A report counts once for each check of its origin.
     pub struct ReportCounters as "reports_" {
         /// Failure reports that this agent sent to the member that probes the check.
         pub forwarded: u64,

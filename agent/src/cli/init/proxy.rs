@@ -1,5 +1,5 @@
-//! What `watchfire init --from` knows about each proxy: the names of its files, and the
-//! configuration that makes it use verdicts.
+//! Detects the proxy that a configuration file belongs to, and generates the lines that make that
+//! proxy use verdicts.
 
 use std::path::Path;
 

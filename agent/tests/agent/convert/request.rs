@@ -36,7 +36,7 @@ const CLIENT_DEFAULTS: [(&str, &str); 7] = [
 /// The idle time after which a raw request on an open connection is complete.
 const IDLE: Duration = Duration::from_secs(2);
 
-/// What a client sent on one connection.
+/// The data that a client sent on one connection.
 pub(super) struct Connection {
     source: IpAddr,
     /// The SNI name or `none`, if the client started a TLS handshake.

@@ -30,7 +30,7 @@ const CONNECTIONS_MAX: usize = 16_000;
 /// Requests per second and proxy that provoke an error if they reach the chosen origin.
 const PROVOCATIONS_PER_SECOND: f64 = 10.0;
 
-/// What the clients send, and the results so far.
+/// The clients' traffic settings and their results so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClientState {
     /// Ordinary requests per second, over all proxies.

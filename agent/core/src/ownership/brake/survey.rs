@@ -42,7 +42,7 @@ pub(crate) enum SurveyWindow {
     /// What failed first in a window as long as anybody's failures go back; those of others
     /// do for so long.
     Lately(Duration),
-    /// What is still failing, of the checks probed since the failure that engaged the brake.
+    /// The window since the failure that engaged the brake. Only ongoing failures count.
     Held(Time),
 }
 
