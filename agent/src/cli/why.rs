@@ -256,7 +256,7 @@ fn fact(what: &str, value: &str) -> String {
 fn reports(why: &CheckWhy) -> impl Iterator<Item = String> {
     let reported = why.reported.as_ref().map(|it| {
         let text = format!(
-            "{} ago by this server's proxy, to {} ({} since {} ago)",
+            "{} ago by this server's proxy, to {} ({} in the last {})",
             ago(it.last_ms),
             it.prober,
             counted(it.count, "report"),

@@ -56,6 +56,18 @@ fn assert_keys(text: &str, expected: &str) {
 }
 
 #[test]
+fn the_system_ca_bundle_needs_no_ca_file() {
+    let text = validation("trusted_ca: { filename: /etc/ssl/certs/ca-certificates.crt }");
+    let source = watchfire_config::Source::from_text("envoy.yaml".as_ref(), text).unwrap();
+    let converted = crate::convert(crate::Program::Envoy, &source).unwrap();
+    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.origins.len(), 1);
+    let keys = &converted.origins[0].keys;
+    assert_eq!(keys.shown(&["verify"]), "verify=true");
+    assert_eq!(keys.shown(&["ca_file"]), "no ca_file");
+}
+
+#[test]
 fn checks_become_keys() {
     assert_keys(
         &http(""),
