@@ -1,12 +1,14 @@
-//! What tests, benches and tools share, so that each has only its own story to tell. It knows
-//! nothing of Watchfire, so the tests of any crate may use it, and is never part of what ships.
+//! Shared helpers for tests, benchmarks and tools. This crate depends on no other Watchfire crate,
+//! so the tests of any crate can use it. It is not part of a release.
 //!
-//! - [`SeededRng`] is chance that a seed replays.
-//! - [`EventQueue`] is what happens next in a virtual world, and [`CutLinks`] who cannot reach
-//!   whom there. Neither reads a clock or opens a socket.
-//! - [`ProxyProcess`] is a real nginx or HAProxy that ends with its test. [`has_nginx`] and its
-//!   like say whether there is one, [`free_addrs`] where it may listen.
+//! - [`SeededRng`] is a reproducible random number generator.
+//! - [`EventQueue`] orders events in virtual time, and [`CutLinks`] tracks the broken links of a
+//!   virtual network. Neither reads a clock or opens a socket.
+//! - [`ProxyProcess`] is a real nginx or HAProxy that ends with its test. [`free_addrs`] returns
+//!   addresses on which it can listen.
+//! - [`has_program`] and [`report_skip`] skip a test that lacks a program or a privilege.
 //! - [`in_sandbox`] runs a test in its own network, where it can use fixed ports.
+//! - [`StallMeter`] excludes the machine's stalls from a measured duration.
 //!
 //! ```
 //! use watchfire_testkit::{CutLinks, EventQueue, SeededRng};
@@ -15,7 +17,7 @@
 //! let mut links = CutLinks::default();
 //! links.partition(&['a', 'b'], &['c']);
 //!
-//! // One calls the two others; a datagram takes about 100 microseconds.
+//! // Node a sends to the other two. A datagram takes about 100 microseconds.
 //! let mut arrivals = EventQueue::default();
 //! for to in ['b', 'c'] {
 //!     if !links.is_cut('a', to) {
@@ -36,11 +38,16 @@ mod proxy;
 mod queue;
 mod rng;
 mod sandbox;
+mod stalls;
 
-pub use installed::{has_haproxy, has_nginx, has_nginx_with_lua, program};
+pub use installed::{
+    has_file, has_haproxy, has_nginx, has_nginx_with_lua, has_program, has_root, program,
+    report_skip,
+};
 pub use links::CutLinks;
 pub use ports::{free_addrs, free_port};
 pub use proxy::{ProxyProcess, nginx_lua_config, nginx_user};
 pub use queue::EventQueue;
 pub use rng::SeededRng;
 pub use sandbox::{can_sandbox, in_sandbox};
+pub use stalls::StallMeter;

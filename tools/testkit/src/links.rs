@@ -1,9 +1,9 @@
-//! Who cannot reach whom in a virtual network. It never draws: what is lost by chance is each
-//! world's own matter.
+//! The broken links of a virtual network. Random packet loss is left to the caller.
 
 use std::collections::BTreeSet;
 
-/// The links that are cut, each in one direction, between nodes named by `N`. At first none is.
+/// The set of cut links between nodes of type `N`. Each link has one direction. The default is
+/// empty.
 #[derive(Clone, Debug)]
 pub struct CutLinks<N>(BTreeSet<(N, N)>);
 
@@ -14,12 +14,12 @@ impl<N> Default for CutLinks<N> {
 }
 
 impl<N: Copy + Ord> CutLinks<N> {
-    /// Lets nothing get from the one to the other; the way back stays as it is.
+    /// Cuts the link from `from` to `to`. The reverse link is unaffected.
     pub fn cut(&mut self, from: N, to: N) {
         self.0.insert((from, to));
     }
 
-    /// Cuts all links between two groups, both ways.
+    /// Cuts all links between `left` and `right`, in both directions.
     pub fn partition(&mut self, left: &[N], right: &[N]) {
         for &a in left {
             for &b in right {
@@ -29,12 +29,12 @@ impl<N: Copy + Ord> CutLinks<N> {
         }
     }
 
-    /// Makes every link whole again.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.0.clear();
     }
 
-    /// Whether nothing gets from the one to the other.
+    /// Returns whether the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: N, to: N) -> bool {
         self.0.contains(&(from, to))
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_goes_one_way_and_a_partition_both() {
+    fn a_cut_affects_one_direction_and_a_partition_affects_both() {
         let mut links = CutLinks::default();
         links.cut(0, 1);
         links.partition(&[0, 1], &[2]);

@@ -1,4 +1,4 @@
-//! Ports for programs that must be told where to listen.
+//! Allocates ports for programs that need a port in their configuration.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::Range;
@@ -6,29 +6,30 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below those that the kernel gives to clients and to whoever asks for any: one of those could
-/// be taken before the program has it.
+/// These ports are below the ephemeral range. The kernel could assign an ephemeral port to another
+/// socket before the program binds it.
 const PORTS: Range<u32> = 20_000..32_000;
 
-/// Processes that run beside each other begin so far apart.
+/// The distance between the first ports of processes with consecutive ids.
 const PORTS_PER_PROCESS: u32 = 997;
 
-/// So many different TCP addresses on 127.0.0.1. Panics if the host has none left.
+/// Returns `count` different free TCP addresses on 127.0.0.1. Panics if no port is free.
 #[must_use]
 pub fn free_addrs(count: usize) -> Vec<SocketAddr> {
     (0..count).map(|_| localhost(free_port())).collect()
 }
 
-/// The port of one such address.
+/// Returns a free TCP port on 127.0.0.1, and reserves it until this process ends.
 #[must_use]
 pub fn free_port() -> u16 {
     static TAKEN: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
     let next = |_| {
-        let place = first.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
-        u16::try_from(PORTS.start + place % (PORTS.end - PORTS.start)).expect("a port")
+        let index = first.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
+        u16::try_from(PORTS.start + index % (PORTS.end - PORTS.start)).expect("a port")
     };
-    // Not by binding it: a program that another test starts just then would hold it for a moment.
+    // Test by connecting. A child process that another thread forks would briefly inherit a bound
+    // socket.
     let is_free = |port: &u16| TcpStream::connect(localhost(*port)).is_err();
     let mut reserved = PORTS.map(next).filter(|port| reserve(*port));
     reserved.find(is_free).expect("a free port")

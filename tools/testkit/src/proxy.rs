@@ -1,5 +1,5 @@
-//! A real nginx or HAProxy for as long as a test or a bench needs it. It runs in a folder of the
-//! caller's, and never with the system's configuration.
+//! Runs a real nginx or HAProxy for a test or a benchmark, in the caller's directory and without
+//! the system's configuration.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,23 +14,22 @@ use nix::unistd::{Pid, User, geteuid};
 
 use crate::installed::{NGINX_MODULES, program};
 
-/// How long one may take to listen, and to end, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at whether it has.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The timeout for a proxy to start listening or to exit.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A running proxy. Dropped, it ends with its workers, and shows its log if the test has failed;
-/// so its folder should outlive it.
+/// A running proxy. Dropping it stops the proxy and its workers, and prints its log if the test has
+/// failed. Its directory should therefore outlive it.
 #[derive(Debug)]
-#[must_use = "it ends when it is dropped"]
+#[must_use = "dropping it stops the proxy"]
 pub struct ProxyProcess {
     child: Child,
     log: PathBuf,
 }
 
 impl ProxyProcess {
-    /// Starts nginx with this configuration, whose relative paths are those of `folder`. It must
-    /// say `daemon off`; its `error_log` is shown if that is `error.log`.
+    /// Starts nginx with `config`, whose paths are relative to `folder`. The configuration must
+    /// contain `daemon off`, and should set `error_log` to `error.log`.
     pub fn nginx(folder: &Path, config: &str) -> io::Result<Self> {
         fs::write(folder.join("nginx.conf"), config)?;
         let mut command = Command::new(program("nginx"));
@@ -39,7 +38,7 @@ impl ProxyProcess {
         Self::spawn(&mut command, folder.join("error.log"))
     }
 
-    /// Starts HAProxy with this configuration, whose relative paths are those of `folder`.
+    /// Starts HAProxy with `config`, whose paths are relative to `folder`.
     pub fn haproxy(folder: &Path, config: &str) -> io::Result<Self> {
         fs::write(folder.join("haproxy.cfg"), config)?;
         let mut command = Command::new(program("haproxy"));
@@ -49,8 +48,7 @@ impl ProxyProcess {
         Self::spawn(&mut command, folder.join("haproxy.log"))
     }
 
-    /// Starts a proxy by a command of the caller's, which must stay in the foreground. What it
-    /// prints is appended to `log`.
+    /// Runs `command`, which must stay in the foreground, and appends its output to `log`.
     pub fn spawn(command: &mut Command, log: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(&log)?;
         command
@@ -66,45 +64,45 @@ impl ProxyProcess {
         Ok(Self { child, log })
     }
 
-    /// Waits until it takes connections at this address. If it ends first, or takes more than a
-    /// minute, the error holds its log.
+    /// Waits until the proxy accepts connections at `addr`. If it exits first or takes more than a
+    /// minute, returns an error that contains its log.
     pub fn await_addr(&mut self, addr: SocketAddr) -> io::Result<()> {
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < TIMEOUT {
             self.ensure_running()?;
             if TcpStream::connect(addr).is_ok() {
                 return Ok(());
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Err(self.failure(&format!("does not listen on {addr}")))
     }
 
-    /// The same for a port of 127.0.0.1.
+    /// Calls [`Self::await_addr`] with `port` on 127.0.0.1.
     pub fn await_port(&mut self, port: u16) -> io::Result<()> {
         self.await_addr((Ipv4Addr::LOCALHOST, port).into())
     }
 
-    /// An error that holds its log, if it has ended.
+    /// Returns an error that contains the log if the proxy has exited.
     pub fn ensure_running(&mut self) -> io::Result<()> {
         match self.child.try_wait()? {
-            Some(status) => Err(self.failure(&format!("has ended ({status})"))),
+            Some(status) => Err(self.failure(&format!("has exited ({status})"))),
             None => Ok(()),
         }
     }
 
-    /// Sends SIGHUP, at which nginx reads its configuration anew.
+    /// Sends SIGHUP, which makes nginx reload its configuration.
     pub fn hang_up(&self) -> io::Result<()> {
         self.signal(Signal::SIGHUP)
     }
 
-    /// The id of its first process.
+    /// Returns the id of the master process.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it has printed and complained of so far.
+    /// Returns the proxy's log.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
@@ -128,20 +126,21 @@ impl Drop for ProxyProcess {
         if thread::panicking() {
             eprintln!("{}:\n{}", self.log.display(), self.log());
         }
-        // Killed, a master would leave its workers behind: that is for one that does not obey.
+        // SIGKILL would orphan the workers, so it is used only if SIGTERM has no effect.
         if self.is_running() {
             let _ = self.signal(Signal::SIGTERM);
         }
         let began = Instant::now();
-        while self.is_running() && began.elapsed() < PATIENCE {
-            thread::sleep(PAUSE);
+        while self.is_running() && began.elapsed() < TIMEOUT {
+            thread::sleep(POLL_INTERVAL);
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The configuration of an nginx with Lua, one worker, and these directives below `http`.
+/// Returns an nginx configuration with Lua, one worker, and the directives `http` in its `http`
+/// block.
 #[must_use]
 pub fn nginx_lua_config(http: &str) -> String {
     format!(
@@ -153,7 +152,7 @@ pub fn nginx_lua_config(http: &str) -> String {
     )
 }
 
-/// The line that lets the workers of nginx run as we do, so that they get at our files.
+/// Returns a `user` directive for the current user, so that the workers can read the test's files.
 #[must_use]
 pub fn nginx_user() -> String {
     let user = User::from_uid(geteuid()).ok().flatten();

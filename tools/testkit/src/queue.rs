@@ -1,5 +1,5 @@
-//! What happens next: events in order of virtual time, first come first
-//! served among equals, so that a run never depends on anything but its seed.
+//! Orders events by virtual time. Events with equal times keep their insertion order, so a run
+//! depends only on its seed.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,8 +7,8 @@ use std::collections::BinaryHeap;
 /// A queue of events, each due at a virtual time in microseconds.
 #[derive(Debug)]
 pub struct EventQueue<E> {
-    /// Time, order of arrival, and where the event lies: events are large,
-    /// and a heap moves what it holds.
+    /// The due time, insertion number and storage index of each event. The events are stored
+    /// outside the heap, because they are expensive to move.
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
     events: Vec<Option<E>>,
     free: Vec<usize>,
@@ -38,14 +38,14 @@ impl<E> EventQueue<E> {
         self.pushed += 1;
     }
 
-    /// The next event and when it is due.
+    /// Removes the earliest event, and returns it with its due time.
     pub fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse((at_us, _, place)) = self.heap.pop()?;
         self.free.push(place);
         Some((at_us, self.events[place].take()?))
     }
 
-    /// The same, unless it is due only after `end_us`.
+    /// Removes and returns the earliest event if it is due at or before `end_us`.
     pub fn pop_due(&mut self, end_us: u64) -> Option<(u64, E)> {
         if self.next_us()? > end_us {
             return None;
@@ -53,19 +53,19 @@ impl<E> EventQueue<E> {
         self.pop()
     }
 
-    /// When the next event is due, microseconds.
+    /// Returns the due time of the earliest event, in microseconds.
     #[must_use]
     pub fn next_us(&self) -> Option<u64> {
         self.heap.peek().map(|&Reverse((at_us, ..))| at_us)
     }
 
-    /// How many events wait.
+    /// Returns the number of queued events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Whether nothing waits.
+    /// Returns whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()

@@ -1,30 +1,29 @@
-//! Chance for tests and the simulator: xoshiro256++, written out here so
-//! that a seed printed today replays the same history for ever, whatever a
-//! library does to its generators.
+//! A random number generator (xoshiro256++) for tests and the simulator. It is implemented here so
+//! that no library update can change the sequence of a seed.
 //!
-//! Never used for anything that must be unpredictable.
+//! It is not cryptographically secure.
 
 /// A small, fast, reproducible generator.
 #[derive(Clone, Debug)]
 pub struct SeededRng([u64; 4]);
 
 impl SeededRng {
-    /// The generator of this seed.
+    /// Creates the generator for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut state = seed;
         Self(std::array::from_fn(|_| split_mix(&mut state)))
     }
 
-    /// An independent generator for one purpose, so that a draw more in one
-    /// place does not change what happens in all others.
+    /// Returns an independent generator for `purpose`. Drawing from it does not affect any other
+    /// generator.
     #[must_use]
     pub fn fork(&self, purpose: u64) -> Self {
         let mut state = self.0[0] ^ self.0[3].rotate_left(17) ^ purpose.wrapping_mul(0x9e37_79b9);
         Self(std::array::from_fn(|_| split_mix(&mut state)))
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     #[inline]
     pub fn bits(&mut self) -> u64 {
         let s = &mut self.0;
@@ -39,48 +38,48 @@ impl SeededRng {
         out
     }
 
-    /// Uniform in `0..n`; 0 if `n` is 0.
+    /// Returns a uniform value in `0..n`, or 0 if `n` is 0.
     #[inline]
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
 
-    /// Uniform in `0..n` as an index; 0 if `n` is 0.
+    /// Returns a uniform index in `0..n`, or 0 if `n` is 0.
     pub fn index(&mut self, n: usize) -> usize {
         self.below(n as u64) as usize
     }
 
-    /// Uniform in `lo..hi`; `lo` if the range is empty.
+    /// Returns a uniform value in `lo..hi`, or `lo` if the range is empty.
     pub fn range(&mut self, lo: u64, hi: u64) -> u64 {
         lo + self.below(hi.saturating_sub(lo))
     }
 
-    /// Uniform in `[0, 1)`.
+    /// Returns a uniform value in `[0, 1)`.
     #[inline]
     pub fn unit(&mut self) -> f64 {
         (self.bits() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// True with this probability. Draws nothing when it is 0.
+    /// Returns `true` with `probability`. Draws no value if `probability` is 0.
     #[inline]
     pub fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.unit() < probability
     }
 
-    /// Exponentially distributed with this mean.
+    /// Returns an exponentially distributed value with the given `mean`.
     pub fn exponential(&mut self, mean: f64) -> f64 {
         -mean * (1.0 - self.unit()).ln()
     }
 
-    /// Puts a slice into random order.
+    /// Shuffles `items`.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for i in (1..items.len()).rev() {
             items.swap(i, self.index(i + 1));
         }
     }
 
-    /// `k` distinct indices of `0..n`, in random order; all of them if there
-    /// are no more than `k`.
+    /// Returns `k` distinct indices of `0..n` in random order, or all of them if `n` is at most
+    /// `k`.
     pub fn sample(&mut self, n: usize, k: usize) -> Vec<usize> {
         let mut all: Vec<usize> = (0..n).collect();
         let k = k.min(n);
@@ -92,7 +91,7 @@ impl SeededRng {
         all
     }
 
-    /// 32 bytes, as a seed for a node's own generator.
+    /// Returns 32 random bytes, to seed a node's own generator.
     pub fn seed_bytes(&mut self) -> [u8; 32] {
         let mut out = [0; 32];
         for chunk in out.chunks_exact_mut(8) {
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_history() {
+    fn a_seed_determines_the_sequence() {
         let draw = |seed| {
             let mut rng = SeededRng::new(seed);
             (0..8).map(|_| rng.bits()).collect::<Vec<_>>()

@@ -3,6 +3,8 @@
 use std::env;
 use std::process::Command;
 
+use crate::report_skip;
+
 /// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "WATCHFIRE_TEST_SANDBOX";
 
@@ -35,20 +37,21 @@ pub fn in_sandbox(test: impl FnOnce()) {
     // The harness also succeeds if the name matches no test.
     let passed = output.status.success() && stdout.contains(" 1 passed;");
     assert!(passed, "{stdout}{stderr}");
+    // The output may contain skip notices.
+    eprint!("{stderr}");
 }
 
 /// Returns whether this host allows the namespaces of [`in_sandbox`]. If it does not, reports that
 /// the test is skipped, or panics under `CI=true`.
 #[must_use]
 pub fn can_sandbox() -> bool {
-    let trial = unshare().arg("true").output();
-    let works = trial.as_ref().is_ok_and(|it| it.status.success());
-    if !works {
-        let in_ci = env::var_os("CI").is_some_and(|ci| ci == "true");
-        assert!(!in_ci, "this test needs namespaces: {trial:?}");
-        eprintln!("skipped: this test needs namespaces: {trial:?}");
-    }
-    works
+    let cause = match unshare().arg("true").output() {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("failed to run unshare: {error}"),
+    };
+    report_skip(format!("user namespaces are unavailable ({cause})"));
+    false
 }
 
 fn unshare() -> Command {
