@@ -51,7 +51,8 @@ fn every_command_of_the_readme_runs_as_printed() {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("cargo"), CARGO_SHIM).unwrap();
         let mut shell = Shell::start("bash", home.path());
-        shell.succeed("chmod +x cargo; PATH=$HOME:$PATH; mount -t tmpfs none /run");
+        shell.succeed("mkdir .ci; echo 'echo .ci/skipped >> cargo.log' > .ci/skipped");
+        shell.succeed("chmod +x cargo .ci/skipped; PATH=$HOME:$PATH; mount -t tmpfs none /run");
 
         let mut output = String::new();
         for block in blocks("README.md") {
@@ -73,7 +74,8 @@ fn every_command_of_the_readme_runs_as_printed() {
              run --release -- why http://127.0.0.1:8000/\n\
              run --release -- top\n\
              nextest run --workspace\n\
-             test --workspace --doc\n"
+             test --workspace --doc\n\
+             .ci/skipped\n"
         );
         let report = Regex::new(r"Origins with a wrong verdict: 0\n").unwrap();
         assert!(report.is_match(&output), "{output}");
