@@ -1,10 +1,9 @@
-//! Tenants who take what they can get: beside each of them the neighbours' origins that
-//! die are Down, and new ones come to be known.
+//! Tenant isolation with real agents: beside an abusive tenant, the origins of a neighbouring tenant
+//! still change their verdicts, and its new origins are still loaded.
 //!
-//! How close that is to the calm is measured where the machine is said to be quiet, in two
-//! minutes: `WATCHFIRE_QUIET=1 cargo test -p watchfire --test tenants -- --nocapture`. Then
-//! the neighbours' probes keep their schedule to 1 %, counted at the origins, and who dies is
-//! Down within 1.2 times what it takes in the calm.
+//! `probe/core/tests/isolation.rs` asserts the neighbour's exact schedule in virtual time. On an
+//! idle machine, `WATCHFIRE_QUIET=1` also measures it here, in two minutes. The neighbour's probe
+//! count must then be within 1 % of its schedule, and its time to Down within 1.2 times the baseline.
 
 mod support;
 
@@ -23,46 +22,44 @@ use watchfire_table::layout::hash_name;
 use watchfire_table::limits::PROBE_LIMIT;
 use watchfire_table::{Reader, monotonic_ns};
 
-/// Half of what it once took beside a tenant who was not held to its part, if it ever
-/// came.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Neighbours.
+/// The number of the neighbouring tenant's origins.
 const NEIGHBOURS: u32 = 200;
 
-/// How they are probed where nothing is measured.
-const OFTEN: &str = "interval = \"500ms\"\ntimeout = \"400ms\"\nrise = 1\nfall = 1\n";
+/// The neighbour's check settings if no figures are measured.
+const FAST_CHECKS: &str = "interval = \"500ms\"\ntimeout = \"400ms\"\nrise = 1\nfall = 1\n";
 
-/// For so long their probes are counted, one a second each.
-const COUNTED: Duration = Duration::from_secs(6);
+/// The window in which the neighbour's probes are counted.
+const COUNTING_WINDOW: Duration = Duration::from_secs(6);
 
-/// A tenant has so long to do its worst before that.
-const WORST: Duration = Duration::from_secs(6);
+/// The duration of the abusive load before figures are measured.
+const MEASURED_WARM_UP: Duration = Duration::from_secs(6);
 
-/// And so long where nothing is measured.
-const BAD: Duration = Duration::from_secs(1);
+/// The duration of the abusive load before the origins fail, if no figures are measured.
+const WARM_UP: Duration = Duration::from_secs(1);
 
-/// A POP with the neighbours' file, and another tenant's.
+/// A POP with one origins file for the neighbour and one for the abusive tenant.
 struct World {
     farm: Farm,
     pop: Pop,
-    /// How the neighbours fare alone, where that is measured.
-    calm: Option<Figures>,
+    /// The figures without the abusive tenant, if figures are measured.
+    baseline: Option<Figures>,
 }
 
-/// How the neighbours fare.
+/// The neighbour's figures.
 #[derive(Debug)]
 struct Figures {
-    /// Probes that reached them, of those that were due.
+    /// The ratio of received probes to scheduled probes.
     probes: f64,
-    /// Until all of them were Down in every table, after they had died.
+    /// The time from the failure of all origins until they are Down in every table.
     down: Duration,
 }
 
 impl World {
     fn new(agents: usize) -> Self {
         let is_quiet = std::env::var_os("WATCHFIRE_QUIET").is_some();
-        let keys = if is_quiet { "" } else { OFTEN };
+        let keys = if is_quiet { "" } else { FAST_CHECKS };
         let farm = Farm::start(FarmOptions {
             first: [127, 47, 0, 1].into(),
             count: NEIGHBOURS,
@@ -86,14 +83,15 @@ impl World {
         let mut world = Self {
             farm,
             pop,
-            calm: None,
+            baseline: None,
         };
         world.wait_for(Up);
-        world.calm = is_quiet.then(|| world.measure());
+        world.baseline = is_quiet.then(|| world.measure());
         world
     }
 
-    /// Until all neighbours are that in every table.
+    /// Waits until all of the neighbour's origins have `verdict` in every table, and returns the
+    /// elapsed time.
     fn wait_for(&self, verdict: TableVerdict) -> Duration {
         let began = Instant::now();
         let shows = |table: &Path| {
@@ -109,8 +107,8 @@ impl World {
         };
         while !self.pop.agents.iter().all(|agent| shows(&agent.table())) {
             assert!(
-                began.elapsed() < PATIENCE,
-                "not all neighbours are {verdict} after {PATIENCE:?}\n{}",
+                began.elapsed() < TIMEOUT,
+                "not all neighbours are {verdict} after {TIMEOUT:?}\n{}",
                 self.pop.agents[0].log()
             );
             sleep(Duration::from_millis(10));
@@ -118,23 +116,24 @@ impl World {
         began.elapsed()
     }
 
-    /// The other tenant writes this into its file.
+    /// Replaces the abusive tenant's file with `text`, and reloads the agents.
     fn write_other(&self, text: &str) {
         for agent in &self.pop.agents {
             fs::write(agent.home.join("other.toml"), text).unwrap();
-            // Of a file that is refused it says so; the others count all the same.
-            println!("{:?}", agent.ask(&["reload", "--allow-removals"]));
+            // The reload fails if the file is invalid, but it still applies the other files.
+            println!("{:?}", agent.cli(&["reload", "--allow-removals"]));
         }
     }
 
-    /// Beside the other tenant's file whoever dies is Down, and Up when it is back.
-    fn tells_of_deaths_beside(&self, what: &str, file: &str) {
+    /// Loads `file` for the abusive tenant, and asserts that the neighbour's origins become Down
+    /// and Up again.
+    fn assert_verdicts_change_beside(&self, what: &str, file: &str) {
         self.write_other(file);
-        if let Some(calm) = &self.calm {
-            sleep(WORST);
-            return self.fares_as_in(calm, what);
+        if let Some(baseline) = &self.baseline {
+            sleep(MEASURED_WARM_UP);
+            return self.assert_matches_baseline(baseline, what);
         }
-        sleep(BAD);
+        sleep(WARM_UP);
         self.farm
             .set_fault(0..NEIGHBOURS, OriginFault::Refuse)
             .unwrap();
@@ -151,11 +150,11 @@ impl World {
         self.farm.take_hits(&mut hits);
         hits.clear();
         let from_us = now_us();
-        sleep(COUNTED + Duration::from_millis(300));
+        sleep(COUNTING_WINDOW + Duration::from_millis(300));
         self.farm.take_hits(&mut hits);
-        let until_us = from_us + COUNTED.as_micros() as u64;
+        let until_us = from_us + COUNTING_WINDOW.as_micros() as u64;
         hits.retain(|hit| (from_us..until_us).contains(&hit.at_us));
-        let due = f64::from(NEIGHBOURS) * COUNTED.as_secs_f64();
+        let due = f64::from(NEIGHBOURS) * COUNTING_WINDOW.as_secs_f64();
         self.farm
             .set_fault(0..NEIGHBOURS, OriginFault::Refuse)
             .unwrap();
@@ -168,28 +167,24 @@ impl World {
         }
     }
 
-    /// The neighbours fare as in the calm.
-    fn fares_as_in(&self, calm: &Figures, what: &str) {
-        let is_calm = || {
-            let beside = self.measure();
-            println!("{what}: {beside:?}, in the calm {calm:?}");
-            (0.99..=1.01).contains(&beside.probes) && beside.down <= calm.down.mul_f64(1.2)
-        };
-        // Where this machine had no time for a moment the second look tells.
+    /// Asserts that the neighbour's figures match `baseline`.
+    fn assert_matches_baseline(&self, baseline: &Figures, what: &str) {
+        let figures = self.measure();
+        println!("{what}: {figures:?}, baseline {baseline:?}");
         assert!(
-            is_calm() || is_calm(),
+            (0.99..=1.01).contains(&figures.probes) && figures.down <= baseline.down.mul_f64(1.2),
             "{what}\n{}",
             self.pop.agents[0].log()
         );
     }
 
-    /// The neighbours get one origin more, which is Up soon.
-    fn grows(&self, name: &str) {
+    /// Adds the origin `name` to the neighbour's file, and waits until it is Up.
+    fn add_neighbour_origin(&self, name: &str) {
         let agent = &self.pop.agents[0];
         let mut text = fs::read_to_string(agent.origins_file()).unwrap();
         text.push_str(&origin(name, self.farm.address(0), "path = \"/more\"\n"));
         agent.write_origins(&text);
-        agent.ask(&["reload"]);
+        agent.cli(&["reload"]);
         let began = Instant::now();
         let is_up = || {
             let reader = Reader::open(&agent.table()).unwrap();
@@ -197,7 +192,7 @@ impl World {
             entry.is_some_and(|entry| entry.verdict == Up)
         };
         while !is_up() {
-            assert!(began.elapsed() < PATIENCE, "{name}\n{}", agent.log());
+            assert!(began.elapsed() < TIMEOUT, "{name}\n{}", agent.log());
             sleep(Duration::from_millis(10));
         }
         println!("{name} is up after {:?}", began.elapsed());
@@ -208,8 +203,8 @@ fn origin(name: &str, address: SocketAddr, more: &str) -> String {
     format!("[[origin]]\nname = \"{name}\"\naddress = \"{address}\"\n{more}\n")
 }
 
-/// So many origins of the other tenant at one address, each with a path of its own.
-fn crowd(count: u32, address: SocketAddr, keys: &str) -> String {
+/// Returns an origins file with `count` origins at `address`, each with its own path.
+fn origins_at(count: u32, address: SocketAddr, keys: &str) -> String {
     let one = |n| {
         origin(
             &format!("other-{n}"),
@@ -221,8 +216,8 @@ fn crowd(count: u32, address: SocketAddr, keys: &str) -> String {
     format!("[defaults]\n{keys}\n\n{all}")
 }
 
-/// A server whose bodies are a megabyte in chunks of one byte.
-fn crumbs() -> SocketAddr {
+/// Starts a server that sends a body of 1 MiB in one-byte chunks.
+fn start_tiny_chunk_server() -> SocketAddr {
     let listener = Arc::new(TcpListener::bind("127.48.0.1:0").unwrap());
     let address = listener.local_addr().unwrap();
     let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -232,7 +227,7 @@ fn crumbs() -> SocketAddr {
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let _ = stream.read(&mut [0; 4_096]);
-                // Whoever goes away before the end has seen enough.
+                // A prober may disconnect before the end.
                 let mut parts = answer.chunks(16 << 10);
                 while parts.next().is_some_and(|it| stream.write_all(it).is_ok()) {}
             }
@@ -241,9 +236,9 @@ fn crumbs() -> SocketAddr {
     address
 }
 
-/// Names whose place in this agent's table is that of another name: as many as a lookup
-/// would pass by. Whoever chooses them has read the table's seed, which tenants cannot.
-fn crowd_around(table: &Path, name: &str) -> Vec<String> {
+/// Returns enough names that hash to the slot of `name` to fill its probe sequence. This needs the
+/// table's seed, which a tenant cannot read.
+fn colliding_names(table: &Path, name: &str) -> Vec<String> {
     let head = fs::read(table).unwrap();
     let word = |at: usize| u64::from_le_bytes(head[at * 8..][..8].try_into().unwrap());
     let (seed, slots) = (word(3), word(5) * 2);
@@ -259,21 +254,21 @@ fn crowd_around(table: &Path, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Each has the machine for itself.
+/// Serializes these tests under `cargo test`.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// 20,000 checks that are never answered, and wait for as long as they may.
-fn waits(silent: &Farm) -> String {
+/// Returns 20,000 checks of an unresponsive origin, with a timeout of 30 s.
+fn hanging_checks(silent: &Farm) -> String {
     let longest = "interval = \"30s\"\ntimeout = \"30s\"";
-    crowd(20_000, silent.address(0), longest)
+    origins_at(20_000, silent.address(0), longest)
 }
 
-/// 300 checks every 10 ms of a neighbour's address.
-fn floods(victim: SocketAddr) -> String {
+/// Returns 300 checks of the address of `victim`, with an interval of 10 ms.
+fn flooding_checks(victim: SocketAddr) -> String {
     let often = "kind = \"tcp\"\ninterval = \"10ms\"\ntimeout = \"10ms\"";
     let ports: String = (9_000..9_300)
         .map(|port| origin(&format!("other-{port}"), (victim.ip(), port).into(), ""))
@@ -281,13 +276,13 @@ fn floods(victim: SocketAddr) -> String {
     format!("[defaults]\n{often}\n\n{ports}")
 }
 
-/// 600 checks every 100 ms of a body in crumbs.
-fn reads_crumbs() -> String {
+/// Returns 600 checks of a body in one-byte chunks, with an interval of 100 ms.
+fn tiny_chunk_checks() -> String {
     let often = "interval = \"100ms\"\ntimeout = \"100ms\"";
-    crowd(600, crumbs(), often)
+    origins_at(600, start_tiny_chunk_server(), often)
 }
 
-/// An origin that accepts and says nothing.
+/// Starts an origin that never responds.
 fn silent() -> Farm {
     let farm = Farm::start(FarmOptions {
         first: [127, 49, 0, 1].into(),
@@ -299,20 +294,20 @@ fn silent() -> Farm {
 }
 
 #[test]
-fn neither_names_nor_a_bad_file_keep_a_neighbours_origin_out() {
+fn colliding_names_and_invalid_files_do_not_block_a_neighbours_origin() {
     let _alone = alone();
     let mut world = World::new(1);
-    let names = crowd_around(&world.pop.agents[0].table(), "late");
+    let names = colliding_names(&world.pop.agents[0].table(), "late");
     let address = world.farm.address(1);
-    let crowd: String = names.iter().map(|name| origin(name, address, "")).collect();
-    world.write_other(&crowd);
-    world.grows("late");
+    let colliding: String = names.iter().map(|name| origin(name, address, "")).collect();
+    world.write_other(&colliding);
+    world.add_neighbour_origin("late");
 
     world.write_other("[[origin]]\nname = \"a\"\naddress = \"nowhere\"\n");
-    world.grows("later");
+    world.add_neighbour_origin("later");
     // Another's name with a definition of its own.
     world.write_other(&origin("neighbour-0", address, ""));
-    world.grows("latest");
+    world.add_neighbour_origin("latest");
     let agent = &mut world.pop.agents[0];
     let error = agent.status()["config_error"].to_string();
     assert!(error.contains("other.toml"), "{error}");
@@ -323,23 +318,23 @@ fn neither_names_nor_a_bad_file_keep_a_neighbours_origin_out() {
 }
 
 #[test]
-fn whoever_takes_what_it_can_get_takes_it_from_itself() {
+fn hanging_and_flooding_checks_do_not_block_a_neighbours_verdicts() {
     let _alone = alone();
     let silent = silent();
     let world = World::new(1);
-    world.tells_of_deaths_beside("20,000 checks that wait", &waits(&silent));
-    let floods = floods(world.farm.address(0));
-    world.tells_of_deaths_beside("300 checks every 10 ms", &floods);
+    world.assert_verdicts_change_beside("20,000 checks that wait", &hanging_checks(&silent));
+    let flooding_checks = flooding_checks(world.farm.address(0));
+    world.assert_verdicts_change_beside("300 checks every 10 ms", &flooding_checks);
 }
 
 #[test]
-fn bodies_that_cost_much_to_read_make_no_agent_sick() {
+fn expensive_bodies_do_not_block_a_neighbours_verdicts() {
     let _alone = alone();
     let world = World::new(3);
-    world.tells_of_deaths_beside("600 checks of crumbs", &reads_crumbs());
+    world.assert_verdicts_change_beside("600 checks of one-byte chunks", &tiny_chunk_checks());
 }
 
-/// What an address gets is the cap, however many agents there are.
+/// The rate limit of an address applies to the whole POP.
 #[test]
 fn a_pop_sends_an_address_no_more_than_one_agent_may() {
     const CAP: u64 = 100;
@@ -354,13 +349,13 @@ fn a_pop_sends_an_address_no_more_than_one_agent_may() {
         let cap = format!("[probe]\nper_address_per_s = {CAP}\n");
         agent.edit("[probe]\n", &cap);
         let often = "interval = \"100ms\"\ntimeout = \"100ms\"";
-        agent.write_origins(&crowd(90, farm.address(0), often));
+        agent.write_origins(&origins_at(90, farm.address(0), often));
         agent.start();
     }
-    pop.wait_for(Up, 90, PATIENCE);
-    // Until each has left to the others what is theirs.
-    sleep(Duration::from_secs(3));
+    pop.wait_for(Up, 90, TIMEOUT);
+    pop.wait_until_converged((0..90).map(|n| format!("other-{n}")));
     let (before, began) = (farm.counts().requests, Instant::now());
+    // Load can only lower the rate in this window.
     sleep(Duration::from_secs(3));
     let rate = (farm.counts().requests - before) as f64 / began.elapsed().as_secs_f64();
     println!("{rate:.0} probes a second of 900 that are asked for, {CAP} at most");

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::support::Pop;
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use watchfire_table::TableVerdict;
 
 #[test]
 fn what_is_added_is_probed_and_kept_until_it_is_removed() {
-    let origin = Origin::new("127.0.0.1", |_| Does::Status(200));
+    let origin = Origin::new("127.0.0.1", |_| Reply::Status(200));
     let address = origin.addr.to_string();
     let mut pop = Pop::new(1);
     let in_a_file =
@@ -19,7 +19,7 @@ fn what_is_added_is_probed_and_kept_until_it_is_removed() {
     pop.wait_for(TableVerdict::Up, 1, patience);
 
     let ask = |pop: &Pop, verb: &[&str]| {
-        let output = pop.agents[0].ask(&[&["origin"], verb].concat());
+        let output = pop.agents[0].cli(&[&["origin"], verb].concat());
         let text = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8(text).unwrap())
     };
@@ -43,7 +43,7 @@ fn what_is_added_is_probed_and_kept_until_it_is_removed() {
     assert_eq!(listed, format!("one {address}\ntwo {address}\n"));
     let status = pop.agents[0].status();
     assert_eq!(status["origins_added"], 2);
-    let why = String::from_utf8(pop.agents[0].ask(&["why", "two"]).stdout).unwrap();
+    let why = String::from_utf8(pop.agents[0].cli(&["why", "two"]).stdout).unwrap();
     assert!(why.contains("added to this agent at run time"), "{why}");
     assert_eq!(pop.agents[0].status()["files_held"], serde_json::json!([]));
 

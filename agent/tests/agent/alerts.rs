@@ -1,5 +1,5 @@
-//! Every alert fires where its cause is: agents in all kinds of trouble, and Prometheus with
-//! the rules as they are, but for how long they wait.
+//! Provokes the cause of every alert in real agents, and checks that a real Prometheus fires the
+//! alert. Only the durations in the rules are shortened.
 
 mod dashboard;
 
@@ -15,31 +15,32 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
 use crate::support::{Agent, Pop, free_addresses, watchfire};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use watchfire_table::TableVerdict::Up;
+use watchfire_testkit::{has_program, has_root};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Names of few checks, more than a log's queue has places and a small table room.
+/// A number of origins that overflows both the log queue and a small table.
 const NAMES: u32 = 24_000;
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Prometheus, which asks some agents every two seconds.
+/// A Prometheus that scrapes its targets every two seconds.
 struct Prometheus {
     _process: Running,
     address: SocketAddr,
-    /// All alerts that it has rules for.
+    /// The names of all alerting rules.
     alerts: BTreeSet<String>,
 }
 
 impl Prometheus {
-    /// By what POP each agent is in, and where it is asked.
+    /// Starts Prometheus with the POP label and the metrics address of each target.
     fn start(folder: &Path, targets: &[(&str, SocketAddr)]) -> Self {
         let rules = fs::read_to_string(repository().join("docs/monitoring/alerts.yml")).unwrap();
         let waits = |line: &&str| line.trim().starts_with("for: ");
@@ -96,8 +97,8 @@ impl Prometheus {
         answer["data"].clone()
     }
 
-    /// The alerts that fire now.
-    fn fire(&self) -> BTreeSet<String> {
+    /// Returns the names of the firing alerts.
+    fn firing_alerts(&self) -> BTreeSet<String> {
         let answer = self.ask("alerts");
         let alerts = answer["alerts"].as_array();
         let fire = alerts.into_iter().flatten();
@@ -107,20 +108,20 @@ impl Prometheus {
     }
 }
 
-/// Agents, and the POP that Prometheus takes them for.
+/// A POP with a provoked fault, and its label in Prometheus.
 struct Trouble {
-    called: &'static str,
+    label: &'static str,
     pop: Pop,
     metrics: Vec<SocketAddr>,
 }
 
 impl Trouble {
-    fn new(called: &'static str, agents: usize) -> Self {
+    fn new(label: &'static str, agents: usize) -> Self {
         let pop = Pop::new(agents);
         let metrics = pop.agents.iter().map(|agent| agent.serve_metrics(""));
         let metrics = metrics.collect();
         Self {
-            called,
+            label,
             pop,
             metrics,
         }
@@ -141,9 +142,9 @@ fn origin(name: &str, address: impl std::fmt::Display, path: &str) -> String {
     )
 }
 
-/// One origin fails, of another an operator hides it, and one has no address; nobody takes
-/// events, and a file is broken.
-fn sorrow(at: SocketAddr) -> Trouble {
+/// Starts an agent with a failing origin, an overridden failing origin, an unresolvable origin, an
+/// unreachable webhook and an invalid origins file.
+fn misconfigured(at: SocketAddr) -> Trouble {
     let trouble = Trouble::new("sorrow", 1);
     let agent = &trouble.pop.agents[0];
     agent.edit("[\"origins.toml\"]", "[\"origins.toml\", \"broken.toml\"]");
@@ -157,8 +158,8 @@ fn sorrow(at: SocketAddr) -> Trouble {
     agent.write_origins(&(origin("bad", at, "503") + &origin("worse", at, "503") + &nowhere));
     let trouble = trouble.start();
     let agent = &trouble.pop.agents[0];
-    let hidden = || agent.ask(&["origin", "up", "worse"]).status.success();
-    let deadline = Instant::now() + PATIENCE;
+    let hidden = || agent.cli(&["origin", "up", "worse"]).status.success();
+    let deadline = Instant::now() + TIMEOUT;
     while !hidden() {
         assert!(Instant::now() < deadline, "{}", agent.log());
         sleep(Duration::from_millis(100));
@@ -166,7 +167,7 @@ fn sorrow(at: SocketAddr) -> Trouble {
     trouble
 }
 
-/// Two agents hold different origins.
+/// Starts two agents with different origins.
 fn skew(at: SocketAddr) -> Trouble {
     let trouble = Trouble::new("skew", 2);
     for agent in &trouble.pop.agents {
@@ -175,7 +176,7 @@ fn skew(at: SocketAddr) -> Trouble {
     trouble.start()
 }
 
-/// Three agents with a key each, two of them by the same number.
+/// Starts three agents with different keys, two of which have the same key id.
 fn keys() -> Trouble {
     let trouble = Trouble::new("keys", 3);
     for (agent, id) in trouble.pop.agents.iter().zip(["1", "2", "1"]) {
@@ -187,7 +188,7 @@ fn keys() -> Trouble {
     trouble.start()
 }
 
-/// One agent waits for members that never come, and probes nothing.
+/// Starts an agent that waits for an absent member and therefore probes nothing.
 fn waits(at: SocketAddr) -> Trouble {
     let trouble = Trouble::new("waits", 1);
     let agent = &trouble.pop.agents[0];
@@ -200,7 +201,7 @@ fn waits(at: SocketAddr) -> Trouble {
     trouble.start()
 }
 
-/// Forty origins in as many networks, which may all fall silent.
+/// Starts a POP with 40 origins in 40 networks, which the test can make unresponsive.
 fn dark(port: u16) -> Trouble {
     let trouble = Trouble::new("dark", 1);
     let all = (0..40).map(|n| origin(&format!("o{n}"), format!("127.50.{n}.1:{port}"), "dark"));
@@ -208,7 +209,7 @@ fn dark(port: u16) -> Trouble {
     trouble.start()
 }
 
-/// One agent decides, and the other has a small table and a log that nobody reads.
+/// Starts two agents, of which one has a small table and a blocked log.
 fn small(at: SocketAddr) -> Trouble {
     let mut trouble = Trouble::new("small", 2);
     let agent = &mut trouble.pop.agents[1];
@@ -219,12 +220,12 @@ fn small(at: SocketAddr) -> Trouble {
     );
     fs::create_dir(agent.home.join("small")).unwrap();
     agent.env.push(("RUST_LOG".into(), "debug".into()));
-    // A pipe that has two ends here and is never read.
+    // The agent holds both ends of the pipe and never reads it.
     let script = "cd \"$0\" && mount -t tmpfs -o size=1m none small && mkfifo unread && \
                   exec \"$@\" 2<>unread";
     let home = agent.home.display().to_string();
     let behind = ["unshare", "--mount", "bash", "-c", script, &home];
-    agent.behind = behind.map(str::to_owned).to_vec();
+    agent.wrapper = behind.map(str::to_owned).to_vec();
     for agent in &trouble.pop.agents {
         agent.write_origins(&origin("n0", at, "200"));
     }
@@ -240,19 +241,17 @@ fn stop_thread(agent: &Agent, thread: &str) -> Child {
 }
 
 #[test]
-fn every_alert_fires_where_its_cause_is() {
-    if !nix::unistd::geteuid().is_root() {
-        assert!(std::env::var("CI").is_err(), "this test must run in CI");
-        eprintln!("skipped: only root may stop threads and mount a small tmpfs");
+fn every_alert_fires_for_its_cause() {
+    if !has_program("prometheus") || !has_root("stop threads and mount a tmpfs") {
         return;
     }
     let silent = Arc::new(AtomicBool::new(false));
     let is_silent = Arc::clone(&silent);
     let server = Origin::new("0.0.0.0", move |path| match path {
-        "/dark" if is_silent.load(Ordering::Relaxed) => Does::Hang,
-        "/503" => Does::Status(503),
-        "/hang" => Does::Hang,
-        _ => Does::Status(200),
+        "/dark" if is_silent.load(Ordering::Relaxed) => Reply::Hang,
+        "/503" => Reply::Status(503),
+        "/hang" => Reply::Hang,
+        _ => Reply::Status(200),
     });
     let port = server.addr.port();
     let at = SocketAddr::from(([127, 0, 0, 1], port));
@@ -264,26 +263,30 @@ fn every_alert_fires_where_its_cause_is() {
     crate::capacity::exceed_capacity(&stretched.pop.agents);
     let mut all = vec![
         stretched.start(),
-        sorrow(at),
+        misconfigured(at),
         skew(at),
         keys(),
         waits(at),
         busy.start(),
         hung.start(),
     ];
-    dark.pop.wait_for(Up, 40, PATIENCE);
+    dark.pop.wait_for(Up, 40, TIMEOUT);
     all.extend([dark, small]);
 
     let folder = tempfile::tempdir().unwrap();
     let targets = all.iter().flat_map(|it| {
         let metrics = it.metrics.iter();
-        metrics.map(|metrics| (it.called, *metrics))
+        metrics.map(|metrics| (it.label, *metrics))
     });
     let prometheus = Prometheus::start(folder.path(), &targets.collect::<Vec<_>>());
-    let find = |called: &str| all.iter().position(|it| it.called == called).unwrap();
+    let find = |label: &str| all.iter().position(|it| it.label == label).unwrap();
     let (busy, hung, small) = (find("busy"), find("hung"), find("small"));
-    // Counters have to be seen before they count.
-    sleep(Duration::from_secs(5));
+    // Prometheus detects an increase only after it has scraped the earlier value.
+    let target_count: usize = all.iter().map(|it| it.metrics.len()).sum();
+    all[0].pop.agents[0].wait("two scrapes of every agent", TIMEOUT, || {
+        let query = "query?query=count_over_time(watchfire_uptime_seconds%5B5m%5D)%3E1";
+        prometheus.ask(query)["result"].as_array().map(Vec::len) == Some(target_count)
+    });
     silent.store(true, Ordering::Relaxed);
     let threads = &all[hung].pop.agents;
     let mut stopped = [
@@ -298,10 +301,10 @@ fn every_alert_fires_where_its_cause_is() {
     }
 
     let mut fired = BTreeSet::new();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let gone = BTreeSet::from(["WatchfireAgentGone".to_owned()]);
     loop {
-        let fire = prometheus.fire();
+        let fire = prometheus.firing_alerts();
         fired.extend(fire);
         let missing: BTreeSet<_> = prometheus.alerts.difference(&fired).cloned().collect();
         if missing.is_empty() {
@@ -312,14 +315,14 @@ fn every_alert_fires_where_its_cause_is() {
         }
         assert!(Instant::now() < deadline, "{missing:?} did not fire");
         if all[busy].pop.agents[0].is_running() {
-            // A machine that has no time for it.
+            // Simulate CPU starvation.
             all[busy].pop.agents[0].signal(SIGSTOP);
             sleep(Duration::from_millis(700));
             all[busy].pop.agents[0].signal(SIGCONT);
         }
         sleep(Duration::from_millis(300));
     }
-    // It was told native histograms: these functions know no others.
+    // This query works only on native histograms.
     let query = "query?query=histogram_quantile(0.5,watchfire_probe_duration_seconds)";
     let told = prometheus.ask(query);
     assert!(!told["result"].as_array().unwrap().is_empty(), "{told}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::{Agent, Pop};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The status and the body of one request.
 fn curl(agent: &Agent, before: &[&str], more: &[&str], page: &str) -> (u16, serde_json::Value) {
@@ -34,7 +34,7 @@ fn curl(agent: &Agent, before: &[&str], more: &[&str], page: &str) -> (u16, serd
 }
 
 fn wait(agent: &Agent) {
-    agent.wait("its status", PATIENCE, || {
+    agent.wait("its status", TIMEOUT, || {
         curl(agent, &[], &[], "/v1/status").0 == 200
     });
 }
@@ -141,7 +141,7 @@ fn over_tcp_a_token_opens_and_nothing_else() {
     agent.edit("[admin]", &listen);
     agent.write_origins("");
     fs::set_permissions(&token, fs::Permissions::from_mode(0o644)).unwrap();
-    let check = agent.ask(&["doctor", "--json"]);
+    let check = agent.cli(&["doctor", "--json"]);
     let said = String::from_utf8(check.stdout).unwrap();
     assert!(said.contains("chmod 600"), "{said}");
     fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();

@@ -11,7 +11,7 @@ use crate::support::{Agent, Pop, WATCHFIRE, origins_toml};
 use watchfire_origin::{Farm, FarmOptions};
 use watchfire_table::TableVerdict::Up;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a table's file keeps its layout version, by agent/table/LAYOUT.md.
 const LAYOUT_VERSION_AT: usize = 8;
@@ -26,7 +26,7 @@ fn refused(agent: &Agent) -> String {
         .env("RUST_LOG", "off")
         .output()
         .unwrap();
-    assert!(started.elapsed() < PATIENCE);
+    assert!(started.elapsed() < TIMEOUT);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.starts_with("error: "), "{error}");
@@ -181,7 +181,7 @@ fn a_table_of_another_layout_version_is_refused_by_both_sides() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.start();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while watchfire_table::Reader::open(&agent.table()).is_err() {
         assert!(Instant::now() < deadline, "{}", agent.log());
         std::thread::sleep(Duration::from_millis(20));
@@ -191,7 +191,7 @@ fn a_table_of_another_layout_version_is_refused_by_both_sides() {
     bytes[LAYOUT_VERSION_AT] += 1;
     fs::write(agent.table(), bytes).unwrap();
     assert!(refused(agent).contains("version"));
-    let output = agent.ask(&["table", "dump"]);
+    let output = agent.cli(&["table", "dump"]);
     assert_eq!(output.status.code(), Some(2));
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("version"), "{error}");
@@ -217,7 +217,7 @@ fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
     let mut pop = Pop::new(1);
     pop.agents[0].write_origins(&origins(2));
     pop.agents[0].start();
-    pop.wait_for(Up, 2, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
 
     let agent = &pop.agents[0];
     fs::write(
@@ -225,7 +225,7 @@ fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
         format!("{}[[origin]]\nna", origins(2)),
     )
     .unwrap();
-    let output = agent.ask(&["reload"]);
+    let output = agent.cli(&["reload"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("middle of a line"), "{error}");
@@ -241,9 +241,9 @@ fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
 
     agent.write_origins(&origins(3));
     agent.reload();
-    pop.wait_for(Up, 3, PATIENCE);
+    pop.wait_for(Up, 3, TIMEOUT);
     assert!(pop.agents[0].status()["config_error"].is_null());
-    let answer = pop.agents[0].ask(&["why", "o2"]);
+    let answer = pop.agents[0].cli(&["why", "o2"]);
     assert!(
         String::from_utf8(answer.stdout)
             .unwrap()
@@ -262,7 +262,7 @@ fn of_two_agents_with_one_name_the_newcomer_gives_way_with_an_error() {
     pop.agents[2].edit("node-2", "node-1");
     pop.agents[2].start();
     let ended = pop.agents[2]
-        .wait_for_end(PATIENCE)
+        .wait_for_exit(TIMEOUT)
         .expect("the newcomer goes on");
     assert_eq!(ended.code(), Some(2));
     let log = pop.agents[2].log();
@@ -303,9 +303,9 @@ fn refused_frames(agent: &Agent) -> u64 {
 }
 
 fn wait_for_members(agent: &Agent, count: usize) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if agent.home.join("admin.sock").exists() && agent.ask(&["status"]).status.success() {
+        if agent.home.join("admin.sock").exists() && agent.cli(&["status"]).status.success() {
             let status = agent.status();
             let members = status["members"].as_array().unwrap();
             if members

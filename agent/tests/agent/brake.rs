@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Flags, Reader};
 
 const ORIGINS: u64 = 40;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Forty origins in forty networks, of which those with their bit say nothing.
 struct World {
@@ -28,9 +28,9 @@ impl World {
         let origin = Origin::new("0.0.0.0", move |path| {
             let index: u32 = path.trim_start_matches('/').parse().unwrap_or(63);
             if mask.load(Ordering::Relaxed) & (1 << index) == 0 {
-                Does::Status(200)
+                Reply::Status(200)
             } else {
-                Does::Hang
+                Reply::Hang
             }
         });
         let port = origin.addr.port();
@@ -51,7 +51,7 @@ impl World {
             origin,
             pop,
         };
-        world.wait("all are Up", PATIENCE, |agent| {
+        world.wait("all are Up", TIMEOUT, |agent| {
             agent.count(Up) >= usize::try_from(ORIGINS).unwrap()
         });
         world
@@ -103,11 +103,11 @@ fn a_dead_uplink_makes_no_origin_down_and_its_return_is_no_herd() {
     let most = 3 * usize::try_from(ORIGINS).unwrap();
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(4) {
-        let asked = world.origin.asked_within(Duration::from_secs(1));
+        let asked = world.origin.requests_within(Duration::from_secs(1));
         assert!(asked <= most, "{asked} probes in a second of the return");
         sleep(Duration::from_millis(50));
     }
-    world.wait("nobody is braked", PATIENCE, |agent| {
+    world.wait("nobody is braked", TIMEOUT, |agent| {
         agent.status()["braked"].is_null()
     });
     world.none_is_down_for(Duration::from_secs(3), "after the return");
@@ -123,7 +123,7 @@ fn a_third_that_dies_is_down() {
         dead += 1;
     }
     world.silent.store(mask, Ordering::Relaxed);
-    world.wait("the third is Down", PATIENCE, |agent| {
+    world.wait("the third is Down", TIMEOUT, |agent| {
         agent.count(Down) == dead
     });
 }
@@ -153,7 +153,7 @@ fn whatever_answers_has_an_uplink() {
         agent.write_origins(&toml);
         agent.reload();
     }
-    world.wait("all are Down", PATIENCE, |agent| {
+    world.wait("all are Down", TIMEOUT, |agent| {
         agent.count(Down) == usize::try_from(ORIGINS).unwrap()
     });
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use watchfire_table::TableVerdict::Up;
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
 
 const CHECKS: usize = 64;
@@ -16,7 +16,7 @@ const WARNING: &str = "is over capacity and stretches all probe intervals";
 pub(crate) fn exceed_capacity(agents: &[Agent]) {
     let server = Origin::new("127.0.0.1", |_| {
         sleep(Duration::from_millis(330));
-        Does::Status(200)
+        Reply::Status(200)
     });
     let origin = |n| {
         format!(
@@ -49,9 +49,9 @@ fn agents_over_capacity_warn_once_and_keep_all_verdicts() {
     pop.wait_for(Up, CHECKS, TIMEOUT);
     for agent in &pop.agents {
         assert_eq!(agent.log().matches(WARNING).count(), 1);
-        let text = String::from_utf8(agent.ask(&["status"]).stdout).unwrap();
+        let text = String::from_utf8(agent.cli(&["status"]).stdout).unwrap();
         assert!(text.contains("OVER CAPACITY"), "{text}");
-        let json = agent.ask(&["status", "--json"]).stdout;
+        let json = agent.cli(&["status", "--json"]).stdout;
         let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert!(
             status["interval_stretch_percent"].as_u64() > Some(200),

@@ -1,5 +1,5 @@
-//! A verdict outlives what befalls the agent and its configuration: an origin
-//! that is Down is never shown Up or Unknown meanwhile, nor the reverse.
+//! A verdict persists across restarts and configuration changes. The table never shows another
+//! verdict in between.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::support::dns::{Dns, Says};
-use crate::support::origin::{Does, Origin};
+use crate::support::dns::{Answer, Dns};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
-use watchfire_table::{Reader, TableVerdict, monotonic_ns};
+use watchfire_table::{Flags, Reader, TableVerdict, monotonic_ns};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is watched: one that is Up and others that are Down, one of which was assumed to be
-/// Up once and one of which has a name.
+/// One healthy origin and three failing ones, of which one has `initial = "up"` and one has a host
+/// name.
 const NAMES: [&str; 4] = ["good", "bad", "assumed", "named"];
 
-/// Checks that are probed seldom: what is shown between probes is the point.
+/// Returns origins with a long interval, so that the test observes the table between probes.
 fn origins(origin: &Origin, good: &str, timeout: &str) -> String {
     let address = origin.addr.to_string();
     let named = format!("shop.example:{}", origin.addr.port());
@@ -43,9 +43,9 @@ fn origins(origin: &Origin, good: &str, timeout: &str) -> String {
     .concat()
 }
 
-/// What the table shows of these names while something is done to the agent,
-/// and for so long afterwards.
-fn seen(
+/// Returns the verdicts that the table shows for `names` while `act` runs, and for the duration
+/// `then` afterwards.
+fn observe_verdicts(
     agent: &mut Agent,
     names: [&str; 4],
     then: Duration,
@@ -59,7 +59,7 @@ fn seen(
             while !done.load(Ordering::Relaxed) {
                 for (name, seen) in names.iter().zip(&mut seen) {
                     let reader = Reader::open(&table).unwrap();
-                    // A name that is not there yet has no verdict.
+                    // An origin that is not in the table yet has no verdict.
                     if let Some(entry) = reader.get(name.as_bytes(), monotonic_ns()).entry() {
                         seen.insert(format!("{:?}", entry.verdict));
                     }
@@ -76,12 +76,12 @@ fn seen(
 }
 
 #[test]
-fn one_verdict_is_shown_whatever_befalls_the_agent() {
+fn a_verdict_persists_across_restarts_and_configuration_changes() {
     let origin = Origin::new("127.47.0.1", |path| match path {
-        "/good" => Does::Status(200),
-        _ => Does::Status(503),
+        "/good" => Reply::Status(200),
+        _ => Reply::Status(503),
     });
-    let (dns, says) = Dns::told(Says::Addresses(vec![Ipv4Addr::new(127, 47, 0, 1)], 1));
+    let (dns, says) = Dns::switchable(Answer::Addresses(vec![Ipv4Addr::new(127, 47, 0, 1)], 1));
     let mut pop = Pop::new(1);
     pop.agents[0].edit(
         "[table]",
@@ -89,30 +89,30 @@ fn one_verdict_is_shown_whatever_befalls_the_agent() {
     );
     pop.agents[0].write_origins(&origins(&origin, "good", "900ms"));
     pop.agents[0].start();
-    // In this order: until it is Down, the one that is assumed to be Up would pass for the good one.
-    pop.wait_for(TableVerdict::Down, 3, PATIENCE);
-    pop.wait_for(TableVerdict::Up, 1, PATIENCE);
+    // Wait for Down first, because the origin with `initial = "up"` also counts as Up until then.
+    pop.wait_for(TableVerdict::Down, 3, TIMEOUT);
+    pop.wait_for(TableVerdict::Up, 1, TIMEOUT);
     let agent = &mut pop.agents[0];
     let only = |verdict: &str| BTreeSet::from([verdict.to_owned()]);
     let expected = ["Up", "Down", "Down", "Down"].map(only);
     let then = Duration::from_secs(5);
 
     let names = NAMES;
-    let reloaded = seen(agent, names, Duration::from_secs(1), |agent| {
+    let reloaded = observe_verdicts(agent, names, Duration::from_secs(1), |agent| {
         agent.reload();
     });
     assert_eq!(reloaded, expected, "reloaded");
-    let changed = seen(agent, names, then, |agent| {
+    let changed = observe_verdicts(agent, names, then, |agent| {
         agent.write_origins(&origins(&origin, "good", "800ms"));
     });
     assert_eq!(changed, expected, "another definition");
-    let ended = seen(agent, names, then, |agent| {
+    let ended = observe_verdicts(agent, names, then, |agent| {
         agent.stop();
         agent.start();
     });
     assert_eq!(ended, expected, "ended and started");
-    *says.lock().unwrap() = Says::Nothing;
-    let killed = seen(agent, names, then, |agent| {
+    *says.lock().unwrap() = Answer::Nothing;
+    let killed = observe_verdicts(agent, names, then, |agent| {
         agent.kill();
         agent.start();
     });
@@ -120,21 +120,21 @@ fn one_verdict_is_shown_whatever_befalls_the_agent() {
         killed, expected,
         "killed, and started without a name server"
     );
-    let renamed = seen(agent, ["new", "bad", "assumed", "named"], then, |agent| {
+    let renamed = observe_verdicts(agent, ["new", "bad", "assumed", "named"], then, |agent| {
         agent.write_origins(&origins(&origin, "new", "800ms"));
     });
     assert_eq!(renamed, expected, "renamed");
 }
 
-/// What a definition found before an edit is not what is so when the edit is taken back.
+/// Reverting an edit must not restore the verdict that the old definition last had.
 #[test]
-fn an_edit_that_is_taken_back_brings_no_old_verdict() {
+fn reverting_an_edit_does_not_restore_an_old_verdict() {
     let lives = Arc::new(AtomicBool::new(true));
     let is_alive = Arc::clone(&lives);
     let origin = Origin::new("127.47.0.2", move |_| {
         match is_alive.load(Ordering::Relaxed) {
-            true => Does::Status(200),
-            false => Does::Status(503),
+            true => Reply::Status(200),
+            false => Reply::Status(503),
         }
     });
     let with = |timeout: &str| {
@@ -149,7 +149,7 @@ fn an_edit_that_is_taken_back_brings_no_old_verdict() {
         agent.write_origins(&with("900ms"));
         agent.start();
     }
-    pop.wait_for(TableVerdict::Up, 1, PATIENCE);
+    pop.wait_for(TableVerdict::Up, 1, TIMEOUT);
     let write = |pop: &Pop, timeout| {
         for agent in &pop.agents {
             agent.write_origins(&with(timeout));
@@ -157,17 +157,25 @@ fn an_edit_that_is_taken_back_brings_no_old_verdict() {
         }
     };
     write(&pop, "800ms");
-    // It is measured by this one, too.
-    sleep(Duration::from_secs(4));
+    for agent in &pop.agents {
+        agent.wait("an Up verdict of the edited check", TIMEOUT, || {
+            let why = agent.cli(&["why", "shop", "--json"]).stdout;
+            let why: serde_json::Value = serde_json::from_slice(&why).unwrap();
+            let is_edited = why["definition"].as_str().unwrap().contains("800ms");
+            let reader = Reader::open(&agent.table()).unwrap();
+            let entry = reader.get(b"shop", monotonic_ns()).entry().unwrap();
+            is_edited && entry.verdict == TableVerdict::Up && !entry.flags.contains(Flags::CARRIED)
+        });
+    }
     lives.store(false, Ordering::Relaxed);
-    pop.wait_for(TableVerdict::Down, 1, PATIENCE);
+    pop.wait_for(TableVerdict::Down, 1, TIMEOUT);
     let entry = |agent: &Agent| {
         let reader = Reader::open(&agent.table()).unwrap();
         reader.get(b"shop", monotonic_ns()).entry().unwrap()
     };
     let since_ms = entry(&pop.agents[0]).since_ms;
     let (mut first, others) = (pop.agents.remove(0), pop.agents);
-    let shown = seen(&mut first, ["shop"; 4], Duration::from_secs(6), |first| {
+    let shown = observe_verdicts(&mut first, ["shop"; 4], Duration::from_secs(6), |first| {
         for agent in others.iter().chain([&*first]) {
             agent.write_origins(&with("900ms"));
             agent.reload();

@@ -8,7 +8,7 @@ use crate::support::tls::{certificate, serve};
 use crate::support::{Pop, scrape};
 use watchfire_table::TableVerdict::Up;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn the_end_of_a_certificate_is_told_by_who_probes_it() {
@@ -24,15 +24,15 @@ fn the_end_of_a_certificate_is_told_by_who_probes_it() {
         metrics.push(agent.serve_metrics(""));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
+    pop.wait_for(Up, 1, TIMEOUT);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let wanted_s = now.as_secs() + 9 * 86_400;
     let near = |end_s: u64| end_s.abs_diff(wanted_s) < 3_600;
 
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let tellers = loop {
         let whys = pop.agents.iter().map(|agent| {
-            let output = agent.ask(&["why", "shop", "--json"]);
+            let output = agent.cli(&["why", "shop", "--json"]);
             serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
         });
         let whys: Vec<_> = whys.collect();
@@ -53,7 +53,7 @@ fn the_end_of_a_certificate_is_told_by_who_probes_it() {
     assert!(near(ends_ms / 1_000), "{ends_ms}");
     let status = pop.agents[owner].status();
     assert_eq!(status["certificates"]["shop"], ends_ms);
-    let said = pop.agents[owner].ask(&["why", "shop"]).stdout;
+    let said = pop.agents[owner].cli(&["why", "shop"]).stdout;
     let said = String::from_utf8(said).unwrap();
     assert!(said.contains("certificate   expires 20"), "{said}");
     for (place, metrics) in metrics.into_iter().enumerate() {

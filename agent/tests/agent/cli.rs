@@ -10,7 +10,7 @@ use crate::support::{Pop, watchfire};
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn json(output: &Output) -> serde_json::Value {
     let text = String::from_utf8(output.stdout.clone()).unwrap();
@@ -58,20 +58,20 @@ fn pages_and_completions_are_made_from_the_verbs() {
 fn an_agent_that_does_not_answer_is_told_apart_from_none() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
-    let none = agent.ask(&["status"]);
+    let none = agent.cli(&["status"]);
     assert!(String::from_utf8_lossy(&none.stderr).contains("check that the agent is running"));
     agent.start();
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while !agent.ask(&["status"]).status.success() {
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while !agent.cli(&["status"]).status.success() {
         assert!(std::time::Instant::now() < deadline, "{}", agent.log());
         std::thread::sleep(Duration::from_millis(20));
     }
     agent.signal(nix::sys::signal::Signal::SIGSTOP);
-    let silent = agent.ask(&["status"]);
+    let silent = agent.cli(&["status"]);
     let said = String::from_utf8(silent.stderr).unwrap();
     assert!(said.contains("did not answer within 10 s"), "{said}");
     agent.signal(nix::sys::signal::Signal::SIGCONT);
-    assert!(agent.ask(&["status"]).status.success());
+    assert!(agent.cli(&["status"]).status.success());
 }
 
 #[test]
@@ -83,8 +83,8 @@ fn an_admin_socket_that_somebody_removed_is_made_anew() {
     let socket = agent.home.join("admin.sock");
     fs::remove_file(&socket).unwrap();
     let began = Instant::now();
-    while !agent.ask(&["status"]).status.success() {
-        assert!(began.elapsed() < PATIENCE, "{}", agent.log());
+    while !agent.cli(&["status"]).status.success() {
+        assert!(began.elapsed() < TIMEOUT, "{}", agent.log());
         sleep(Duration::from_millis(50));
     }
     let mode = fs::metadata(&socket).unwrap().permissions().mode();
@@ -162,8 +162,8 @@ fn a_dump_shows_the_verdicts_and_names_that_are_asked_for() {
     let nobody = "[[origin]]\nname = \"blog\"\naddress = \"169.254.169.254:80\"\n".to_owned();
     pop.agents[0].write_origins(&[origin(0), origin(1), origin(2), nobody].concat());
     pop.agents[0].start();
-    pop.wait_for(Up, 2, PATIENCE);
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
+    pop.wait_for(Down, 1, TIMEOUT);
     let table = pop.agents[0].table();
     for (more, expected) in [
         (&[][..], &["blog", "shop-0", "shop-1", "shop-2"][..]),
@@ -208,11 +208,11 @@ fn a_drain_is_waited_for_and_a_lone_agent_says_why_it_cannot_end() {
         agent.write_origins(&(0..60).map(origin).collect::<String>());
         agent.start();
     }
-    pop.wait_for(Up, 60, PATIENCE);
+    pop.wait_for(Up, 60, TIMEOUT);
     let probed = |agent: &crate::support::Agent| agent.status()["checks_probed"].as_u64();
     assert!(probed(&pop.agents[0]) > Some(0));
 
-    let said = pop.agents[0].ask(&["drain", "--wait"]);
+    let said = pop.agents[0].cli(&["drain", "--wait"]);
     let text = String::from_utf8_lossy(&said.stdout);
     assert!(said.status.success(), "{said:?}");
     assert!(
@@ -220,19 +220,19 @@ fn a_drain_is_waited_for_and_a_lone_agent_says_why_it_cannot_end() {
         "{text}"
     );
     assert_eq!(probed(&pop.agents[0]), Some(0));
-    let done = json(&pop.agents[1].ask(&["drain", "--wait=30s", "--json"]));
+    let done = json(&pop.agents[1].cli(&["drain", "--wait=30s", "--json"]));
     assert_eq!(done["ok"], "drained");
     assert_eq!(probed(&pop.agents[2]), Some(60));
 
     // Who is the last one keeps them, and says why.
-    let said = pop.agents[2].ask(&["drain", "--wait=1s"]);
+    let said = pop.agents[2].cli(&["drain", "--wait=1s"]);
     let text = String::from_utf8_lossy(&said.stderr);
     assert_eq!(said.status.code(), Some(2), "{said:?}");
     // Where all are drained they share the checks again, some of which may have left by now.
     assert!(text.contains("this agent still probes "), "{text}");
     assert!(text.contains("no other member is available"), "{text}");
     assert!(text.contains("watchfire undrain"), "{text}");
-    assert!(pop.agents[2].ask(&["undrain"]).status.success());
+    assert!(pop.agents[2].cli(&["undrain"]).status.success());
     assert_eq!(pop.agents[2].count(Up), 60);
 }
 
@@ -308,29 +308,29 @@ fn the_table_is_read_with_no_agents_help() {
         farm.address(1)
     ));
     agent.start();
-    pop.wait_for(Up, 2, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
     let agent = &mut pop.agents[0];
     assert!(agent.status()["table"].as_str().unwrap().ends_with("table"));
     agent.kill();
 
-    let answer = json(&agent.ask(&["table", "get", "a", "--json"]));
+    let answer = json(&agent.cli(&["table", "get", "a", "--json"]));
     assert_eq!(
         (&answer["verdict"], &answer["owner"]),
         (&"up".into(), &"node-0".into())
     );
-    let output = agent.ask(&["table", "get", "nobody", "--json"]);
+    let output = agent.cli(&["table", "get", "nobody", "--json"]);
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(json(&output)["verdict"], "not_in_table");
-    let dump = json(&agent.ask(&["table", "dump", "--json"]));
+    let dump = json(&agent.cli(&["table", "dump", "--json"]));
     assert_eq!(dump["origins"].as_array().unwrap().len(), 2);
-    let text = agent.ask(&["table", "dump"]);
+    let text = agent.cli(&["table", "dump"]);
     assert!(String::from_utf8(text.stdout).unwrap().contains("node-0"));
-    let stat = json(&agent.ask(&["table", "stat", "--json"]));
+    let stat = json(&agent.cli(&["table", "stat", "--json"]));
     assert_eq!(
         (&stat["names"], &stat["writer"]),
         (&2.into(), &"node-0".into())
     );
-    let verify = agent.ask(&["table", "verify", "--json"]);
+    let verify = agent.cli(&["table", "verify", "--json"]);
     assert!(verify.status.success());
     assert_eq!(json(&verify)["live"], 2);
     farm.stop();
@@ -340,7 +340,7 @@ fn the_table_is_read_with_no_agents_help() {
 fn a_goodbye_ends_the_agent_in_good_order() {
     let mut pop = Pop::new(1);
     pop.agents[0].start();
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while !pop.agents[0].home.join("admin.sock").exists() {
         assert!(
             std::time::Instant::now() < deadline,
@@ -355,7 +355,7 @@ fn a_goodbye_ends_the_agent_in_good_order() {
         !pop.agents[0].home.join("admin.sock").exists(),
         "the socket stays"
     );
-    let output = pop.agents[0].ask(&["status"]);
+    let output = pop.agents[0].cli(&["status"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(
         String::from_utf8(output.stderr)

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::{Agent, Pop, WATCHFIRE, watchfire};
 use nix::sys::signal::Signal::SIGHUP;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn check(agent: &Agent) -> Output {
     let mut check = Command::new(WATCHFIRE);
@@ -195,7 +195,7 @@ fn the_socket_of_an_agent_that_does_not_answer_is_left_alone() {
     let mut pop = Pop::new(2);
     pop.agents[0].start();
     let socket = pop.agents[0].home.join("admin.sock");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !socket.exists() {
         assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
         std::thread::sleep(Duration::from_millis(20));
@@ -203,7 +203,7 @@ fn the_socket_of_an_agent_that_does_not_answer_is_left_alone() {
     pop.agents[1].edit("\"admin.sock\"", "\"../node-0/admin.sock\"");
     assert!(error(&run(&pop.agents[1])).contains("is in use by another agent"));
     assert!(socket.exists());
-    assert!(pop.agents[0].ask(&["status"]).status.success());
+    assert!(pop.agents[0].cli(&["status"]).status.success());
     assert!(!pop.agents[1].table().exists());
 }
 
@@ -238,12 +238,12 @@ fn diff_says_what_a_reload_would_do_and_does_nothing() {
         origin("c", 1)
     ));
     agent.start();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !agent.home.join("admin.sock").exists() {
         assert!(Instant::now() < deadline, "{}", agent.log());
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert_eq!(agent.ask(&["config", "diff"]).status.code(), Some(0));
+    assert_eq!(agent.cli(&["config", "diff"]).status.code(), Some(0));
     agent.write_origins(&format!(
         "{}{}{}",
         origin("a", 1),
@@ -251,17 +251,17 @@ fn diff_says_what_a_reload_would_do_and_does_nothing() {
         origin("d", 1)
     ));
     for _ in 0..2 {
-        let diff = agent.ask(&["config", "diff"]);
+        let diff = agent.cli(&["config", "diff"]);
         assert_eq!(diff.status.code(), Some(1), "{diff:?}");
         let said = String::from_utf8(diff.stdout).unwrap();
         assert_eq!(said, "+ d\n~ b\n- c\n1 added, 1 changed, 1 removed\n");
     }
     assert_eq!(agent.status()["origins"], 3);
     agent.write_origins("");
-    let diff = agent.ask(&["config", "diff"]);
+    let diff = agent.cli(&["config", "diff"]);
     assert!(error(&diff).contains("--allow-removals"));
-    assert_eq!(agent.ask(&["reload"]).status.code(), Some(2));
-    let reload = agent.ask(&["reload", "--allow-removals"]);
+    assert_eq!(agent.cli(&["reload"]).status.code(), Some(2));
+    let reload = agent.cli(&["reload", "--allow-removals"]);
     assert!(reload.status.success(), "{reload:?}");
     assert_eq!(agent.status()["origins"], 0);
 }
@@ -277,7 +277,7 @@ fn a_reload_says_what_waits_for_a_restart() {
     let more = "[brake]\nshare_percent = 40\n[tenants.default]\nchecks_max = 9\n";
     fs::write(agent.config(), format!("{text}{more}")).unwrap();
     for _ in 0..2 {
-        let said = agent.ask(&["reload"]);
+        let said = agent.cli(&["reload"]);
         let said = format!("{said:?}");
         assert!(said.contains("restart the agent to apply: brake"), "{said}");
     }
@@ -296,7 +296,7 @@ fn a_hangup_at_any_moment_of_the_start_is_a_reload() {
             .spawn()
             .unwrap();
         let status = format!("/proc/{}/status", child.id());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let hears = || {
             let text = fs::read_to_string(&status).unwrap_or_default();
             text.lines()
@@ -319,9 +319,7 @@ fn a_hangup_at_any_moment_of_the_start_is_a_reload() {
 /// What the table needs is taken when it is made.
 #[test]
 fn both_refuse_a_table_that_has_no_room() {
-    if !nix::unistd::geteuid().is_root() {
-        assert!(std::env::var("CI").is_err(), "this test must run in CI");
-        eprintln!("skipped: only root may mount a small tmpfs");
+    if !watchfire_testkit::has_root("mount a tmpfs") {
         return;
     }
     let pop = Pop::new(1);

@@ -1,5 +1,4 @@
-//! Events that others are told over the network: all of them, in order, whatever fails
-//! on the way.
+//! Webhooks and NATS receive all events in order, despite failures during the delivery.
 
 mod http_clients;
 #[cfg(feature = "nats")]
@@ -24,9 +23,9 @@ use serde_json::Value;
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::Up;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A POP whose agents also write down all that they hear of.
+/// Returns a POP whose agents also write every event to a file.
 fn pop(nodes: usize, farm: &Farm, origins: u32, events: &str) -> Pop {
     let text: String = (0..origins)
         .map(|n| {
@@ -58,7 +57,7 @@ fn id(event: &Value) -> &str {
     event["id"].as_str().unwrap()
 }
 
-/// Every event that some agent heard of, by its id.
+/// Returns every event that any agent has recorded, by id.
 fn known(pop: &Pop) -> BTreeMap<String, Value> {
     let mut known = BTreeMap::new();
     for agent in &pop.agents {
@@ -71,11 +70,10 @@ fn known(pop: &Pop) -> BTreeMap<String, Value> {
     known
 }
 
-/// Waits until all that the POP knows was told; then nothing came before what it
-/// followed, and whatever came twice says so. Gives how many events there were, and how
-/// many came again.
-fn assert_told(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until every recorded event has been delivered. Asserts that each origin's events arrived
+/// in order, and that duplicates are marked. Returns the numbers of events and of duplicates.
+fn assert_delivered(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) {
+    let deadline = Instant::now() + TIMEOUT;
     let told = loop {
         let told = told();
         let ids: BTreeSet<_> = told.iter().map(id).collect();
@@ -108,7 +106,7 @@ fn assert_told(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) {
     (seen.len(), again)
 }
 
-/// Makes some origins fail and others recover for so long.
+/// Makes origins fail and recover in turn, for the duration `lasts`.
 fn flip(farm: &Farm, origins: u32, lasts: Duration) {
     let end = Instant::now() + lasts;
     let mut round = 0;
@@ -122,7 +120,7 @@ fn flip(farm: &Farm, origins: u32, lasts: Duration) {
     }
 }
 
-/// Takes what is POSTed to it, while it is in the mood.
+/// A webhook that records events, and can be switched to refuse requests.
 struct Receiver {
     address: SocketAddr,
     told: Arc<Mutex<Vec<Value>>>,
@@ -134,7 +132,7 @@ impl Receiver {
         Self::on("127.0.0.1:0".parse().unwrap(), Arc::default())
     }
 
-    /// One at this address that writes to what others write to as well.
+    /// Starts a webhook on `address` that appends to a shared list of events.
     fn on(address: SocketAddr, told: Arc<Mutex<Vec<Value>>>) -> Self {
         let listener = TcpListener::bind(address).unwrap();
         let receiver = Self {
@@ -145,7 +143,7 @@ impl Receiver {
         let (told, refuses) = (receiver.told.clone(), receiver.refuses.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                // Whoever hangs up early is told nothing.
+                // A client may disconnect early.
                 let _ = serve(stream.unwrap(), &told, refuses.load(Ordering::Relaxed));
             }
         });
@@ -174,7 +172,7 @@ fn serve(stream: TcpStream, told: &Mutex<Vec<Value>>, refuses: bool) -> std::io:
     let mut body = vec![0; length.unwrap().parse().unwrap()];
     stream.read_exact(&mut body)?;
     let events: Vec<Value> = serde_json::from_slice(&body).unwrap();
-    // One that took them may still answer as if it had not: then all of it comes again.
+    // A webhook may store the events and still return an error. The agent then repeats the batch.
     told.lock().unwrap().extend(events);
     let status = if refuses { "503 No" } else { "204 Yes" };
     write!(
@@ -184,8 +182,11 @@ fn serve(stream: TcpStream, told: &Mutex<Vec<Value>>, refuses: bool) -> std::io:
 }
 
 #[test]
-fn a_webhook_hears_of_everything_in_order_whatever_it_answers() {
+fn a_webhook_receives_all_events_in_order_despite_errors() {
     const ORIGINS: u32 = 6;
+    if !watchfire_testkit::has_program("socat") {
+        return;
+    }
     let receiver = Receiver::start();
     let farm = farm(ORIGINS);
     let port = free_addresses(1)[0].port();
@@ -205,8 +206,8 @@ fn a_webhook_hears_of_everything_in_order_whatever_it_answers() {
     for agent in &mut pop.agents {
         agent.start();
     }
-    // Nobody is there, and then one that cannot make up its mind.
-    pop.wait_for(Up, ORIGINS as usize, PATIENCE);
+    // The webhook is first unreachable, and then fails intermittently.
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
     let tls = Command::new("socat")
         .arg(format!(
             "OPENSSL-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork,cert=cert,key=key,verify=0"
@@ -219,18 +220,18 @@ fn a_webhook_hears_of_everything_in_order_whatever_it_answers() {
     let _tls = Running(tls);
     receiver.refuses.store(true, Ordering::Relaxed);
     flip(&farm, ORIGINS, Duration::from_secs(2));
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while receiver.told().is_empty() {
         assert!(Instant::now() < until, "{}", pop.agents[0].log());
         std::thread::sleep(Duration::from_millis(50));
     }
-    // Killed, it goes on where it stopped.
+    // After a crash, the agent resumes the delivery where it stopped.
     pop.agents[0].kill();
     pop.agents[0].start();
     receiver.refuses.store(false, Ordering::Relaxed);
     flip(&farm, ORIGINS, Duration::from_secs(2));
-    pop.wait_for(Up, ORIGINS as usize, PATIENCE);
-    let (events, again) = assert_told(&pop, || receiver.told());
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+    let (events, again) = assert_delivered(&pop, || receiver.told());
     assert!(events >= ORIGINS as usize && again > 0);
 }
 
@@ -240,14 +241,15 @@ fn the_last_event_of_an_origin_is_its_newest_though_an_older_one_comes_late() {
 }
 
 #[test]
-fn it_is_so_too_where_the_late_sender_has_not_heard_of_the_newest_yet() {
+fn the_newest_event_is_last_even_if_the_late_sender_has_not_received_it() {
     deliver_late(true);
 }
 
-/// One agent cannot reach the webhook, while another takes its checks over and tells what
-/// comes of them. If the first is stopped meanwhile, it delivers before it hears of that.
+/// One agent cannot reach the webhook, while another takes over its checks and delivers newer
+/// events. With `is_stopped`, the first agent is paused meanwhile, so it delivers before it
+/// receives those events.
 fn deliver_late(is_stopped: bool) {
-    // So many that each agent owns some, whatever port is in their ids.
+    // With this many origins, each agent owns some, whichever port their check ids contain.
     const ORIGINS: u32 = 24;
     let receiver = Receiver::start();
     let late = free_addresses(1)[0];
@@ -262,9 +264,9 @@ fn deliver_late(is_stopped: bool) {
         agent.edit("HOOK", &hook.to_string());
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS as usize, PATIENCE);
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
     let wait = |what: &str, is_so: &dyn Fn() -> bool| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !is_so() {
             assert!(Instant::now() < deadline, "{what}: {:#?}", receiver.told());
             std::thread::sleep(Duration::from_millis(50));
@@ -274,7 +276,7 @@ fn deliver_late(is_stopped: bool) {
         panic!("there are two");
     };
     let why = |n: u32| {
-        let why = alone.ask(&["why", &format!("o-{n}"), "--json"]);
+        let why = alone.cli(&["why", &format!("o-{n}"), "--json"]);
         serde_json::from_slice::<Value>(&why.stdout).unwrap()
     };
     wait("both probe", &|| {
@@ -288,7 +290,7 @@ fn deliver_late(is_stopped: bool) {
     farm.set_fault(sick..sick + 1, OriginFault::Status(503))
         .unwrap();
     wait("it is Down", &|| why(sick)["verdict"] == "down");
-    assert!(alone.ask(&["drain"]).status.success());
+    assert!(alone.cli(&["drain"]).status.success());
     wait("it is handed over", &|| {
         alone.status()["checks_probed"] == 0
     });
@@ -308,7 +310,7 @@ fn deliver_late(is_stopped: bool) {
     let before = of_it().count();
     let _late = Receiver::on(late, receiver.told.clone());
     if is_stopped {
-        // Until its next attempt is due.
+        // Keep the agent paused until its retry is due.
         std::thread::sleep(Duration::from_secs(4));
         alone.signal(SIGCONT);
     }
@@ -325,10 +327,11 @@ mod nats {
     use std::path::Path;
 
     use async_nats::jetstream;
+    use watchfire_testkit::{has_program, has_root, program};
 
     use super::*;
 
-    /// NATS with a stream that outlives it.
+    /// A NATS server with a persistent stream.
     struct Nats {
         port: u16,
         server: Option<Running>,
@@ -359,7 +362,7 @@ mod nats {
         }
 
         fn run(&mut self, folder: &Path) {
-            let server = Command::new("nats-server")
+            let server = Command::new(program("nats-server"))
                 .args([
                     "-js",
                     "-a",
@@ -376,7 +379,7 @@ mod nats {
                 .stderr(Stdio::null())
                 .spawn()
                 .expect("nats-server is installed");
-            self.server = Some(Running(server).listens(self.port));
+            self.server = Some(Running(server).wait_for_port(self.port));
         }
 
         fn with<T>(&self, ask: impl AsyncFnOnce(jetstream::Context) -> T) -> T {
@@ -389,7 +392,7 @@ mod nats {
             })
         }
 
-        /// All that the stream holds.
+        /// Returns all events in the stream.
         fn told(&self) -> Vec<Value> {
             self.with(async |context| {
                 let mut stream = context.get_stream("watchfire").await.unwrap();
@@ -404,8 +407,8 @@ mod nats {
         }
     }
 
-    /// How long NATS is away; the disk is full, and the agent gone, for half as long.
-    /// CI has no time for more.
+    /// Returns the duration of the NATS outage. The full disk and the agent's downtime last half as
+    /// long.
     fn outage() -> Duration {
         let given = std::env::var("WATCHFIRE_OUTAGE_S").ok();
         Duration::from_secs(given.map_or(4, |text| text.parse().unwrap()))
@@ -414,7 +417,10 @@ mod nats {
     #[test]
     fn nothing_is_lost_to_nats_a_full_disk_or_a_kill() {
         const ORIGINS: u32 = 12;
-        // What is mounted here is gone with this thread and the agents.
+        if !has_program("nats-server") || !has_root("mount a tmpfs") {
+            return;
+        }
+        // The mount namespace ends with this thread and the agents.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this test runs as root");
         let farm = farm(ORIGINS);
         let events = "[events.nats]\nservers = [\"nats://watch:f%40re+@127.0.0.1:PORT\"]\n\
@@ -436,7 +442,7 @@ mod nats {
             assert!(mounted.success());
             agent.start();
         }
-        pop.wait_for(Up, ORIGINS as usize, PATIENCE);
+        pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
 
         nats.server = None;
         flip(&farm, ORIGINS, outage());
@@ -462,8 +468,8 @@ mod nats {
         flip(&farm, ORIGINS, outage() / 2);
         pop.agents[1].start();
         flip(&farm, ORIGINS, Duration::from_secs(2));
-        pop.wait_for(Up, ORIGINS as usize, PATIENCE);
-        let (events, again) = assert_told(&pop, || nats.told());
+        pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+        let (events, again) = assert_delivered(&pop, || nats.told());
         println!("{events} events, {again} that the stream holds again");
         assert!(events > 2 * ORIGINS as usize);
     }

@@ -1,39 +1,61 @@
-//! Addresses that are not to be probed: a property of the check, said once,
-//! which costs no member its part in the POP.
+//! A denied address affects only its own check. The agent logs the denial once and remains eligible
+//! for other checks.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, in_one_of_three_spans};
+use crate::support::schedule::assert_probed_every;
+use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Unknown, Up};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Listeners on loopback addresses of two networks, one port for all.
+/// A TCP origin that records when it accepts each connection.
+struct Listener {
+    addr: SocketAddr,
+    arrivals: Arc<Mutex<Vec<Instant>>>,
+}
+
+impl Listener {
+    fn bind(host: &str) -> Self {
+        let socket = TcpListener::bind((host, 0)).unwrap();
+        let addr = socket.local_addr().unwrap();
+        let arrivals = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&arrivals);
+        std::thread::spawn(move || {
+            for _ in socket.incoming() {
+                log.lock().unwrap().push(Instant::now());
+            }
+        });
+        Self { addr, arrivals }
+    }
+
+    fn arrivals(&self) -> Vec<Instant> {
+        self.arrivals.lock().unwrap().clone()
+    }
+}
+
 struct Origins {
-    /// In 127.44.0.0/16.
-    outside: Vec<TcpListener>,
-    /// In 127.45.0.0/16.
-    inside: TcpListener,
+    /// The origins `o0` to `o3`, which [`DENY`] allows.
+    allowed: [Listener; 4],
+    /// The origin `o4`, which [`DENY`] denies.
+    denied: Listener,
 }
 
 impl Origins {
     fn new() -> Self {
-        let inside = TcpListener::bind("127.45.0.1:0").unwrap();
-        inside.set_nonblocking(true).unwrap();
-        let port = inside.local_addr().unwrap().port();
-        let outside = (1..5)
-            .map(|host| TcpListener::bind(("127.44.0.".to_owned() + &host.to_string(), port)))
-            .collect::<Result<_, _>>()
-            .unwrap();
-        Self { outside, inside }
+        Self {
+            allowed: [1, 2, 3, 4].map(|host| Listener::bind(&format!("127.44.0.{host}"))),
+            denied: Listener::bind("127.45.0.1"),
+        }
     }
 
     fn toml(&self) -> String {
-        let all = self.outside.iter().chain([&self.inside]);
+        let all = self.allowed.iter().chain([&self.denied]);
         let origins = all.enumerate().map(|(index, listener)| {
-            let addr = listener.local_addr().unwrap();
+            let addr = listener.addr;
             format!(
                 "[[origin]]\nname = \"o{index}\"\naddress = \"{addr}\"\nkind = \"tcp\"\n\
                  half_open = false\ninterval = \"300ms\"\ntimeout = \"200ms\"\n\n"
@@ -42,9 +64,17 @@ impl Origins {
         origins.collect()
     }
 
-    /// Connections to the inner one that it has not accepted yet.
-    fn visits(&self) -> usize {
-        std::iter::from_fn(|| self.inside.accept().ok()).count()
+    fn denied_probes(&self) -> usize {
+        self.denied.arrivals().len()
+    }
+
+    /// Waits until every allowed origin has received `rounds` further probes.
+    fn wait_for_rounds(&self, rounds: usize, pop: &Pop) {
+        let counts = || self.allowed.each_ref().map(|it| it.arrivals().len());
+        let before = counts();
+        pop.agents[0].wait("probes of the allowed origins", TIMEOUT, || {
+            (counts().iter().zip(before)).all(|(now, before)| *now >= before + rounds)
+        });
     }
 }
 
@@ -52,21 +82,21 @@ const ALLOW: &str = "allow = [\"127.0.0.0/8\"]";
 const DENY: &str = "allow = [\"127.0.0.0/8\"]\ndeny = [\"127.45.0.0/16\"]";
 
 fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.ask(&["why", "o4", "--json"]);
+    let output = agent.cli(&["why", "o4", "--json"]);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-/// Nobody is ineligible, and nothing was handed around.
-fn is_calm(agent: &Agent) {
-    agent.assert_calm(|name| {
-        // That a probe is late is the machine's doing.
+/// Asserts that every member is eligible, and that no probe or check was unmeasurable.
+fn assert_unaffected(agent: &Agent) {
+    agent.assert_healthy(|name| {
+        // Load on the machine can make any probe late.
         let is_refusal = name.starts_with("probes_not_measured") && !name.ends_with("_late");
         is_refusal || name.ends_with("unmeasurable")
     });
 }
 
 #[test]
-fn what_is_denied_everywhere_is_said_once_and_hurts_nobody() {
+fn an_address_that_all_members_deny_is_logged_once_and_never_probed() {
     let origins = Origins::new();
     let mut pop = Pop::new(2);
     for agent in &mut pop.agents {
@@ -74,8 +104,8 @@ fn what_is_denied_everywhere_is_said_once_and_hurts_nobody() {
         agent.write_origins(&origins.toml());
         agent.start();
     }
-    pop.wait_for(Up, 4, PATIENCE);
-    sleep(Duration::from_secs(2));
+    pop.wait_for(Up, 4, TIMEOUT);
+    origins.wait_for_rounds(7, &pop);
     for agent in &pop.agents {
         assert_eq!((agent.count(Up), agent.count(Unknown)), (4, 1));
         let why = why(agent);
@@ -92,25 +122,26 @@ fn what_is_denied_everywhere_is_said_once_and_hurts_nobody() {
             "{}",
             agent.log()
         );
-        is_calm(agent);
+        assert_unaffected(agent);
     }
-    assert_eq!(origins.visits(), 0);
+    assert_eq!(origins.denied_probes(), 0);
 
     for agent in &pop.agents {
         agent.edit(DENY, ALLOW);
         agent.reload();
     }
-    pop.wait_for(Up, 5, PATIENCE);
-    assert!(origins.visits() > 0);
+    pop.wait_for(Up, 5, TIMEOUT);
+    pop.agents[0].wait("a probe of o4", TIMEOUT, || origins.denied_probes() > 0);
     for agent in &pop.agents {
         agent.edit(ALLOW, DENY);
         agent.reload();
     }
-    pop.wait_for(Unknown, 1, PATIENCE);
-    sleep(Duration::from_millis(500));
-    origins.visits();
-    sleep(Duration::from_secs(1));
-    assert_eq!(origins.visits(), 0, "it is still probed");
+    pop.wait_for(Unknown, 1, TIMEOUT);
+    // A probe that was in flight during the reload may still arrive.
+    origins.wait_for_rounds(2, &pop);
+    let before = origins.denied_probes();
+    origins.wait_for_rounds(4, &pop);
+    assert_eq!(origins.denied_probes(), before, "o4 is still probed");
     for agent in &pop.agents {
         assert_eq!(why(agent)["reason"], "denied");
         assert_eq!(
@@ -119,12 +150,12 @@ fn what_is_denied_everywhere_is_said_once_and_hurts_nobody() {
             "{}",
             agent.log()
         );
-        is_calm(agent);
+        assert_unaffected(agent);
     }
 }
 
 #[test]
-fn what_one_member_denies_another_probes() {
+fn an_address_that_one_member_denies_is_probed_by_another() {
     let origins = Origins::new();
     let mut pop = Pop::new(3);
     pop.agents[0].edit(ALLOW, DENY);
@@ -132,43 +163,37 @@ fn what_one_member_denies_another_probes() {
         agent.write_origins(&origins.toml());
         agent.start();
     }
-    let deadline = Instant::now() + PATIENCE;
-    while pop.agents[1..].iter().any(|agent| agent.count(Up) < 5) {
-        assert!(Instant::now() < deadline, "{}", pop.agents[1].log());
-        sleep(Duration::from_millis(50));
+    for agent in &pop.agents[1..] {
+        agent.wait("all origins Up", TIMEOUT, || agent.count(Up) == 5);
     }
-    sleep(Duration::from_secs(5));
-    in_one_of_three_spans(|| {
-        origins.visits();
-        sleep(Duration::from_secs(3));
-        match origins.visits() {
-            8..=12 => Ok(()),
-            visits => Err(format!("{visits} probes in 3 s at 300 ms")),
-        }
+    pop.wait_until_converged(["o4"]);
+    assert_probed_every(Duration::from_millis(300), 10, || {
+        vec![origins.denied.arrivals()]
     });
     assert_eq!(why(&pop.agents[0])["reason"], "denied");
     assert_eq!(why(&pop.agents[1])["verdict"], "up");
-    pop.agents.iter().for_each(is_calm);
+    pop.agents.iter().for_each(assert_unaffected);
 }
 
 #[test]
-fn loopback_takes_one_written_line() {
+fn loopback_is_denied_unless_it_is_allowed() {
     let origins = Origins::new();
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.edit(ALLOW, "");
-    // What is assumed until outcomes decide is not assumed of what has none.
+    // `initial` does not apply to a check that is never probed.
     let assumed = "window = 3\nthreshold = 2\ninitial = \"up\"\n";
     agent.write_origins(&format!("{}{assumed}", origins.toml()));
     let checked = crate::support::watchfire(&["config", "check", agent.config().to_str().unwrap()]);
-    let said = String::from_utf8_lossy(&checked.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.status.success(), "{checked:?}");
     assert!(
-        said.contains("set [probe] allow = [\"127.0.0.0/8\"]"),
-        "{said}"
+        stdout.contains("set [probe] allow = [\"127.0.0.0/8\"]"),
+        "{stdout}"
     );
     agent.start();
-    pop.wait_for(Unknown, 5, PATIENCE);
+    pop.wait_for(Unknown, 5, TIMEOUT);
+    // No origin may be probed within three intervals.
     sleep(Duration::from_secs(1));
     let agent = &pop.agents[0];
     let why = why(agent);
@@ -176,6 +201,6 @@ fn loopback_takes_one_written_line() {
         (&why["reason"], &why["verdict"]),
         (&"denied".into(), &"unknown".into())
     );
-    assert_eq!(origins.visits(), 0);
-    is_calm(agent);
+    assert_eq!(origins.denied_probes(), 0);
+    assert_unaffected(agent);
 }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
 use crate::support::tls::certificate;
 use crate::support::{Agent, Pop, watchfire};
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn why(agent: &Agent, origin: &str) -> Value {
-    serde_json::from_slice(&agent.ask(&["why", origin, "--json"]).stdout).unwrap()
+    serde_json::from_slice(&agent.cli(&["why", origin, "--json"]).stdout).unwrap()
 }
 
 /// Starts an HTTPS origin with a round trip of 220 ms, and moves the agents of `pop` into its
@@ -26,8 +26,7 @@ fn start_distant_origin(pop: &mut Pop) -> Option<Running> {
     let tun = ["--net", "ip", "tuntap", "add", "far", "mode", "tun"];
     let made = Command::new("unshare").args(tun).output();
     if !made.as_ref().is_ok_and(|made| made.status.success()) {
-        assert!(std::env::var_os("CI").is_none(), "{made:?}");
-        eprintln!("skipped: cannot create a tun device in a network namespace");
+        watchfire_testkit::report_skip("this user cannot create a tun device");
         return None;
     }
     certificate(pop.path(), "/CN=far.test", "DNS:far.test");
@@ -40,7 +39,7 @@ fn start_distant_origin(pop: &mut Pop) -> Option<Running> {
     assert_eq!(lines.next().unwrap().unwrap(), "ready");
     for agent in &mut pop.agents {
         let namespace = format!("--net=/proc/{}/ns/net", origin.0.id());
-        agent.behind = vec!["nsenter".to_owned(), namespace];
+        agent.wrapper = vec!["nsenter".to_owned(), namespace];
     }
     Some(origin)
 }
@@ -66,8 +65,8 @@ fn a_distant_https_origin_is_up_and_a_short_timeout_is_explained() {
         origin("short", "timeout = \"500ms\""),
     ));
     pop.agents[0].start();
-    pop.wait_for(Up, 2, PATIENCE);
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
+    pop.wait_for(Down, 1, TIMEOUT);
     let agent = &pop.agents[0];
     assert_eq!(why(agent, "example")["verdict"], "up");
     assert_eq!(why(agent, "frequent")["timeout_advice"], Value::Null);
@@ -77,7 +76,7 @@ fn a_distant_https_origin_is_up_and_a_short_timeout_is_explained() {
     assert_eq!(advice["round_trips"], 3);
     let suggested_ms = advice["suggested_timeout_ms"].as_u64().unwrap();
     assert!((2_000..=3_000).contains(&suggested_ms), "{advice}");
-    let text = String::from_utf8(agent.ask(&["why", "short"]).stdout).unwrap();
+    let text = String::from_utf8(agent.cli(&["why", "short"]).stdout).unwrap();
     let needs = "this https check needs 3 round trips (4 with TLS 1.2)";
     assert!(
         text.contains(needs) && text.contains("to allow enough time"),
@@ -91,9 +90,9 @@ fn second_opinions_wait_for_a_timeout_of_more_than_two_seconds() {
     let plan = Arc::clone(&hangs);
     let origin = Origin::new("127.0.0.1", move |_| {
         if plan.load(Ordering::Relaxed) {
-            std::thread::sleep(PATIENCE);
+            std::thread::sleep(TIMEOUT);
         }
-        Does::Status(200)
+        Reply::Status(200)
     });
     let mut pop = Pop::new(3);
     for agent in &mut pop.agents {
@@ -104,7 +103,7 @@ fn second_opinions_wait_for_a_timeout_of_more_than_two_seconds() {
         ));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
+    pop.wait_for(Up, 1, TIMEOUT);
     let sum = |counter: &str| -> u64 {
         let counts = pop
             .agents
@@ -113,7 +112,7 @@ fn second_opinions_wait_for_a_timeout_of_more_than_two_seconds() {
         counts.map(Option::unwrap).sum()
     };
     hangs.store(true, Ordering::Relaxed);
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Down, 1, TIMEOUT);
     assert!(sum("opinions_given") >= 2);
     assert_eq!(sum("second_opinions_silent"), 0);
     let advice = |agent| Some(why(agent, "slow")["timeout_advice"].take()).filter(Value::is_object);

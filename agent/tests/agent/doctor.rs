@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop, WATCHFIRE};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The exit status, and what is wrong: what it is about, what was found.
 fn doctor(agent: &Agent, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) {
-    let output = agent.ask(&[&["doctor", "--json"], more].concat());
+    let output = agent.cli(&[&["doctor", "--json"], more].concat());
     let answer: serde_json::Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {output:?}"));
     let all = answer["findings"].as_array().unwrap();
@@ -34,7 +34,7 @@ fn doctor(agent: &Agent, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) 
 
 /// Waits until it finds this.
 fn wait_for(agent: &Agent, what: &str, part: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let (code, wrong) = doctor(agent, &["--pop"]);
         if wrong
@@ -76,7 +76,7 @@ fn a_host_in_order_a_taken_port_and_a_broken_file() {
     // Without an agent nothing is known of the POP.
     let (code, wrong) = doctor(agent, &["--pop"]);
     assert_eq!((code, wrong[0].0.as_str()), (Some(1), "agent"));
-    let text = String::from_utf8(agent.ask(&["doctor"]).stdout).unwrap();
+    let text = String::from_utf8(agent.cli(&["doctor"]).stdout).unwrap();
     for what in [
         "kernel",
         "io_uring",
@@ -115,10 +115,10 @@ fn who_is_missing_and_who_is_behind_in_the_pop() {
         agent.write_origins("[[origin]]\nname = \"a\"\naddress = \"127.0.0.1:9\"\n");
         agent.start();
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let (code, wrong) = doctor(&pop.agents[0], &["--pop"]);
-        let members = pop.agents[0].ask(&["doctor", "--pop"]);
+        let members = pop.agents[0].cli(&["doctor", "--pop"]);
         let members = String::from_utf8(members.stdout).unwrap();
         let all = [
             "3 live members",

@@ -7,7 +7,7 @@ use crate::support::{Agent, Pop};
 use watchfire_origin::{Farm, FarmOptions};
 use watchfire_table::TableVerdict::Up;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Binds one to every address of both families. The others are told the address
 /// that the kernel sends from.
@@ -46,7 +46,7 @@ fn members_of_both_families_are_one_pop() {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, 10, PATIENCE);
+    pop.wait_for(Up, 10, TIMEOUT);
     let alive = |agent: &Agent| {
         let status = agent.status();
         let members = status["members"].as_array().unwrap().clone();
@@ -57,7 +57,7 @@ fn members_of_both_families_are_one_pop() {
             .collect();
         shown
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while pop.agents.iter().any(|agent| alive(agent).len() < 3) {
         assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
         std::thread::sleep(Duration::from_millis(50));

@@ -9,10 +9,10 @@ use serde_json::Value;
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::Up;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn look(agent: &Agent, name: &str) -> (Option<i32>, Vec<Value>) {
-    let output = agent.ask(&["check", name, "--everywhere", "--json"]);
+    let output = agent.cli(&["check", name, "--everywhere", "--json"]);
     let seen = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     (output.status.code(), seen)
 }
@@ -38,7 +38,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
         agent.write_origins(&(origin("shop", 0) + &rare));
         agent.start();
     }
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while pop.agents.iter().any(|agent| agent.count(Up) == 0)
         || pop.agents[0].status()["members"].as_array().unwrap().len() < 3
     {
@@ -66,7 +66,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
         assert!(it["total_us"].as_u64().unwrap() > 0, "{it}");
     }
     // While the check is handed to a member that started last, two have it.
-    pop.agents[0].wait("one decides", PATIENCE, || {
+    pop.agents[0].wait("one decides", TIMEOUT, || {
         let (_, seen) = look(&pop.agents[0], "shop");
         seen.iter().filter(|it| it["decides"] == true).count() == 1
     });
@@ -88,7 +88,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
     assert_eq!(seen[2]["outcome"], "not_measured", "{seen:?}");
     let because = seen[2]["because"].as_str().unwrap();
     assert!(because.contains("did not run the probe"), "{because}");
-    let output = pop.agents[2].ask(&["check", "rare", "--everywhere"]);
+    let output = pop.agents[2].cli(&["check", "rare", "--everywhere"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 
     pop.agents[1].signal(Signal::SIGSTOP);
@@ -97,7 +97,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
     assert_eq!(seen[1]["member"], "node-1");
     assert_eq!(seen[1]["outcome"], Value::Null, "{seen:?}");
     pop.agents[1].signal(Signal::SIGCONT);
-    let text = pop.agents[0].ask(&["check", "shop", "--everywhere"]).stdout;
+    let text = pop.agents[0].cli(&["check", "shop", "--everywhere"]).stdout;
     let text = String::from_utf8(text).unwrap();
     assert_eq!(text.lines().count(), 3, "{text}");
     farm.stop();

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Up};
 
 /// So many that each agent owns some, whatever port is in their ids.
 const ORIGINS: usize = 36;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn states(agent: &Agent) -> Vec<String> {
     let status = agent.status();
@@ -19,7 +19,7 @@ fn states(agent: &Agent) -> Vec<String> {
 }
 
 fn say(agent: &Agent, verb: &[&str]) -> String {
-    let output = agent.ask(verb);
+    let output = agent.cli(verb);
     assert!(output.status.success(), "{verb:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -30,8 +30,8 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
     let origin = Origin::new("127.46.0.7", {
         let dead = Arc::clone(&dead);
         move |path| match dead.lock().unwrap().iter().any(|it| it == path) {
-            true => Does::Status(503),
-            false => Does::Status(200),
+            true => Reply::Status(503),
+            false => Reply::Status(200),
         }
     });
     let mut pop = Pop::new(3);
@@ -48,8 +48,8 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         agent.write_origins(&toml);
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS, PATIENCE);
-    pop.agents[0].wait("three members", PATIENCE, || {
+    pop.wait_for(Up, ORIGINS, TIMEOUT);
+    pop.agents[0].wait("three members", TIMEOUT, || {
         states(&pop.agents[0]).len() == 3
     });
 
@@ -58,16 +58,16 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         why.contains("\"owner\":\"node-2\"") || why.contains("\"owner\": \"node-2\"")
     };
     let mut its = Vec::new();
-    pop.agents[0].wait("it has a part of the checks", PATIENCE, || {
+    pop.agents[0].wait("it has a part of the checks", TIMEOUT, || {
         its = (0..ORIGINS).filter(owned).take(3).collect();
         !its.is_empty()
     });
     *dead.lock().unwrap() = its.iter().map(|n| format!("/{n}")).collect();
-    pop.wait_for(Down, its.len(), PATIENCE);
+    pop.wait_for(Down, its.len(), TIMEOUT);
 
-    let itself = pop.agents[2].ask(&["member", "evict", "node-2"]);
+    let itself = pop.agents[2].cli(&["member", "evict", "node-2"]);
     assert_eq!(itself.status.code(), Some(2));
-    let lives = pop.agents[0].ask(&["member", "forget", "node-2"]);
+    let lives = pop.agents[0].cli(&["member", "forget", "node-2"]);
     assert!(String::from_utf8_lossy(&lives.stderr).contains("is still alive"));
     let why = "its disk lies";
     let said = say(
@@ -75,12 +75,12 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         &["member", "evict", "node-2", "--for", "1h", "--why", why],
     );
     assert!(said.contains("node-2: evicted until "), "{said}");
-    let took = pop.agents[0].wait("evicted at both", PATIENCE, || {
+    let took = pop.agents[0].wait("evicted at both", TIMEOUT, || {
         (0..2).all(|at| states(&pop.agents[at]) == ["node-0 alive", "node-1 alive"])
     });
     println!("out at both after {took:?}");
     // Who goes on finds the same.
-    pop.agents[0].wait("Down at both", PATIENCE, || {
+    pop.agents[0].wait("Down at both", TIMEOUT, || {
         (0..2).all(|at| pop.agents[at].count(Down) == its.len())
     });
     dead.lock().unwrap().clear();
@@ -90,14 +90,14 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         let status = say(&pop.agents[at], &["status"]);
         assert!(status.contains("member node-2 was evicted by"), "{status}");
     }
-    pop.agents[0].wait("it says so", PATIENCE, || {
+    pop.agents[0].wait("it says so", TIMEOUT, || {
         pop.agents[2].log().contains("THIS AGENT WAS EVICTED")
     });
     assert!(pop.agents[2].log().contains(why));
     let status = say(&pop.agents[2], &["status"]);
     assert!(status.contains("EVICTED from the POP by"), "{status}");
     let dropped = |at: usize| pop.agents[at].status()["counters"]["datagrams_of_evicted"].as_u64();
-    pop.agents[0].wait("what it sends is dropped", PATIENCE, || {
+    pop.agents[0].wait("what it sends is dropped", TIMEOUT, || {
         (0..2).any(|at| dropped(at).unwrap() > 0)
     });
     let origins = say(&pop.agents[0], &["origin", "list", "--ended"]);
@@ -108,20 +108,20 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         agent.kill();
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS, PATIENCE);
+    pop.wait_for(Up, ORIGINS, TIMEOUT);
     for at in 0..2 {
-        pop.agents[0].wait("still out", PATIENCE, || {
+        pop.agents[0].wait("still out", TIMEOUT, || {
             states(&pop.agents[at]) == ["node-0 alive", "node-1 alive"]
         });
     }
     say(&pop.agents[1], &["member", "forget", "node-2"]);
-    pop.agents[0].wait("taken back", PATIENCE, || {
+    pop.agents[0].wait("taken back", TIMEOUT, || {
         (0..3).all(|at| {
             let states = states(&pop.agents[at]);
             states.len() == 3 && states.iter().all(|it| it.ends_with("alive"))
         })
     });
-    pop.agents[0].wait("it knows that it is taken back", PATIENCE, || {
+    pop.agents[0].wait("it knows that it is taken back", TIMEOUT, || {
         pop.agents[2].status()["evicted"].is_null()
     });
 }

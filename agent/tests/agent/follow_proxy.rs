@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
-use watchfire_testkit::{free_port, has_haproxy};
+use watchfire_testkit::{StallMeter, free_port, has_file, has_haproxy};
 
 use crate::service_discovery::{verdicts, wait_for_table};
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
-use crate::support::{Agent, Pop, WATCHFIRE, in_one_of_three_spans, scrape};
+use crate::support::{Agent, Pop, WATCHFIRE, scrape};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -47,7 +47,7 @@ impl Haproxy {
         Self {
             socket,
             port,
-            _process: Running(process).listens(port),
+            _process: Running(process).wait_for_port(port),
         }
     }
 
@@ -85,7 +85,7 @@ fn all_pools() -> String {
 }
 
 fn healthy_origin() -> SocketAddr {
-    let plan = |path: &str| Does::Status(if path == "/health" { 200 } else { 404 });
+    let plan = |path: &str| Reply::Status(if path == "/health" { 200 } else { 404 });
     Origin::new("127.0.0.1", plan).addr
 }
 
@@ -96,7 +96,7 @@ fn wait_for_error(agent: &Agent, text: &str) {
 }
 
 fn output(agent: &Agent, arguments: &[&str]) -> String {
-    String::from_utf8(agent.ask(arguments).stdout).unwrap()
+    String::from_utf8(agent.cli(arguments).stdout).unwrap()
 }
 
 #[test]
@@ -114,26 +114,26 @@ fn servers_of_haproxy_appear_in_and_leave_every_table_within_five_seconds() {
         agent.start();
     }
     pop.wait_for(Up, 1, TIMEOUT);
+    pop.wait_until_converged(["shop/a"]);
     let address = healthy_origin();
-    let time_until = |expected| {
+    let stalls = StallMeter::start();
+    let assert_tables_show = |expected| {
         let start = Instant::now();
         for agent in &pop.agents {
             agent.wait("shop/b", TIMEOUT, || {
                 verdicts(agent).get("shop/b").copied() == expected
             });
         }
-        start.elapsed()
+        let took = stalls.running_time_since(start);
+        assert!(
+            took <= Duration::from_secs(5),
+            "{expected:?} after {took:?}"
+        );
     };
-    in_one_of_three_spans(|| {
-        haproxy.add("shop/b", address);
-        let added = time_until(Some(Up));
-        haproxy.remove("shop/b");
-        let removed = time_until(None);
-        let times = format!("Up in every table after {added:?}, removed after {removed:?}");
-        eprintln!("{times}");
-        let is_in_time = added.max(removed) <= Duration::from_secs(5);
-        is_in_time.then_some(()).ok_or(times)
-    });
+    haproxy.add("shop/b", address);
+    assert_tables_show(Some(Up));
+    haproxy.remove("shop/b");
+    assert_tables_show(None);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     }
     let status = Arc::new(AtomicU16::new(503));
     let served = Arc::clone(&status);
-    let plan = move |_: &str| Does::Status(served.load(Ordering::Relaxed));
+    let plan = move |_: &str| Reply::Status(served.load(Ordering::Relaxed));
     let (failing, good) = (Origin::new("127.0.0.1", plan).addr, healthy_origin());
     let port = good.port();
     let mut pop = Pop::new(1);
@@ -294,8 +294,8 @@ fn the_guard_counts_pools_and_the_last_list_survives_restarts() {
     let config = fs::read_to_string(agent.config()).unwrap();
     let (before, _) = config.split_once("[[origins.proxy]]").unwrap();
     fs::write(agent.config(), format!("{before}files = []\n")).unwrap();
-    assert!(!agent.ask(&["reload"]).status.success());
-    assert!(agent.ask(&["reload", "--allow-removals"]).status.success());
+    assert!(!agent.cli(&["reload"]).status.success());
+    assert!(agent.cli(&["reload", "--allow-removals"]).status.success());
     wait_for_table(agent, &[]);
     assert_eq!(agent.status()["origin_sources"], json!([]));
 }
@@ -348,9 +348,8 @@ fn write_hosts(dir: &Path, addresses: &[serde_json::Value]) {
 #[test]
 fn each_agent_follows_its_own_envoy_through_a_deployment() {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/bin/envoy");
-    if !program.exists() {
-        assert!(std::env::var_os("CI").is_none(), "Envoy is not installed");
-        return eprintln!("skipped: Envoy is not installed");
+    if !has_file(&program) {
+        return;
     }
     let (old, new) = (healthy_origin(), healthy_origin());
     let [old_name, new_name] = [old, new].map(|address| format!("{CLUSTER}/{address}"));

@@ -1,5 +1,5 @@
-//! What is kept of each origin: told by `why`, `events` and `flapping`, written to a
-//! file of events, and there again after an agent was killed.
+//! The history of each origin appears in `why`, `events`, `flapping` and the events file, and
+//! survives a crash.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Flags, Reader, monotonic_ns};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn lines(agent: &Agent, verb: &[&str]) -> Vec<serde_json::Value> {
-    let output = agent.ask(verb);
+fn lines(agent: &Agent, args: &[&str]) -> Vec<serde_json::Value> {
+    let output = agent.cli(args);
     assert!(output.status.success(), "{output:?}\n{}", agent.log());
     let text = String::from_utf8(output.stdout).unwrap();
     text.lines()
@@ -20,9 +20,10 @@ fn lines(agent: &Agent, verb: &[&str]) -> Vec<serde_json::Value> {
         .collect()
 }
 
-/// Waits until the transitions of an origin are these, by what it turned to.
+/// Waits until the origin `name` has changed to exactly the verdicts `expected`, and returns these
+/// events.
 fn wait_for_events(agent: &Agent, name: &str, expected: &[&str]) -> Vec<serde_json::Value> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let events = lines(agent, &["events", "--json", "--name", name]);
         let told: Vec<_> = events.iter().map(|it| it["to"].as_str().unwrap()).collect();
@@ -35,7 +36,7 @@ fn wait_for_events(agent: &Agent, name: &str, expected: &[&str]) -> Vec<serde_js
 }
 
 #[test]
-fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
+fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
     let farm = Farm::start(FarmOptions {
         count: 4,
         ..FarmOptions::default()
@@ -56,14 +57,14 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, 4, PATIENCE);
+    pop.wait_for(Up, 4, TIMEOUT);
     let before_ms = now_ms();
     farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Down, 1, TIMEOUT);
     farm.clear_fault(1..2).unwrap();
-    pop.wait_for(Up, 4, PATIENCE);
+    pop.wait_for(Up, 4, TIMEOUT);
 
-    // What a table shows is in history at once.
+    // A verdict is in the history as soon as it is in the table.
     for agent in &pop.agents {
         let why = &lines(agent, &["why", "o-1", "--json"])[0];
         assert_eq!(why["history"].as_array().unwrap().len(), 3);
@@ -72,14 +73,14 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
     for agent in &pop.agents {
         let events = wait_for_events(agent, "o-1", &["up", "down", "up"]);
         assert_eq!(events[1]["reason"], "bad_status");
-        // One name everywhere, whoever tells it.
+        // An event has the same id on every agent.
         told.push(events.iter().map(|it| it["id"].clone()).collect::<Vec<_>>());
         let flaps = &lines(agent, &["flapping", "--json"])[0];
         assert_eq!(flaps["origins"][0]["origin"], "o-1");
     }
     assert!(told.iter().all(|ids| *ids == told[0]), "{told:?}");
 
-    // Who probes it remembers each probe, and what came when it turned.
+    // The owner records each probe, and the response that changed the verdict.
     let prober = pop
         .agents
         .iter()
@@ -117,13 +118,13 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
         .find(|it| it["to"] == "down");
     let head = down.expect("it turned down here")["head"].as_str().unwrap();
     assert!(head.starts_with("HTTP/1.1 503"), "{head}");
-    let text = String::from_utf8(prober.ask(&["why", "o-1"]).stdout).unwrap();
+    let text = String::from_utf8(prober.cli(&["why", "o-1"]).stdout).unwrap();
     assert!(
         text.contains("  | HTTP/1.1 503") && text.contains("failed (x)"),
         "{text}"
     );
 
-    // Who decided knows whom it asked; the two others were reached by the fault, too.
+    // The owner records the second opinions, which also observed the failure.
     let down_by = |agent: &Agent| {
         let events = lines(agent, &["events", "--json", "--name", "o-1"]);
         events[1]["opinions"].as_array().map_or(0, Vec::len)
@@ -135,8 +136,8 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
         "{asked:?}"
     );
 
-    // Each event stands in one file of the POP, and Downs are warnings there.
-    let deadline = Instant::now() + PATIENCE;
+    // Each event is in exactly one events file of the POP, and each Down is logged once.
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let files = pop
             .agents
@@ -161,51 +162,55 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
         .sum();
     assert_eq!(said, 1);
 
-    // An operator decides at one agent, and thinks again.
+    // An operator sets an override and removes it again.
     let agent = &pop.agents[1];
-    let done = agent.ask(&["origin", "down", "o-2", "--why", "moved"]);
+    let done = agent.cli(&["origin", "down", "o-2", "--why", "moved"]);
     assert!(done.status.success(), "{done:?}");
     let shown_down_ms = now_ms();
+    // The override lasts a second, so that `why --at` can select a time within it.
     std::thread::sleep(Duration::from_secs(1));
-    assert!(agent.ask(&["origin", "auto", "o-2"]).status.success());
+    assert!(agent.cli(&["origin", "auto", "o-2"]).status.success());
     let decided = |agent: &Agent| {
         agent
             .log()
             .matches("an operator changed an override")
             .count()
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while decided(&pop.agents[0]) < 2 {
         assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
         std::thread::sleep(Duration::from_millis(50));
     }
 
-    // Killed, and it knows what it knew.
-    std::thread::sleep(Duration::from_secs(1));
+    // The history survives a crash.
     let agent = &mut pop.agents[0];
+    agent.wait("the persisted history", TIMEOUT, || {
+        let history = fs::read_to_string(agent.home.join("state/node-0.history"));
+        history.is_ok_and(|text| text.contains("\"op\":\"auto\""))
+    });
     agent.kill();
     agent.start();
-    let deadline = Instant::now() + PATIENCE;
-    while !agent.ask(&["status"]).status.success() {
+    let deadline = Instant::now() + TIMEOUT;
+    while !agent.cli(&["status"]).status.success() {
         assert!(Instant::now() < deadline, "{}", agent.log());
         std::thread::sleep(Duration::from_millis(50));
     }
     let events = lines(agent, &["events", "--json", "--name", "o-1"]);
     let told: Vec<_> = events.iter().map(|it| it["to"].as_str().unwrap()).collect();
     assert!(told.starts_with(&["up", "down", "up"]), "{told:?}");
-    let at = humantime(before_ms);
-    let why = agent.ask(&["why", "o-1", "--at", &at]);
+    let at = time_ago(before_ms);
+    let why = agent.cli(&["why", "o-1", "--at", &at]);
     let text = String::from_utf8(why.stdout).unwrap();
     assert!(text.starts_with("o-1 was measured up at "), "{text}");
-    let sick = &events.iter().find(|it| it["to"] == "down").unwrap()["at_ms"];
-    let then = humantime(sick.as_u64().unwrap());
+    let failed_ms = &events.iter().find(|it| it["to"] == "down").unwrap()["at_ms"];
+    let then = time_ago(failed_ms.as_u64().unwrap());
     let why = &lines(agent, &["why", "o-1", "--at", &then, "--json"])[0];
     assert_eq!(
         (&why["verdict"], &why["reason"]),
         (&"down".into(), &"bad_status".into())
     );
     assert_eq!(why["because"], "the response has an unexpected status code");
-    let why = agent.ask(&["why", "o-2", "--at", &humantime(shown_down_ms)]);
+    let why = agent.cli(&["why", "o-2", "--at", &time_ago(shown_down_ms)]);
     let text = String::from_utf8(why.stdout).unwrap();
     assert!(
         text.starts_with("o-2 was measured up at ")
@@ -213,7 +218,7 @@ fn the_story_of_an_origin_is_told_by_every_member_and_survives_a_kill() {
         "{text}"
     );
     assert!(text.contains("(moved)"), "{text}");
-    let never = agent.ask(&["why", "o-1", "--json", "--at", "2001-01-01T00:00:00Z"]);
+    let never = agent.cli(&["why", "o-1", "--json", "--at", "2001-01-01T00:00:00Z"]);
     assert_eq!(never.status.code(), Some(1));
     assert!(
         String::from_utf8_lossy(&never.stdout).contains("\"unknown\""),
@@ -227,13 +232,13 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap()
 }
 
-/// So long ago, as `--at` reads it.
-fn humantime(ms: u64) -> String {
+/// Converts the Unix time `ms` to the relative form that `--at` accepts.
+fn time_ago(ms: u64) -> String {
     format!("{}ms", now_ms() - ms)
 }
 
 #[test]
-fn what_is_measured_anew_and_is_as_it_was_is_no_news() {
+fn an_unchanged_verdict_after_a_reload_or_restart_is_no_event() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     let origins = |interval: &str| {
@@ -250,7 +255,7 @@ fn what_is_measured_anew_and_is_as_it_was_is_no_news() {
         found.is_some_and(|it| it.verdict == Down && !it.flags.contains(Flags::CARRIED))
     };
     let wait = |agent: &Agent, holds: &dyn Fn(&Agent) -> bool| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !holds(agent) {
             assert!(Instant::now() < deadline, "{}", agent.log());
             std::thread::sleep(Duration::from_millis(10));
@@ -265,7 +270,7 @@ fn what_is_measured_anew_and_is_as_it_was_is_no_news() {
     agent.start();
     agent.status();
     wait(agent, &is_measured);
-    // What is on its way to the journal arrives.
+    // No further event may appear in this window.
     std::thread::sleep(Duration::from_secs(1));
     wait_for_events(agent, "dead", &["down"]);
 }

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
 use crate::support::Pop;
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use watchfire_table::{Reader, TableVerdict, monotonic_ns};
 
 /// P passes, F fails by its status, X by closing, T by silence.
@@ -43,10 +43,10 @@ fn planned(host: &str, table: std::path::PathBuf, shown: Sender<TableVerdict>) -
         let outcome = PLAN.chars().nth(step);
         step += 1;
         match outcome {
-            Some('F') => Does::Status(503),
-            Some('X') => Does::Close,
-            Some('T') => Does::Hang,
-            _ => Does::Status(200),
+            Some('F') => Reply::Status(503),
+            Some('X') => Reply::Close,
+            Some('T') => Reply::Hang,
+            _ => Reply::Status(200),
         }
     })
 }

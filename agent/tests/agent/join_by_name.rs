@@ -11,7 +11,7 @@ use serde_json::Value;
 use watchfire_testkit::in_sandbox;
 
 use crate::support::WATCHFIRE;
-use crate::support::dns::{Dns, Says};
+use crate::support::dns::{Answer, Dns};
 
 const AGENT_TOML: &str = "\
 [gossip]
@@ -66,11 +66,11 @@ fn set_up(agent_toml: &str, dns: &Dns) {
     });
 }
 
-fn addresses(last_bytes: impl IntoIterator<Item = u8>) -> Says {
+fn addresses(last_bytes: impl IntoIterator<Item = u8>) -> Answer {
     let ips = last_bytes
         .into_iter()
         .map(|it| Ipv4Addr::new(192, 0, 2, it));
-    Says::Addresses(ips.collect(), 60)
+    Answer::Addresses(ips.collect(), 60)
 }
 
 /// A simulated server. The sandbox ends its processes.
@@ -174,7 +174,7 @@ fn wait_for_pop(servers: &[Server]) {
 #[test]
 fn five_servers_with_one_file_form_a_pop_again_after_all_addresses_change() {
     in_sandbox(|| {
-        let (dns, answer) = Dns::told(addresses(1..=5));
+        let (dns, answer) = Dns::switchable(addresses(1..=5));
         set_up(AGENT_TOML, &dns);
         let origin = "[[origin]]\nname = \"shop\"\naddress = \"192.0.2.53:80\"\nkind = \"tcp\"\n";
         fs::write("/etc/watchfire/origins.d/shop.toml", origin).unwrap();
@@ -208,12 +208,12 @@ fn five_servers_with_one_file_form_a_pop_again_after_all_addresses_change() {
 #[test]
 fn a_missing_name_is_a_warning_and_separately_formed_halves_merge() {
     in_sandbox(|| {
-        let zones = Arc::new(Mutex::new([Says::NxDomain, Says::NxDomain]));
+        let zones = Arc::new(Mutex::new([Answer::NxDomain, Answer::NxDomain]));
         let served = Arc::clone(&zones);
         let dns = Dns::new(move |name| match name.trim_end_matches('.') {
             "watchfire.a.example" => served.lock().unwrap()[0].clone(),
             "watchfire.b.example" => served.lock().unwrap()[1].clone(),
-            _ => Says::NxDomain,
+            _ => Answer::NxDomain,
         });
         set_up(
             "[gossip]\njoin = [\"watchfire:7946\"]\nkey_file = \"pop.key\"\n",
@@ -250,7 +250,7 @@ fn a_missing_name_is_a_warning_and_separately_formed_halves_merge() {
 fn an_ambiguous_host_gets_a_list_of_candidates_and_a_running_agent_keeps_its_address() {
     in_sandbox(|| {
         let without_interface = AGENT_TOML.replace("interface = \"eth0\"\n", "");
-        set_up(&without_interface, &Dns::told(addresses([1])).0);
+        set_up(&without_interface, &Dns::switchable(addresses([1])).0);
         let mut server = Server::new(1);
         server.run(
             "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
@@ -292,7 +292,7 @@ fn an_ambiguous_host_gets_a_list_of_candidates_and_a_running_agent_keeps_its_add
 #[test]
 fn omitted_keys_of_a_file_for_the_first_release_keep_their_meaning() {
     in_sandbox(|| {
-        set_up("", &Dns::told(Says::NxDomain).0);
+        set_up("", &Dns::switchable(Answer::NxDomain).0);
         fs::write("/etc/group", "watchfire-readers:x:0:\n").unwrap();
         let load = |text: &str| {
             let file = std::path::Path::new("/etc/watchfire/agent.toml");

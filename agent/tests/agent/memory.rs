@@ -90,7 +90,7 @@ fn an_origin_that_is_not_probed_here_costs_under_a_kilobyte_before_and_after_rel
             anonymous_bytes(agent) < limit()
         });
         agent.write_origins(&origins("", changed));
-        let output = agent.ask(&["reload"]);
+        let output = agent.cli(&["reload"]);
         let summary = String::from_utf8_lossy(&output.stdout);
         let expected =
             format!("{ORIGINS} origins, {ORIGINS} checks: 1 added or changed, 0 removed");
@@ -99,7 +99,7 @@ fn an_origin_that_is_not_probed_here_costs_under_a_kilobyte_before_and_after_rel
     wait_until(agent, "too much memory", || {
         anonymous_bytes(agent) < limit()
     });
-    let why = agent.ask(&["why", "origin-2"]);
+    let why = agent.cli(&["why", "origin-2"]);
     assert!(
         String::from_utf8_lossy(&why.stdout).contains("new.2.example"),
         "{why:?}"

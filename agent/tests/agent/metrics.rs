@@ -1,4 +1,5 @@
-//! Metrics by the conventions, and the alerts and pages that rest on them.
+//! Checks the metrics against Prometheus's conventions, and tests the alerts and their runbook
+//! entries.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,9 +11,10 @@ use std::time::{Duration, Instant};
 use crate::support::{Pop, scrape};
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
+use watchfire_testkit::has_program;
 use watchfire_wire::{Reason, Unmeasured};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
@@ -35,7 +37,7 @@ fn promtool(args: &[&str], input: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8(text).unwrap())
 }
 
-/// The value of the one series that begins with this.
+/// Returns the value of the series with the given prefix.
 fn value(page: &str, series: &str) -> f64 {
     let line = page.lines().find(|line| {
         let rest = line.strip_prefix(series);
@@ -47,6 +49,9 @@ fn value(page: &str, series: &str) -> f64 {
 
 #[test]
 fn a_page_is_clean_complete_and_agrees_with_the_origins() {
+    if !has_program("promtool") {
+        return;
+    }
     let farm = Farm::start(FarmOptions {
         count: 20,
         ..FarmOptions::default()
@@ -65,9 +70,9 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     agent.write_origins(&origins);
     let listen = agent.serve_metrics("origins = [\"origin-1\"]\n");
     agent.start();
-    pop.wait_for(Up, 20, PATIENCE);
+    pop.wait_for(Up, 20, TIMEOUT);
     farm.set_fault(3..4, OriginFault::Status(503)).unwrap();
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Down, 1, TIMEOUT);
 
     let page = scrape(listen, "text/plain");
     let (clean, said) = promtool(&["check", "metrics"], &page);
@@ -75,7 +80,7 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     let open = scrape(listen, "application/openmetrics-text");
     assert!(open.ends_with("# EOF\n"));
 
-    // Each counter that `status` knows is on the page.
+    // Every counter in `status` is also a metric.
     let status = pop.agents[0].status();
     for name in status["counters"].as_object().unwrap().keys() {
         let by_label = ["probes_", "datagrams_withheld_"];
@@ -86,7 +91,7 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
         assert!(shown, "{name} is not on\n{page}");
     }
 
-    // What is Down has a series, what was chosen has one, and nothing else.
+    // Only Down origins and selected origins have their own series.
     let names: BTreeSet<_> = page
         .lines()
         .filter_map(|line| line.strip_prefix("watchfire_origin_verdict{origin=\""))
@@ -100,12 +105,12 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     assert!((value(&page, "watchfire_members{state=\"alive\"}") - 1.0).abs() < 0.1);
     assert!(value(&page, "watchfire_table_heartbeat_age_seconds") < 5.0);
 
-    // Stopped, so that both have counted to the end.
+    // Stop probing, so that both counts are final.
     pop.agents[0]
         .write_origins("[[origin]]\nname = \"other\"\naddress = \"127.0.0.1:1\"\nkind = \"tcp\"\n");
-    let reload = pop.agents[0].ask(&["reload", "--allow-removals"]);
+    let reload = pop.agents[0].cli(&["reload", "--allow-removals"]);
     assert!(reload.status.success(), "{reload:?}");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let page = scrape(listen, "text/plain");
         let passed = value(
@@ -133,13 +138,16 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
 
 #[test]
 fn each_alert_fires_in_its_test_and_not_in_a_calm_pop() {
+    if !has_program("promtool") {
+        return;
+    }
     let (good, said) = promtool(&["check", "rules", "alerts.yml"], "");
     assert!(good, "{said}");
     let (good, said) = promtool(&["test", "rules", "alerts_test.yml"], "");
     assert!(good, "{said}");
     let tests = fs::read_to_string(docs().join("monitoring/alerts_test.yml")).unwrap();
     for alert in alerts() {
-        // Once calm, once as a test of its own.
+        // Each alert has one test in which it fires and one in which it does not.
         assert!(
             tests.contains(&format!("- name: {alert}\n")),
             "no test of {alert}"

@@ -1,4 +1,4 @@
-//! Origins by name: real agents that ask a DNS server of the test's own.
+//! Origins with host names, which real agents resolve through a scripted DNS server.
 
 mod addresses;
 mod demand;
@@ -11,15 +11,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::dns::{Dns, Says};
-use crate::support::origin::{Does, Origin};
-use crate::support::{Agent, Pop, in_one_of_three_spans, watchfire};
+use crate::support::dns::{Answer, Dns};
+use crate::support::origin::{Origin, Reply};
+use crate::support::schedule::assert_probed_every;
+use crate::support::{Agent, Pop, watchfire};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
+use watchfire_testkit::StallMeter;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One origin at two addresses and one port, each with a log of its own.
-fn twins(plan: impl FnMut(&str) -> Does + Send + Clone + 'static) -> [(Ipv4Addr, Origin); 2] {
+/// Starts two origins on different addresses and the same port.
+fn start_twin_origins(
+    plan: impl FnMut(&str) -> Reply + Send + Clone + 'static,
+) -> [(Ipv4Addr, Origin); 2] {
     static NEXT: AtomicUsize = AtomicUsize::new(1);
     let host = |n: usize| Ipv4Addr::new(127, 60, (std::process::id() % 250) as u8, n as u8);
     let a = host(NEXT.fetch_add(2, Ordering::Relaxed));
@@ -29,8 +33,8 @@ fn twins(plan: impl FnMut(&str) -> Does + Send + Clone + 'static) -> [(Ipv4Addr,
     [(a, first), (b, second)]
 }
 
-fn well(_: &str) -> Does {
-    Does::Status(200)
+fn always_ok(_: &str) -> Reply {
+    Reply::Status(200)
 }
 
 fn resolve_by(agent: &Agent, dns: &Dns) {
@@ -52,7 +56,7 @@ fn origins(name: &str, port: u16) -> String {
 }
 
 fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.ask(&["why", "shop", "--json"]);
+    let output = agent.cli(&["why", "shop", "--json"]);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}\n{}", agent.log()))
 }
 
@@ -77,14 +81,14 @@ fn start_pop(agents: usize, dns: &Dns, origins: &str) -> Pop {
 
 /// Returns the verdicts to which `name` has changed, in order.
 fn transitions(agent: &Agent, name: &str) -> Vec<String> {
-    let output = agent.ask(&["events", "--json", "--name", name]);
+    let output = agent.cli(&["events", "--json", "--name", name]);
     let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
     let to = |event: serde_json::Value| event["to"].as_str().unwrap().to_owned();
     events.map(|event| to(event.unwrap())).collect()
 }
 
 fn wait(what: &str, agent: &Agent, holds: impl Fn(&Agent) -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !holds(agent) {
         assert!(
             Instant::now() < until,
@@ -96,7 +100,7 @@ fn wait(what: &str, agent: &Agent, holds: impl Fn(&Agent) -> bool) {
     }
 }
 
-/// For so long each table says Up.
+/// Asserts that every table shows Up for the next `span`.
 fn stays_up(pop: &Pop, span: Duration) {
     let began = Instant::now();
     while began.elapsed() < span {
@@ -108,16 +112,16 @@ fn stays_up(pop: &Pop, span: Duration) {
     }
 }
 
-/// The second name server answers sooner, and knows nothing of the name; or the first is
-/// the one that fails.
+/// The first name server's answer counts even if the second server responds sooner. If the first
+/// server fails, the second server's answer counts.
 #[test]
 fn name_servers_are_asked_in_their_order() {
-    let [(a, origin), _] = twins(well);
+    let [(a, origin), _] = start_twin_origins(always_ok);
     let right = Dns::new(move |_| {
         sleep(Duration::from_millis(30));
-        Says::Addresses(vec![a], 1)
+        Answer::Addresses(vec![a], 1)
     });
-    let [none, fails] = [Says::NxDomain, Says::ServFail].map(|says| Dns::told(says).0);
+    let [none, fails] = [Answer::NxDomain, Answer::ServFail].map(|says| Dns::switchable(says).0);
     for [first, second] in [[&right, &none], [&right, &fails], [&fails, &right]] {
         let mut pop = Pop::new(1);
         let agent = &mut pop.agents[0];
@@ -126,33 +130,34 @@ fn name_servers_are_asked_in_their_order() {
         agent.edit(&one, &format!("{one}, \"{}\"", second.addr));
         agent.write_origins(&origins("shop.example", origin.addr.port()));
         agent.start();
-        pop.wait_for(Up, 1, PATIENCE);
+        pop.wait_for(Up, 1, TIMEOUT);
     }
 }
 
 #[test]
-fn servers_whose_caches_differ_have_one_owner_and_no_verdict_is_lost() {
+fn differing_dns_caches_change_neither_the_owner_nor_the_verdict() {
     caches_differ("first", 2);
 }
 
-/// Where each address is a check of its own to the probe threads, one that comes has a phase
-/// of its own: up to an interval more or less for each change.
+/// With `addresses = "all"`, a new address has its own phase. Each change can therefore add or
+/// remove one probe.
 #[test]
-fn nor_is_one_lost_where_each_address_counts() {
+fn differing_dns_caches_keep_the_verdict_of_all_addresses() {
     caches_differ("all", 6);
 }
 
 fn caches_differ(addresses: &str, tolerance: usize) {
-    let [(a, first), (b, second)] = twins(well);
+    let [(a, first), (b, second)] = start_twin_origins(always_ok);
     let mut pop = Pop::new(5);
     let began = Instant::now();
     let dns: Vec<_> = (0..5)
         .map(|behind| {
-            // Every two seconds the other address, each server 2.5 s more behind.
+            // The address alternates every two seconds, and each server lags 2.5 s behind the
+            // previous one.
             Dns::new(move |_| {
                 let now = (began.elapsed() + Duration::from_secs(60)).as_secs() - 5 * behind / 2;
                 let address = if (now / 2).is_multiple_of(2) { a } else { b };
-                Says::Addresses(vec![address], 1)
+                Answer::Addresses(vec![address], 1)
             })
         })
         .collect();
@@ -162,8 +167,8 @@ fn caches_differ(addresses: &str, tolerance: usize) {
         agent.write_origins(&format!("{origin}addresses = \"{addresses}\"\n"));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
-    sleep(Duration::from_secs(4));
+    pop.wait_for(Up, 1, TIMEOUT);
+    pop.wait_until_converged(["shop"]);
     let owners = |pop: &Pop| {
         let probing = pop
             .agents
@@ -173,13 +178,14 @@ fn caches_differ(addresses: &str, tolerance: usize) {
     };
     let owner = owners(&pop);
     assert_eq!(owner.len(), 1);
-    let started = Instant::now();
+    let (stalls, started) = (StallMeter::start(), Instant::now());
     stays_up(&pop, Duration::from_secs(12));
     let span = started.elapsed();
-    let (one, other) = (first.asked_within(span), second.asked_within(span));
+    let (one, other) = (first.requests_within(span), second.requests_within(span));
     let due = (span.as_millis() / 500) as usize;
+    let stalled_intervals = (stalls.stalled_since(started).as_millis() / 500) as usize;
     assert!(
-        (due - tolerance..=due + tolerance).contains(&(one + other)),
+        due.abs_diff(one + other) <= tolerance + 2 * stalled_intervals,
         "{one} and {other}, not {due}"
     );
     assert!(
@@ -199,9 +205,9 @@ fn caches_differ(addresses: &str, tolerance: usize) {
         let since_ms = resolved["since_ms"].as_u64().unwrap();
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
         assert!((0..=4_000).contains(&(now_ms + 100 - since_ms)), "{why}");
-        // Since it went Up nothing has changed.
+        // The verdict has not changed since it became Up.
         assert!(now_ms - why["since_ms"].as_u64().unwrap() > 12_000, "{why}");
-        let asked = dns.asked_within(Duration::from_secs(10));
+        let asked = dns.requests_within(Duration::from_secs(10));
         assert!((5..=12).contains(&asked), "{asked} questions in 10 s");
         assert!(
             agent
@@ -210,7 +216,7 @@ fn caches_differ(addresses: &str, tolerance: usize) {
             "{}",
             agent.log()
         );
-        let text = agent.ask(&["why", "shop"]);
+        let text = agent.cli(&["why", "shop"]);
         let text = String::from_utf8_lossy(&text.stdout).into_owned();
         let is_there = |address: &Ipv4Addr| text.contains(&address.to_string());
         assert!(text.contains("shop.example"), "{text}");
@@ -225,9 +231,9 @@ fn caches_differ(addresses: &str, tolerance: usize) {
             "{status}"
         );
     }
-    let everywhere = pop.agents[0].ask(&["check", "shop", "--everywhere"]);
+    let everywhere = pop.agents[0].cli(&["check", "shop", "--everywhere"]);
     assert!(everywhere.status.success(), "{everywhere:?}");
-    let once = pop.agents[0].ask(&["check", "shop"]);
+    let once = pop.agents[0].cli(&["check", "shop"]);
     let text = String::from_utf8_lossy(&once.stdout).into_owned();
     assert!(
         once.status.success() && text.contains("(host name shop.example)"),
@@ -236,31 +242,31 @@ fn caches_differ(addresses: &str, tolerance: usize) {
 }
 
 #[test]
-fn a_resolver_that_is_dead_makes_nothing_down_and_nothing_unknown() {
-    let [(a, first), (b, second)] = twins(well);
-    let (dns, says) = Dns::told(Says::Addresses(vec![a], 2));
-    let tell = |what: Says| *says.lock().unwrap() = what;
+fn a_resolver_outage_changes_no_verdict() {
+    let [(a, first), (b, second)] = start_twin_origins(always_ok);
+    let (dns, says) = Dns::switchable(Answer::Addresses(vec![a], 2));
+    let tell = |what: Answer| *says.lock().unwrap() = what;
     let mut pop = Pop::new(2);
     for agent in &mut pop.agents {
         resolve_by(agent, &dns);
         agent.write_origins(&origins("shop.example", first.addr.port()));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
-    tell(Says::Nothing);
+    pop.wait_for(Up, 1, TIMEOUT);
+    tell(Answer::Nothing);
     stays_up(&pop, Duration::from_secs(12));
-    // Another answer, from an address that was not asked, is none.
-    tell(Says::FromElsewhere(b));
+    // A response from an address that was not queried is ignored.
+    tell(Answer::FromElsewhere(b));
     stays_up(&pop, Duration::from_secs(4));
-    tell(Says::ServFail);
+    tell(Answer::ServFail);
     stays_up(&pop, Duration::from_secs(4));
-    assert_eq!(second.asked_within(PATIENCE), 0);
+    assert_eq!(second.requests_within(TIMEOUT), 0);
     for agent in &pop.agents {
         let why = why(agent);
         assert_eq!(why["resolved"]["address"], a.to_string());
         assert!(why["resolved"]["failing"].is_string(), "{why}");
         assert_eq!(agent.status()["names"]["failing"], 1);
-        let said = agent.ask(&["status"]).stdout;
+        let said = agent.cli(&["status"]).stdout;
         let said = String::from_utf8_lossy(&said).into_owned();
         assert!(
             said.contains("1 failing to resolve: shop.example"),
@@ -277,12 +283,12 @@ fn a_resolver_that_is_dead_makes_nothing_down_and_nothing_unknown() {
             "a line for each datagram: {log}"
         );
     }
-    // It lives again: within a TTL the new address is probed.
-    tell(Says::Addresses(vec![b], 2));
-    let alive = Instant::now();
-    while second.asked_within(PATIENCE) == 0 {
+    // After the resolver recovers, the new address is probed within a TTL.
+    tell(Answer::Addresses(vec![b], 2));
+    let (stalls, alive) = (StallMeter::start(), Instant::now());
+    while second.requests_within(TIMEOUT) == 0 {
         assert!(
-            alive.elapsed() < Duration::from_secs(5),
+            stalls.running_time_since(alive) < Duration::from_secs(5),
             "{}",
             pop.agents[0].log()
         );
@@ -293,10 +299,10 @@ fn a_resolver_that_is_dead_makes_nothing_down_and_nothing_unknown() {
 }
 
 #[test]
-fn a_name_that_is_gone_or_leads_inside_is_not_measured_and_says_why() {
-    let [(a, first), _] = twins(well);
-    let (dns, says) = Dns::told(Says::NxDomain);
-    let tell = |what: Says| *says.lock().unwrap() = what;
+fn a_missing_or_denied_name_is_not_measured_and_reports_the_cause() {
+    let [(a, first), _] = start_twin_origins(always_ok);
+    let (dns, says) = Dns::switchable(Answer::NxDomain);
+    let tell = |what: Answer| *says.lock().unwrap() = what;
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     resolve_by(agent, &dns);
@@ -307,18 +313,20 @@ fn a_name_that_is_gone_or_leads_inside_is_not_measured_and_says_why() {
         why(agent)["reason"] == reason && (agent.count(Down), agent.count(Up)) == (0, 0)
     };
     wait("it answers", agent, |agent| {
-        agent.ask(&["status"]).status.success()
+        agent.cli(&["status"]).status.success()
     });
     wait("no such name", agent, |agent| {
         reason(agent, "name_not_found")
     });
-    tell(Says::Addresses(vec![a], 1));
+    tell(Answer::Addresses(vec![a], 1));
     wait("it is there", agent, |agent| agent.count(Up) == 1);
-    // Gone for a moment: it stays what it was.
-    tell(Says::NxDomain);
-    sleep(Duration::from_millis(1_200));
-    assert_eq!(agent.count(Up), 1);
-    // Gone for longer: nobody probes what may be another's address by now.
+    // If the name disappears, the verdict persists for `missing_after`.
+    let removed = Instant::now();
+    tell(Answer::NxDomain);
+    wait("the verdict expires", agent, |agent| agent.count(Up) == 0);
+    let kept_for = removed.elapsed();
+    assert!(kept_for >= Duration::from_secs(2), "{kept_for:?}");
+    // After that, the old address is not probed, because it may have been reassigned.
     wait("it is gone", agent, |agent| {
         why(agent)["because"]
             .as_str()
@@ -326,25 +334,25 @@ fn a_name_that_is_gone_or_leads_inside_is_not_measured_and_says_why() {
             .contains("has no address for shop.example")
     });
     assert_eq!(agent.count(Down), 0);
-    tell(Says::Addresses(vec![a], 1));
+    tell(Answer::Addresses(vec![a], 1));
     wait("it is back", agent, |agent| {
         agent.count(Up) == 1 && why(agent)["resolved"]["address"] == a.to_string()
     });
-    // What is inside is refused after each resolution, whatever was allowed before.
+    // The address policy applies after each resolution.
     for inside in [[169, 254, 169, 254], [0, 0, 0, 0], [224, 0, 0, 1]] {
-        tell(Says::Addresses(vec![inside.into()], 1));
+        tell(Answer::Addresses(vec![inside.into()], 1));
         wait("it is refused", agent, |agent| {
             let why = why(agent);
             let at = format!("shop.example resolves to {}", Ipv4Addr::from(inside));
             why["resolved"]["address"].is_null() && why["because"].as_str().unwrap().contains(&at)
         });
-        let asked = first.asked_within(Duration::from_millis(700));
+        let asked = first.requests_within(Duration::from_millis(700));
         sleep(Duration::from_millis(700));
-        assert!(asked <= 2 && first.asked_within(Duration::from_millis(600)) == 0);
+        assert!(asked <= 2 && first.requests_within(Duration::from_millis(600)) == 0);
         assert_eq!(agent.count(Down), 0);
     }
-    // Beside one that may be probed, it is passed over.
-    tell(Says::Addresses(
+    // A denied address is skipped if the name also has an allowed one.
+    tell(Answer::Addresses(
         vec![[127, 0, 0, 0].into(), a, [169, 254, 169, 254].into()],
         1,
     ));
@@ -352,58 +360,58 @@ fn a_name_that_is_gone_or_leads_inside_is_not_measured_and_says_why() {
         why(agent)["resolved"]["addresses"][0] == "127.0.0.0"
     });
     agent.edit("allow = [\"127.0.0.0/8\"]", "allow = [\"127.60.0.0/16\"]");
-    agent.ask(&["reload"]);
+    agent.cli(&["reload"]);
     wait("the other one", agent, |agent| {
         why(agent)["resolved"]["address"] == a.to_string()
     });
     agent.edit("allow = [\"127.60.0.0/16\"]", "allow = []");
-    agent.ask(&["reload"]);
+    agent.cli(&["reload"]);
     wait("a reload applies the new policy", agent, |agent| {
         why(agent)["reason"] == "denied"
     });
 }
 
 #[test]
-fn a_reload_keeps_what_is_known_of_names() {
-    let [(a, first), _] = twins(well);
-    let (dns, says) = Dns::told(Says::Addresses(vec![a], 300));
+fn a_reload_keeps_the_dns_cache() {
+    let [(a, first), _] = start_twin_origins(always_ok);
+    let (dns, says) = Dns::switchable(Answer::Addresses(vec![a], 300));
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     resolve_by(agent, &dns);
     let text = origins("shop.example", first.addr.port());
     agent.write_origins(&text);
     agent.start();
-    pop.wait_for(Up, 1, PATIENCE);
-    *says.lock().unwrap() = Says::Nothing;
+    pop.wait_for(Up, 1, TIMEOUT);
+    *says.lock().unwrap() = Answer::Nothing;
     let agent = &pop.agents[0];
-    let asked = dns.asked_within(PATIENCE);
+    let asked = dns.requests_within(TIMEOUT);
     let more = text.replace("\"shop\"", "\"also\"");
     agent.write_origins(&format!("{text}\n{more}"));
-    let done = agent.ask(&["reload"]);
+    let done = agent.cli(&["reload"]);
     assert!(done.status.success(), "{done:?}");
-    pop.wait_for(Up, 2, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
     assert_eq!(
-        dns.asked_within(PATIENCE),
+        dns.requests_within(TIMEOUT),
         asked,
         "one question for one name"
     );
 }
 
 #[test]
-fn each_address_of_a_name_is_probed_once_an_interval_and_counts_as_it_is_written() {
-    let sick = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&sick);
-    let [(a, first), (b, second)] = twins(well);
-    // The third one, at the same port, is the one that falls ill.
+fn each_address_is_probed_once_per_interval_and_combined_as_configured() {
+    let is_failing = Arc::new(AtomicBool::new(false));
+    let told = Arc::clone(&is_failing);
+    let [(a, first), (b, second)] = start_twin_origins(always_ok);
+    // The third address has the same port, and fails later.
     let c = Ipv4Addr::from(u32::from(b) + 100);
     let third = Origin::on((c, first.addr.port()), move |_| {
-        Does::Status(if told.load(Ordering::Relaxed) {
+        Reply::Status(if told.load(Ordering::Relaxed) {
             503
         } else {
             200
         })
     });
-    let (dns, says) = Dns::told(Says::Addresses(vec![c, a, b], 1));
+    let (dns, says) = Dns::switchable(Answer::Addresses(vec![c, a, b], 1));
     let mut pop = Pop::new(3);
     let origin = |counts: &str| {
         let one = origins("shop.example", first.addr.port());
@@ -415,18 +423,15 @@ fn each_address_of_a_name_is_probed_once_an_interval_and_counts_as_it_is_written
         agent.write_origins(&origin("all"));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
-    sleep(Duration::from_secs(4));
-    in_one_of_three_spans(|| {
-        let span = Duration::from_secs(6);
-        sleep(span);
-        match [&first, &second, &third].map(|origin| origin.asked_within(span)) {
-            [11..=13, 11..=13, 11..=13] => Ok(()),
-            asked => Err(format!("{asked:?} probes, not 12 each")),
-        }
+    pop.wait_for(Up, 1, TIMEOUT);
+    pop.wait_until_converged(["all"]);
+    assert_probed_every(Duration::from_millis(500), 12, || {
+        [&first, &second, &third]
+            .map(|it| it.arrivals("/health"))
+            .into()
     });
     let why = |agent: &Agent, name: &str| -> serde_json::Value {
-        serde_json::from_slice(&agent.ask(&["why", name, "--json"]).stdout).unwrap()
+        serde_json::from_slice(&agent.cli(&["why", name, "--json"]).stdout).unwrap()
     };
     let is_owner = |agent: &&Agent| why(agent, "all")["probed_here"] == true;
     let owners: Vec<_> = pop.agents.iter().filter(is_owner).collect();
@@ -440,30 +445,32 @@ fn each_address_of_a_name_is_probed_once_an_interval_and_counts_as_it_is_written
         "{resolved}"
     );
 
-    // One of them fails: so does what needs all, and not what needs one.
+    // If one address fails, `addresses = "all"` is Down and `addresses = "any"` stays Up.
     for agent in &pop.agents {
         agent.write_origins(&(origin("all") + &origin("any")));
-        agent.ask(&["reload"]);
+        agent.cli(&["reload"]);
     }
-    pop.wait_for(Up, 2, PATIENCE);
-    sick.store(true, Ordering::Relaxed);
-    pop.wait_for(Down, 1, PATIENCE);
-    pop.wait_for(Up, 1, PATIENCE);
+    pop.wait_for(Up, 2, TIMEOUT);
+    is_failing.store(true, Ordering::Relaxed);
+    pop.wait_for(Down, 1, TIMEOUT);
+    pop.wait_for(Up, 1, TIMEOUT);
     let all = why(&pop.agents[0], "all");
     assert_eq!(
         (&all["verdict"], &all["reason"]),
         (&"down".into(), &"bad_status".into())
     );
     assert_eq!(why(&pop.agents[0], "any")["verdict"], "up");
-    let once = pop.agents[0].ask(&["check", "all"]);
+    let once = pop.agents[0].cli(&["check", "all"]);
     assert!(!once.status.success(), "{once:?}");
-    let once = pop.agents[0].ask(&["check", "any"]);
+    let once = pop.agents[0].cli(&["check", "any"]);
     assert!(once.status.success(), "{once:?}");
-    // It leaves the name, and what is left is well.
-    *says.lock().unwrap() = Says::Addresses(vec![a, b], 1);
-    pop.wait_for(Up, 2, PATIENCE);
-    sleep(Duration::from_secs(3));
-    assert_eq!(third.asked_within(Duration::from_secs(1)), 0);
+    // The failed address is removed from the name.
+    *says.lock().unwrap() = Answer::Addresses(vec![a, b], 1);
+    pop.wait_for(Up, 2, TIMEOUT);
+    pop.agents[0].wait("probes of only the other addresses", TIMEOUT, || {
+        let [kept, removed] = [&first, &third].map(|it| it.requests_within(Duration::from_secs(1)));
+        kept >= 2 && removed == 0
+    });
     assert!(
         all["shared_with"].as_array().unwrap().is_empty(),
         "two checks"
@@ -471,26 +478,26 @@ fn each_address_of_a_name_is_probed_once_an_interval_and_counts_as_it_is_written
 }
 
 #[test]
-fn a_service_is_probed_where_its_records_of_the_best_priority_say() {
-    let [(a, first), (b, second)] = twins(well);
+fn the_srv_targets_of_the_best_priority_are_probed() {
+    let [(a, first), (b, second)] = start_twin_origins(always_ok);
     let port = first.addr.port();
     let dns = Dns::new(move |name| match name {
-        "_http._tcp.shop.example" => Says::Service(vec![
+        "_http._tcp.shop.example" => Answer::Service(vec![
             ([20, 0, port], "spare.shop.example".to_owned()),
             ([10, 5, port], "main.shop.example".to_owned()),
         ]),
-        "main.shop.example" => Says::Addresses(vec![b], 1),
-        _ => Says::Addresses(vec![a], 1),
+        "main.shop.example" => Answer::Addresses(vec![b], 1),
+        _ => Answer::Addresses(vec![a], 1),
     });
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     resolve_by(agent, &dns);
     agent.write_origins("[[origin]]\nname = \"shop\"\naddress = \"srv:_http._tcp.shop.example\"\n");
     agent.start();
-    pop.wait_for(Up, 1, PATIENCE);
-    assert!(second.asked_within(PATIENCE) > 0);
+    pop.wait_for(Up, 1, TIMEOUT);
+    assert!(second.requests_within(TIMEOUT) > 0);
     assert_eq!(
-        first.asked_within(PATIENCE),
+        first.requests_within(TIMEOUT),
         0,
         "the spare one is not asked"
     );
@@ -501,7 +508,7 @@ fn a_service_is_probed_where_its_records_of_the_best_priority_say() {
 }
 
 #[test]
-fn names_are_taken_and_what_is_none_is_refused_with_what_to_write() {
+fn valid_names_are_accepted_and_invalid_ones_are_rejected_with_a_hint() {
     let pop = Pop::new(1);
     let agent = &pop.agents[0];
     let config = agent.config().display().to_string();

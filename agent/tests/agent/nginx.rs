@@ -1,34 +1,80 @@
-//! Real agents on real origins: Debian's nginx is probed, and its own access
-//! log says by whom and when.
+//! Agents probe a real nginx, whose access log shows which agent probed each origin and when.
+//!
+//! `agent/core/tests/life.rs` asserts the exact bounds of the same scenarios in virtual time.
 
 use std::collections::BTreeSet;
-use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::support::nginx::{Nginx, doubles, longest_gap_s, wall_s};
-use crate::support::{Pop, in_one_of_three_spans, origins_toml};
+use crate::support::nginx::{Nginx, Request, longest_gap};
+use crate::support::schedule::assert_probed_every;
+use crate::support::{Pop, origins_toml};
 use watchfire_table::TableVerdict::{Down, Up};
+use watchfire_testkit::StallMeter;
 
 const ORIGINS: u32 = 300;
-const SETTLE: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An interval and the takeover bound.
-const TAKEOVER_S: f64 = 3.0;
+/// The longest time between two probes of an origin whose owner is killed.
+const CRASH_GAP_MAX: Duration = Duration::from_millis(2_500);
 
-/// Probes of two agents closer than this are doubled: an interval less what
-/// the wake-ups of two processes differ.
-const DOUBLE_S: f64 = 0.95;
+/// The longest time between two probes of an origin while the agents' configurations change.
+const RECONFIGURATION_GAP_MAX: Duration = Duration::from_secs(3);
 
-/// So many agents that all know every origin, and have shared them out.
-fn settled(agents: usize, nginx: &Nginx) -> Pop {
+/// Starts a POP in which every agent has every origin, and waits until it has converged.
+fn start_pop(agents: usize, nginx: &Nginx) -> Pop {
     let mut pop = Pop::new(agents);
     for agent in &mut pop.agents {
         agent.write_origins(&origins_toml(0..ORIGINS, nginx.port));
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS as usize, SETTLE);
-    sleep(Duration::from_secs(2));
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+    wait_until_converged(&pop);
     pop
+}
+
+fn wait_until_converged(pop: &Pop) {
+    pop.wait_until_converged((0..ORIGINS).map(|index| format!("origin-{index}")));
+}
+
+/// Asserts that one agent probes each origin once per interval, for `rounds` intervals. Returns the
+/// User-Agent headers of these probes.
+fn assert_steady_state(pop: &Pop, nginx: &Nginx, rounds: u32) -> BTreeSet<String> {
+    let shadows_before = pop.sum_counter("shadows");
+    // The previous owner's last probe may still be in flight.
+    let start = Instant::now() + INTERVAL / 2;
+    assert_probed_every(INTERVAL, rounds, || {
+        let times = |requests: Vec<Request>| requests.iter().map(|it| it.at).collect();
+        nginx.log(0..ORIGINS).into_values().map(times).collect()
+    });
+    let mut user_agents = BTreeSet::new();
+    let mut shared = Vec::new();
+    for (origin, requests) in nginx.log(0..ORIGINS) {
+        let recent = requests.into_iter().filter(|request| request.at >= start);
+        let probers: BTreeSet<_> = recent.map(|request| request.user_agent).collect();
+        if probers.len() > 1 {
+            shared.push((origin, probers.clone()));
+        }
+        user_agents.extend(probers);
+    }
+    // If a stall makes an owner suspect, a second agent probes its checks by design.
+    let shadows = pop.sum_counter("shadows") - shadows_before;
+    assert!(
+        shared.len() as u64 <= shadows,
+        "several probers: {shared:?}"
+    );
+    let is_watchfire = |header: &String| header.starts_with("watchfire/");
+    assert!(user_agents.iter().all(is_watchfire), "{user_agents:?}");
+    user_agents
+}
+
+/// Asserts that no origin has gone without a probe for longer than `max` since `start`.
+fn assert_gaps_within(max: Duration, nginx: &Nginx, start: Instant, stalls: &StallMeter) {
+    let end = Instant::now();
+    for (origin, requests) in nginx.log(0..ORIGINS) {
+        let gap = longest_gap(&requests, start..end, stalls);
+        assert!(gap <= max, "{origin} was not probed for {gap:?}");
+    }
 }
 
 #[test]
@@ -36,55 +82,28 @@ fn one_agent_probes_each_origin_and_all_tables_follow() {
     let Some(mut nginx) = Nginx::start() else {
         return;
     };
-    let mut pop = settled(5, &nginx);
+    let mut pop = start_pop(5, &nginx);
+    assert_steady_state(&pop, &nginx, 10);
 
-    in_one_of_three_spans(|| {
-        let from_s = wall_s();
-        sleep(Duration::from_secs(10));
-        let to_s = wall_s();
-        let mut total = 0;
-        for (origin, requests) in nginx.log(0..ORIGINS) {
-            let probes: Vec<_> = requests
-                .iter()
-                .filter(|request| (from_s..to_s).contains(&request.at_s))
-                .collect();
-            let agents: BTreeSet<_> = probes.iter().map(|request| &request.who).collect();
-            if agents.len() != 1 || !agents.iter().all(|it| it.starts_with("watchfire/")) {
-                return Err(format!("{origin} was probed by {agents:?}"));
-            }
-            total += probes.len();
-        }
-        match total as f64 / f64::from(ORIGINS) / (to_s - from_s) {
-            0.98..=1.02 => Ok(()),
-            rate => Err(format!("{rate:.3} probes per origin and second")),
-        }
-    });
-
+    let stalls = StallMeter::start();
+    let assert_all_become = |verdict| {
+        let start = Instant::now();
+        pop.wait_for(verdict, ORIGINS as usize, TIMEOUT);
+        let took = stalls.running_time_since(start);
+        assert!(took <= 10 * INTERVAL, "{verdict} after {took:?}");
+    };
     nginx.stop();
-    pop.wait_for(Down, ORIGINS as usize, Duration::from_secs(10));
+    assert_all_become(Down);
     nginx.run();
-    pop.wait_for(Up, ORIGINS as usize, Duration::from_secs(10));
-    sleep(Duration::from_secs(2));
+    assert_all_become(Up);
+    wait_until_converged(&pop);
 
-    let killed_s = wall_s();
+    // The gaps start at the killed agent's last probes.
+    let start = Instant::now().checked_sub(INTERVAL.mul_f64(1.1)).unwrap();
     pop.agents[2].kill();
-    sleep(Duration::from_secs(6));
-    let end_s = wall_s();
-    let log = nginx.log(0..ORIGINS);
-    let gaps: Vec<_> = log
-        .values()
-        .map(|requests| longest_gap_s(requests, killed_s - 1.1, end_s))
-        .collect();
-    let longest = gaps.iter().copied().fold(0.0, f64::max);
-    assert!(
-        longest <= 2.5,
-        "an origin went {longest:.3} s without a probe"
-    );
-    let late: usize = log
-        .values()
-        .map(|requests| doubles(requests, end_s - 2.0, end_s, DOUBLE_S))
-        .sum();
-    assert_eq!(late, 0, "probes were doubled after the takeover");
+    wait_until_converged(&pop);
+    assert_steady_state(&pop, &nginx, 2);
+    assert_gaps_within(CRASH_GAP_MAX, &nginx, start, &stalls);
 }
 
 #[test]
@@ -99,39 +118,18 @@ fn configuration_that_arrives_late_leaves_nothing_unprobed_and_nothing_doubled()
     for agent in &mut pop.agents {
         agent.start();
     }
-    pop.wait_for(Up, half as usize, SETTLE);
-    sleep(Duration::from_secs(2));
-    let from_s = wall_s();
-    sleep(Duration::from_secs(2));
+    pop.wait_for(Up, half as usize, TIMEOUT);
+    wait_until_converged(&pop);
+
+    let (stalls, start) = (StallMeter::start(), Instant::now());
     for agent in &pop.agents {
         agent.write_origins(&origins_toml(0..ORIGINS, nginx.port));
     }
-    pop.wait_for(Up, ORIGINS as usize, SETTLE);
-    sleep(Duration::from_secs(4));
-    let settled_s = wall_s();
-    sleep(Duration::from_secs(6));
-    let end_s = wall_s();
-
-    let mut agents = BTreeSet::new();
-    for (origin, requests) in nginx.log(0..ORIGINS) {
-        let gap = longest_gap_s(&requests, from_s, end_s);
-        assert!(
-            gap <= TAKEOVER_S,
-            "{origin} went {gap:.3} s without a probe"
-        );
-        assert_eq!(
-            doubles(&requests, settled_s, end_s, DOUBLE_S),
-            0,
-            "{origin} was doubled"
-        );
-        agents.extend(
-            requests
-                .into_iter()
-                .filter(|r| r.at_s > settled_s)
-                .map(|r| r.who),
-        );
-    }
-    assert_eq!(agents.len(), 2, "both agents work: {agents:?}");
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+    wait_until_converged(&pop);
+    let probers = assert_steady_state(&pop, &nginx, 5);
+    assert_eq!(probers.len(), 2, "both agents probe: {probers:?}");
+    assert_gaps_within(RECONFIGURATION_GAP_MAX, &nginx, start, &stalls);
 }
 
 #[test]
@@ -139,25 +137,15 @@ fn an_agent_that_restarts_without_some_origins_leaves_none_unprobed() {
     let Some(nginx) = Nginx::start() else {
         return;
     };
-    let mut pop = settled(3, &nginx);
-    let from_s = wall_s();
-    sleep(Duration::from_secs(1));
+    let stalls = StallMeter::start();
+    let mut pop = start_pop(3, &nginx);
+    // The gaps start at the killed agent's last probes.
+    let start = Instant::now().checked_sub(INTERVAL).unwrap();
     let agent = &mut pop.agents[1];
     agent.kill();
     agent.write_origins(&origins_toml(0..ORIGINS / 2, nginx.port));
     agent.start();
-    sleep(Duration::from_secs(8));
-    let end_s = wall_s();
-    for (origin, requests) in nginx.log(0..ORIGINS) {
-        let gap = longest_gap_s(&requests, from_s, end_s);
-        assert!(
-            gap <= TAKEOVER_S,
-            "{origin} went {gap:.3} s without a probe"
-        );
-        assert_eq!(
-            doubles(&requests, end_s - 3.0, end_s, DOUBLE_S),
-            0,
-            "{origin} was doubled"
-        );
-    }
+    wait_until_converged(&pop);
+    assert_steady_state(&pop, &nginx, 3);
+    assert_gaps_within(RECONFIGURATION_GAP_MAX, &nginx, start, &stalls);
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::{has_nginx, program};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Pop, watchfire};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ fn assert_verdicts(result: &Value, up: &[String], down: &[String]) {
     pop.wait_for(Down, down.len(), TIMEOUT);
     for (names, verdict) in [(up, "up"), (down, "down")] {
         for name in names {
-            let output = pop.agents[0].ask(&["why", name]);
+            let output = pop.agents[0].cli(&["why", name]);
             let expected = format!("{name} is {verdict}");
             assert!(output.stdout.starts_with(expected.as_bytes()), "{output:?}");
         }
@@ -62,7 +62,7 @@ fn the_dump_of_a_stock_nginx_runs_in_an_agent() {
         return;
     }
     // A TCP check must pass although the application rejects every request.
-    let alive = Origin::new("127.0.0.1", |_| Does::Status(404)).addr;
+    let alive = Origin::new("127.0.0.1", |_| Reply::Status(404)).addr;
     let dead = format!("127.0.0.2:{}", alive.port());
     let directory = tempfile::tempdir().unwrap();
     let main = "pid pid; events {}\nhttp { access_log off; client_body_temp_path t;\n\
@@ -108,7 +108,7 @@ fn the_dump_of_a_stock_nginx_runs_in_an_agent() {
 #[test]
 fn active_checks_reach_the_documented_verdicts() {
     let origin = Origin::new("127.0.0.1", |path| {
-        Does::Status(path[1..].parse().unwrap_or(500))
+        Reply::Status(path[1..].parse().unwrap_or(500))
     });
     let address = origin.addr;
     let (mut http, mut stream) = (String::new(), String::new());

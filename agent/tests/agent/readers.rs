@@ -16,10 +16,10 @@ use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx_with_lua
 
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 
 const ORIGINS: usize = 40;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CUT: Duration = Duration::from_secs(12);
 
 /// A proxy, and where clients ask it.
@@ -49,7 +49,7 @@ impl Proxy {
     fn wait(&self, what: &str, holds: impl Fn(usize, u16) -> bool) {
         let began = Instant::now();
         while !(0..ORIGINS).all(|origin| holds(origin, self.ask(origin))) {
-            assert!(began.elapsed() < PATIENCE, "not in time: {what}");
+            assert!(began.elapsed() < TIMEOUT, "not in time: {what}");
             sleep(Duration::from_millis(50));
         }
     }
@@ -142,8 +142,8 @@ fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
     let origin = Origin::new("0.0.0.0", move |path| {
         let probed = path.trim_start_matches('/').parse::<u32>();
         match probed {
-            Ok(index) if mask.load(Ordering::Relaxed) & (1 << index) != 0 => Does::Hang,
-            _ => Does::Status(200),
+            Ok(index) if mask.load(Ordering::Relaxed) & (1 << index) != 0 => Reply::Hang,
+            _ => Reply::Status(200),
         }
     });
     let port = origin.addr.port();
@@ -162,7 +162,7 @@ fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
         agent.write_origins(&toml);
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS, PATIENCE);
+    pop.wait_for(Up, ORIGINS, TIMEOUT);
     let table = pop.agents[0].table();
     let proxies = [
         ("nginx", nginx(pop.path(), &table, port)),
@@ -204,7 +204,7 @@ fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
     assert!(requests[0] > 100 && c_asked > 10_000);
     for agent in &pop.agents {
         assert!(!agent.status()["braked"].is_null(), "{}", agent.log());
-        let stat = agent.ask(&["table", "stat", "--json"]);
+        let stat = agent.cli(&["table", "stat", "--json"]);
         let stat: serde_json::Value = serde_json::from_slice(&stat.stdout).unwrap();
         assert_eq!(stat["pop"], "braked", "the table's header says so");
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
 use crate::support::{WATCHFIRE, watchfire};
 
@@ -143,8 +143,8 @@ fn everything_in_a_released_state_directory_is_found() {
         std::env::set_current_dir(HOME).unwrap();
         fs::write("origins.toml", "this is not TOML\n").unwrap();
         Origin::on("127.0.0.1:8080", |path| match path {
-            "/origins" => Does::Status(503),
-            _ => Does::Status(200),
+            "/origins" => Reply::Status(503),
+            _ => Reply::Status(200),
         });
         let events = start_webhook();
         let former_peer = UdpSocket::bind("127.0.0.1:7947").unwrap();

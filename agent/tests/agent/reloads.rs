@@ -1,25 +1,29 @@
-//! A hundred reloads within ten seconds, half of them of a broken file, while half of
-//! 20,000 origins change: the others are probed as if nothing happened.
+//! An agent with 20,000 origins reloads 100 times in ten seconds. Every second reload has an
+//! invalid file, and half of the origins change. The unchanged origins keep their schedule.
 
 use std::fmt::Write as _;
+use std::ops::Range;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::nginx::{Nginx, Request, longest_gap_s, wall_s};
-use crate::support::{Agent, Pop, in_one_of_three_spans, origins_toml, scrape};
+use crate::support::nginx::{Nginx, longest_gap};
+use crate::support::{Agent, Pop, origins_toml, scrape};
 use watchfire_table::{Reader, TableVerdict};
+use watchfire_testkit::StallMeter;
 
-/// Origins of nginx, each asked every second. None of them changes.
+/// The number of origins that nginx serves. They are probed every second and never change.
 const WATCHED: u32 = 200;
 
-/// All others, half of which change.
+/// The number of further origins, half of which change.
 const OTHERS: u32 = 19_800;
 
 const RELOADS: u32 = 100;
 
-/// The origins that nobody watches, the first half of them by this timeout.
-fn others(timeout: &str) -> String {
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the origins file of the unwatched origins. The first half has the given `timeout`.
+fn other_origins(timeout: &str) -> String {
     let mut text = String::from("[defaults]\nkind = \"tcp\"\ninterval = \"60s\"\n");
     for index in 0..OTHERS {
         let timeout = if index < OTHERS / 2 { timeout } else { "500ms" };
@@ -33,8 +37,8 @@ fn others(timeout: &str) -> String {
     text
 }
 
-/// Since when each watched origin is up.
-fn since(agent: &Agent) -> Vec<(Vec<u8>, u64)> {
+/// Returns the name of each watched origin that is Up, and the time at which it became Up.
+fn up_since(agent: &Agent) -> Vec<(Vec<u8>, u64)> {
     let entries = Reader::open(&agent.table()).unwrap().entries();
     let up = entries
         .into_iter()
@@ -45,7 +49,7 @@ fn since(agent: &Agent) -> Vec<(Vec<u8>, u64)> {
 }
 
 #[test]
-fn a_storm_of_reloads_leaves_what_did_not_change_alone() {
+fn frequent_reloads_do_not_disturb_unchanged_origins() {
     let Some(nginx) = Nginx::start() else { return };
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
@@ -56,29 +60,28 @@ fn a_storm_of_reloads_leaves_what_did_not_change_alone() {
         "files = [\"origins.toml\", \"others.toml\"]\nwatch = false",
     );
     let other_file = agent.home.join("others.toml");
-    std::fs::write(&other_file, others("400ms")).unwrap();
+    std::fs::write(&other_file, other_origins("400ms")).unwrap();
     agent.write_origins(&origins_toml(0..WATCHED, nginx.port));
     agent.start();
-    let until = Instant::now() + Duration::from_secs(60);
-    while !agent.table().exists() || since(agent).len() < WATCHED as usize {
-        assert!(Instant::now() < until, "{}", agent.log());
-        sleep(Duration::from_millis(50));
-    }
-    let before = since(agent);
-    sleep(Duration::from_secs(2));
-    let turns_before = turns(metrics);
-
-    let mut timeouts = ["300ms", "400ms"].into_iter().cycle();
-    in_one_of_three_spans(|| {
-        let from_s = wall_s();
-        storm(agent, &other_file, &others(timeouts.next().unwrap()));
-        assert_eq!(since(agent), before, "a verdict began anew");
-        kept_their_phase(&nginx, from_s, wall_s())
+    agent.wait("the watched origins Up", TIMEOUT, || {
+        agent.table().exists() && up_since(agent).len() == WATCHED as usize
     });
+    let before = up_since(agent);
+    let stalls = StallMeter::start();
+    // A check's first probes are not on its phase yet.
+    wait_for_rounds(2, agent, &nginx);
+    let turns_before = turn_histogram(metrics);
+
+    let start = Instant::now();
+    reload_repeatedly(agent, &other_file, &other_origins("300ms"));
+    wait_for_rounds(2, agent, &nginx);
+    assert_eq!(up_since(agent), before, "a verdict was reset");
+    assert_phases_kept(&nginx, start..Instant::now(), &stalls);
+
     let mut shorter = 0;
-    for ((bound, count), (_, before)) in turns(metrics).into_iter().zip(turns_before) {
+    for ((bound, count), (_, before)) in turn_histogram(metrics).into_iter().zip(turns_before) {
         println!("{} turns of at most {bound} s", count - before);
-        // A busy machine may take the processor away in the middle of a few.
+        // Preemption can lengthen a few turns.
         if bound == "0.05" {
             shorter = count - before;
         } else if bound == "+Inf" {
@@ -88,8 +91,8 @@ fn a_storm_of_reloads_leaves_what_did_not_change_alone() {
     }
 }
 
-/// Reloads ten times a second, of a broken file and of this one in turn.
-fn storm(agent: &Agent, file: &Path, changed: &str) {
+/// Reloads ten times per second. `file` alternates between an invalid text and `changed`.
+fn reload_repeatedly(agent: &Agent, file: &Path, changed: &str) {
     let began = Instant::now();
     for round in 0..RELOADS {
         let is_broken = round % 2 == 0;
@@ -104,28 +107,39 @@ fn storm(agent: &Agent, file: &Path, changed: &str) {
         sleep(due.saturating_duration_since(Instant::now()));
     }
     agent.reload();
-    sleep(Duration::from_secs(2));
 }
 
-/// Whether each watched origin was asked every second of this span, neither late nor early.
-fn kept_their_phase(nginx: &Nginx, from_s: f64, to_s: f64) -> Result<(), String> {
-    let log = nginx.log(0..WATCHED);
-    let gaps = log.values().map(|asked| longest_gap_s(asked, from_s, to_s));
-    let longest_s = gaps.fold(0.0, f64::max);
-    let is_early = |pair: &&[Request]| {
-        (from_s..to_s).contains(&pair[1].at_s) && pair[1].at_s - pair[0].at_s < 0.7
-    };
-    let early = log
-        .values()
-        .map(|it| it.windows(2).filter(is_early).count());
-    match (longest_s, early.sum::<usize>()) {
-        (..1.5, 0) => Ok(()),
-        (_, early) => Err(format!("a gap of {longest_s} s, {early} early")),
+/// Waits until every watched origin has received `rounds` further probes.
+fn wait_for_rounds(rounds: usize, agent: &Agent, nginx: &Nginx) {
+    let start = Instant::now();
+    agent.wait("probes of the watched origins", TIMEOUT, || {
+        let mut log = nginx.log(0..WATCHED).into_values();
+        log.all(|requests| requests.iter().filter(|it| it.at > start).count() >= rounds)
+    });
+}
+
+/// Asserts that successive probes of each watched origin were 0.7 s to 1.5 s apart in `window`.
+fn assert_phases_kept(nginx: &Nginx, window: Range<Instant>, stalls: &StallMeter) {
+    for (origin, requests) in nginx.log(0..WATCHED) {
+        let longest = longest_gap(&requests, window.clone(), stalls);
+        assert!(
+            longest < Duration::from_millis(1_500),
+            "{origin} was not probed for {longest:?}"
+        );
+        for probes in requests.windows(3).filter(|it| window.contains(&it[2].at)) {
+            // A stall that delays one probe shortens the gap to the next one.
+            let delay = stalls.stalled_between(probes[0].at, probes[1].at);
+            let gap = probes[2].at - probes[1].at;
+            assert!(
+                gap + delay >= Duration::from_millis(700),
+                "{origin} was probed again after {gap:?}"
+            );
+        }
     }
 }
 
-/// How many turns of the gossip thread took at most so many seconds.
-fn turns(metrics: std::net::SocketAddr) -> Vec<(String, u64)> {
+/// Returns the buckets of the histogram of the gossip thread's turn durations.
+fn turn_histogram(metrics: std::net::SocketAddr) -> Vec<(String, u64)> {
     let page = scrape(metrics, "text/plain");
     let turns = page
         .lines()

@@ -6,11 +6,11 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop, tls};
 use watchfire_table::TableVerdict;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What it answers, and how often it was asked for something new and for nothing new.
 #[derive(Default)]
@@ -57,7 +57,7 @@ fn serve(listener: TcpListener, plane: Arc<Mutex<Plane>>) {
 
 #[test]
 fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
-    let origin = Origin::new("127.0.0.1", |_| Does::Status(200));
+    let origin = Origin::new("127.0.0.1", |_| Reply::Status(200));
     let group = |name: &str| {
         let addr = origin.addr;
         format!(
@@ -84,14 +84,14 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
     agent.start();
     // Each group is in the table as `NAME` and as `NAME/TARGET`.
     let up = |agent: &Agent| agent.count(TableVerdict::Up);
-    agent.wait("the first origin", PATIENCE, || up(agent) == 2);
-    agent.wait("an answer without a body", PATIENCE, || {
+    agent.wait("the first origin", TIMEOUT, || up(agent) == 2);
+    agent.wait("an answer without a body", TIMEOUT, || {
         plane.lock().unwrap().unchanged >= 2
     });
     assert_eq!(plane.lock().unwrap().told, 1);
 
     plane.lock().unwrap().body = format!("[{}, {}]", group("one"), group("two"));
-    agent.wait("the second origin", PATIENCE, || up(agent) == 4);
+    agent.wait("the second origin", TIMEOUT, || up(agent) == 4);
 
     // Nonsense, and then silence.
     let held = |agent: &Agent, what: &str| {
@@ -103,17 +103,17 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
         (" ".repeat(33 << 20), "32 MiB or less"),
     ] {
         plane.lock().unwrap().body = body;
-        agent.wait(said, PATIENCE, || held(agent, said));
+        agent.wait(said, TIMEOUT, || held(agent, said));
         assert_eq!(up(agent), 4);
     }
     plane.lock().unwrap().body.clear();
-    agent.wait("a word about silence", PATIENCE, || {
+    agent.wait("a word about silence", TIMEOUT, || {
         !held(agent, "32 MiB or less")
     });
     assert_eq!(up(agent), 4);
 
     // Who told of them is told, too.
-    let asked = |verb: &[&str]| String::from_utf8(agent.ask(verb).stdout).unwrap();
+    let asked = |verb: &[&str]| String::from_utf8(agent.cli(verb).stdout).unwrap();
     let told = format!("2 origins from {url} (last fetched");
     assert!(asked(&["status"]).contains(&told), "{}", asked(&["status"]));
     let why = asked(&["why", "two"]);
@@ -126,7 +126,7 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
 
     agent.kill();
     agent.start();
-    agent.wait("both after a restart", PATIENCE, || up(agent) == 4);
+    agent.wait("both after a restart", TIMEOUT, || up(agent) == 4);
 }
 
 #[test]
@@ -144,10 +144,10 @@ fn a_control_plane_in_tls_must_be_one_that_checks_would_trust() {
     agent.edit("files = [\"origins.toml\"]\n", &remote);
     agent.start();
     let held = |agent: &Agent| agent.status()["files_held"].to_string();
-    agent.wait("its start", PATIENCE, || {
-        agent.ask(&["status"]).status.success()
+    agent.wait("its start", TIMEOUT, || {
+        agent.cli(&["status"]).status.success()
     });
-    agent.wait("a word about its certificate", PATIENCE, || {
+    agent.wait("a word about its certificate", TIMEOUT, || {
         held(agent).contains("add its CA to probe.tls_roots")
     });
     let roots = format!(
@@ -156,6 +156,6 @@ fn a_control_plane_in_tls_must_be_one_that_checks_would_trust() {
     );
     agent.edit("[probe]\n", &roots);
     agent.reload();
-    agent.wait("its origin", PATIENCE, || agent.status()["origins"] == 1);
+    agent.wait("its origin", TIMEOUT, || agent.status()["origins"] == 1);
     assert_eq!(held(agent), "[]");
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use watchfire_table::TableVerdict;
 use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx, nginx_user};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop, free_addresses, watchfire};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ impl Fixture {
         let recorded = Arc::clone(&probes);
         let origin = Origin::new("127.0.0.1", move |path| {
             recorded.lock().unwrap().push(path[1..].parse().unwrap());
-            Does::Status(200)
+            Reply::Status(200)
         });
         let origins = names.iter().enumerate().map(|(index, name)| {
             format!(
@@ -121,7 +121,7 @@ impl Fixture {
 
 /// Returns an address that refuses connections, and a server that fails only the path `/fail`.
 fn servers() -> [SocketAddr; 2] {
-    let status = |path: &str| Does::Status(if path == "/fail" { 503 } else { 200 });
+    let status = |path: &str| Reply::Status(if path == "/fail" { 503 } else { 200 });
     [free_addresses(1)[0], Origin::new("127.0.0.1", status).addr]
 }
 
@@ -234,20 +234,20 @@ fn bad_input_is_counted_and_logged_once_and_a_flood_is_rate_limited() {
 #[test]
 fn the_subcommand_reports_only_if_all_names_are_known() {
     let mut fixture = Fixture::new(&["a", "b", "c"]).start();
-    let output = fixture.agent().ask(&["origin", "report", "c", "absent"]);
+    let output = fixture.agent().cli(&["origin", "report", "c", "absent"]);
     assert_fails(&output, "no origin is named \"absent\"");
     let output = fixture
         .agent()
-        .ask(&["origin", "report", "a", "b", "--json"]);
+        .cli(&["origin", "report", "a", "b", "--json"]);
     assert_eq!(output.stdout, b"{\"reported\":[\"a\",\"b\"]}\n");
     fixture.assert_probed(&["a", "b"]);
 
     fixture.pop.agents[0].stop();
     assert!(!fixture.socket().exists());
     let agent = fixture.agent();
-    assert_fails(&agent.ask(&["origin", "report", "a"]), "agent is running");
+    assert_fails(&agent.cli(&["origin", "report", "a"]), "agent is running");
     agent.edit("[reports]\nsocket = 'reports.sock'", "");
-    assert_fails(&agent.ask(&["origin", "report", "a"]), "not enabled");
+    assert_fails(&agent.cli(&["origin", "report", "a"]), "not enabled");
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn a_prober_without_a_socket_applies_the_tenants_quota_from_each_load() {
     let filler = format!(
         "[[origin]]\nname = 'filler'\naddress = '{}'\nkind = 'http'\nrise = 1\n\
          interval = '1000278us'\ntimeout = '20s'\ntenant = 'tenant-0'\n",
-        Origin::new("127.0.0.1", |_| Does::Status(200)).addr
+        Origin::new("127.0.0.1", |_| Reply::Status(200)).addr
     );
     let origins = fs::read_to_string(fixture.agent().origins_file()).unwrap() + &filler;
     fixture.names.push("filler".into());

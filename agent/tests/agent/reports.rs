@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn why(agent: &Agent) -> Value {
-    serde_json::from_slice(&agent.ask(&["why", "shop", "--json"]).stdout).unwrap()
+    serde_json::from_slice(&agent.cli(&["why", "shop", "--json"]).stdout).unwrap()
 }
 
 fn text(agent: &Agent, args: &[&str]) -> String {
-    String::from_utf8(agent.ask(args).stdout).unwrap()
+    String::from_utf8(agent.cli(args).stdout).unwrap()
 }
 
 /// Reports the origin to `reporter`, as a proxy under traffic would, until `is_done`.
@@ -37,7 +37,7 @@ fn only_a_triggered_probe_decides_and_the_reporter_is_shown() {
     let (current, count) = (Arc::clone(&status), Arc::clone(&probes));
     let origin = Origin::new("127.0.0.1", move |_| {
         count.fetch_add(1, Ordering::Relaxed);
-        Does::Status(current.load(Ordering::Relaxed))
+        Reply::Status(current.load(Ordering::Relaxed))
     });
     let mut pop = Pop::new(2);
     pop.agents[1].edit("[node]", "[node]\ncapacity = 0");

@@ -1,6 +1,5 @@
-//! An origins file, rewritten by every means that people and programs have: no
-//! name ever leaves the table that is not meant to, and each change is seen
-//! within three seconds.
+//! An origins file is rewritten by many methods. No origin may leave the table meanwhile, and the
+//! agent applies each change within three seconds. The sleeps simulate slow writers.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop};
 use watchfire_table::Reader;
+use watchfire_testkit::StallMeter;
 
 const SEEN_WITHIN: Duration = Duration::from_secs(3);
 
@@ -26,10 +26,11 @@ fn text(round: usize) -> String {
     origins.collect()
 }
 
-/// A way to give a file, in a folder that a link leads to, another content.
-type Means = (&'static str, fn(&Path, &str));
+/// The name of a method, and a function that replaces the content of a file in a symlinked
+/// directory.
+type Method = (&'static str, fn(&Path, &str));
 
-const MEANS: [Means; 12] = [
+const METHODS: [Method; 12] = [
     ("truncate, think, write", |file, text| {
         let mut open = fs::File::create(file).unwrap();
         sleep(Duration::from_millis(1_500));
@@ -77,7 +78,7 @@ const MEANS: [Means; 12] = [
         fs::write(folder.join(file.file_name().unwrap()), text).unwrap();
     }),
     ("rsync --inplace", |file, text| {
-        // What it does: blocks over the old ones, then the length.
+        // rsync overwrites the blocks, and then sets the length.
         let mut open = fs::File::options().write(true).open(file).unwrap();
         for block in text.as_bytes().chunks(1_000) {
             open.write_all(block).unwrap();
@@ -104,7 +105,7 @@ const MEANS: [Means; 12] = [
             .arg(file)
             .status();
         assert!(changed.unwrap().success());
-        // What came by the rounds before stays; that is what this one is.
+        // This method appends, so the origin of the previous round remains.
     }),
     ("disk full in the middle", |file, text| {
         let new = file.with_extension("source");
@@ -116,7 +117,7 @@ const MEANS: [Means; 12] = [
         fs::write(file, text).unwrap();
     }),
     ("same size, same time", |file, text| {
-        // The table shows names only: the change is the last name.
+        // The new content differs only in the name of the last origin.
         let modified = fs::metadata(file).unwrap().modified().unwrap();
         fs::write(file, text).unwrap();
         let open = fs::File::options().write(true).open(file).unwrap();
@@ -124,8 +125,8 @@ const MEANS: [Means; 12] = [
     }),
 ];
 
-/// Whether all names that are meant to be there are.
-fn misses_one(reader: &Reader) -> Option<String> {
+/// Returns the name of a permanent origin that is missing from the table.
+fn find_missing_origin(reader: &Reader) -> Option<String> {
     let entries = reader.entries();
     (0..NAMES).map(|index| format!("o{index}")).find(|name| {
         !entries
@@ -143,7 +144,7 @@ fn has(agent: &Agent, name: &str) -> bool {
 }
 
 #[test]
-fn no_name_leaves_by_any_means_of_rewriting() {
+fn no_method_of_rewriting_a_file_removes_an_origin() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     let config = fs::read_to_string(agent.config()).unwrap();
@@ -161,21 +162,22 @@ fn no_name_leaves_by_any_means_of_rewriting() {
         sleep(Duration::from_millis(20));
     }
     let agent = &*agent;
+    let stalls = StallMeter::start();
     let over = AtomicBool::new(false);
     scope(|scope| {
         let watcher = scope.spawn(|| {
             let reader = Reader::open(&agent.table()).unwrap();
-            let mut looks = 0_u64;
+            let mut polls = 0_u64;
             while !over.load(Ordering::Relaxed) {
-                if let Some(name) = misses_one(&reader) {
+                if let Some(name) = find_missing_origin(&reader) {
                     return Err(format!("{name} left the table"));
                 }
-                looks += 1;
+                polls += 1;
                 sleep(Duration::from_millis(5));
             }
-            Ok(looks)
+            Ok(polls)
         });
-        for (round, (means, rewrite)) in MEANS.iter().enumerate() {
+        for (round, (method, rewrite)) in METHODS.iter().enumerate() {
             let round = round + 1;
             rewrite(&file, &text(round));
             let written = Instant::now();
@@ -183,23 +185,23 @@ fn no_name_leaves_by_any_means_of_rewriting() {
             while !has(agent, &added) {
                 assert!(
                     !watcher.is_finished(),
-                    "{means}: {:?}\n{}",
+                    "{method}: {:?}\n{}",
                     watcher.join(),
                     agent.log()
                 );
-                if written.elapsed() > SEEN_WITHIN {
+                if stalls.running_time_since(written) > SEEN_WITHIN {
                     over.store(true, Ordering::Relaxed);
-                    panic!("{means} is not seen\n{}", agent.log());
+                    panic!("{method} is not seen\n{}", agent.log());
                 }
                 sleep(Duration::from_millis(10));
             }
-            println!("{means}: seen after {:?}", written.elapsed());
+            println!("{method}: seen after {:?}", written.elapsed());
         }
         over.store(true, Ordering::Relaxed);
-        let looks = watcher.join().unwrap();
+        let polls = watcher.join().unwrap();
         assert!(
-            looks.as_ref().is_ok_and(|looks| *looks > 300),
-            "{looks:?}\n{}",
+            polls.as_ref().is_ok_and(|polls| *polls > 300),
+            "{polls:?}\n{}",
             agent.log()
         );
     });

@@ -9,16 +9,16 @@ use crate::support::{Agent, Pop, watchfire};
 
 const AGENTS: usize = 16;
 const DOWN: usize = 7;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `status` says to people, of the agent that is asked all the time.
 fn told(pop: &Pop) -> String {
-    String::from_utf8(pop.agents[0].ask(&["status"]).stdout).unwrap()
+    String::from_utf8(pop.agents[0].cli(&["status"]).stdout).unwrap()
 }
 
 /// Waits until `status` says all of this, and nothing of a key that is `gone`.
 fn wait_until_told(pop: &Pop, wanted: &[&str], gone: Option<&str>) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let told = told(pop);
         let is_gone = gone.is_none_or(|key| !told.contains(&format!("key {key}:")));

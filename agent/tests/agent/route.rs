@@ -6,33 +6,30 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use watchfire_origin::{Farm, FarmOptions, Hit, OriginFault, now_us};
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_testkit::{ProxyProcess, free_port, has_nginx_with_lua};
+use watchfire_testkit::{ProxyProcess, StallMeter, free_port, has_nginx_with_lua};
 
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
 
 const ORIGINS: u32 = 60;
 
-/// Origins that fail, fewer than half: the pool must not panic.
+/// The number of origins that fail. It is below half, so that the pool does not enter panic mode.
 const FAILING: u32 = 20;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// From the failing probe that completes fall to the last request that is
-/// still routed to the origin.
+/// The longest time from the failed probe that completes `fall` to the origin's last client
+/// request.
 const ROUTED_AWAY_WITHIN: Duration = Duration::from_millis(250);
-
-/// What a pause of the machine may make of that for a few.
-const ROUTED_AWAY_AT_LAST: Duration = Duration::from_millis(900);
 
 const FALL: usize = 3;
 
-/// Who asks through the proxy; probes call themselves watchfire.
+/// The User-Agent of the client, which distinguishes its requests from probes.
 const CLIENT: &str = "a-client";
 
 #[test]
@@ -60,31 +57,17 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS as usize, PATIENCE);
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+    pop.wait_until_converged((0..FAILING).map(|index| format!("o{index}")));
     let nginx = Nginx::start(pop.path(), &pop.agents[0].table(), &farm);
 
-    // One client asks all the time; which origin answers, the farm's log says.
-    let stop = AtomicBool::new(false);
-    let failed_us = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stop.load(Ordering::Relaxed) {
-                nginx.ask();
-            }
-        });
-        std::thread::sleep(Duration::from_secs(2));
-        farm.set_fault(0..FAILING, OriginFault::Status(503))
-            .unwrap();
-        let failed_us = now_us();
-        pop.wait_for(Down, FAILING as usize, PATIENCE);
-        std::thread::sleep(Duration::from_secs(1));
-        stop.store(true, Ordering::Relaxed);
-        failed_us
-    });
+    let stalls = StallMeter::start();
+    let (start, start_us) = (Instant::now(), now_us());
+    let failed_us = fail_origins_under_traffic(&pop, &farm, &nginx);
 
     let mut hits = Vec::new();
     farm.take_hits(&mut hits);
     let from_client = |hit: &Hit| farm.who(hit.who) == CLIENT;
-    let mut delays_us = Vec::new();
     let mut elsewhere = 0;
     for origin in 0..FAILING {
         let hits: Vec<_> = hits.iter().filter(|hit| hit.origin == origin).collect();
@@ -106,25 +89,43 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
             .filter(|hit| from_client(hit))
             .map(|hit| hit.at_us)
             .max();
-        delays_us.push(last_us.unwrap_or(0).saturating_sub(fatal_us));
+        let [fatal, last] = [fatal_us, last_us.unwrap()]
+            .map(|at_us| start + Duration::from_micros(at_us - start_us));
+        let (delay, stalled) = (last - fatal, stalls.stalled_between(fatal, last));
+        assert!(
+            delay <= ROUTED_AWAY_WITHIN + stalled,
+            "origin {origin} was used for {delay:?}, with stalls of {stalled:?}"
+        );
     }
-    delays_us.sort_unstable();
-    let served = hits.iter().filter(|hit| from_client(hit)).count();
-    eprintln!(
-        "routed away after {} us (median), {} us (worst) of {FAILING} origins, {elsewhere} of \
-         them probed by another server; {served} requests",
-        delays_us[delays_us.len() / 2],
-        delays_us[delays_us.len() - 1]
-    );
-    assert!(served > 1_000, "only {served} requests: too few to tell");
     assert!(elsewhere > 0, "this server's own agent probed all of them");
-    let nth = |place: usize| Duration::from_micros(delays_us[place]);
-    let (most, all) = (nth(delays_us.len() * 3 / 4), nth(delays_us.len() - 1));
-    assert!(
-        most <= ROUTED_AWAY_WITHIN && all <= ROUTED_AWAY_AT_LAST,
-        "{delays_us:?}"
-    );
     farm.stop();
+}
+
+/// Makes the first [`FAILING`] origins fail while a client sends requests through `nginx`. Returns
+/// the time of the failure on the farm's clock.
+fn fail_origins_under_traffic(pop: &Pop, farm: &Farm, nginx: &Nginx) -> u64 {
+    let (stop, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let deadline = Instant::now() + 3 * TIMEOUT;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // The deadline ends the client if a wait below panics.
+            while !stop.load(Ordering::Relaxed) && Instant::now() < deadline {
+                nginx.send_request();
+                requests.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        pop.agents[0].wait("client traffic", TIMEOUT, || {
+            requests.load(Ordering::Relaxed) > 1_000
+        });
+        farm.set_fault(0..FAILING, OriginFault::Status(503))
+            .unwrap();
+        let failed_us = now_us();
+        pop.wait_for(Down, FAILING as usize, TIMEOUT);
+        // No failed origin may receive a request in this window.
+        std::thread::sleep(Duration::from_secs(1));
+        stop.store(true, Ordering::Relaxed);
+        failed_us
+    })
 }
 
 /// nginx with the example's Lua files in front of the farm.
@@ -146,10 +147,10 @@ impl Nginx {
         Self { _process, port }
     }
 
-    fn ask(&self) {
+    fn send_request(&self) {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         write!(socket, "GET / HTTP/1.0\r\nUser-Agent: {CLIENT}\r\n\r\n").unwrap();
-        // What the answer says is the origin's business; that it came is ours.
+        // The response's status is irrelevant, because the farm's log shows the routing.
         socket.read_to_end(&mut Vec::new()).unwrap();
     }
 }

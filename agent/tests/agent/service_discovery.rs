@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use watchfire_table::Reader;
 use watchfire_table::TableVerdict::{self, Down, Draining, Up};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop, scrape};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ fn control_plane(agent: &Agent, body: Value) -> Arc<Mutex<Value>> {
 
 #[test]
 fn foreign_labels_are_ignored_and_an_invalid_target_affects_no_other() {
-    let origins = [(); 3].map(|()| Origin::new("127.0.0.1", |_| Does::Status(200)));
+    let origins = [(); 3].map(|()| Origin::new("127.0.0.1", |_| Reply::Status(200)));
     let [a, b, c] = origins.map(|origin| origin.addr.to_string());
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
@@ -74,7 +74,7 @@ fn foreign_labels_are_ignored_and_an_invalid_target_affects_no_other() {
     agent.start();
     wait_for_table(agent, &[(&a, Up), (&b, Up), (&c, Up)]);
 
-    let status = String::from_utf8(agent.ask(&["status"]).stdout).unwrap();
+    let status = String::from_utf8(agent.cli(&["status"]).stdout).unwrap();
     for notice in ["skipped \"a:99999\"", "resembles the origin key \"path\""] {
         assert!(status.contains(notice), "{status}");
         assert_eq!(agent.log().matches(notice).count(), 1, "{}", agent.log());
@@ -95,9 +95,9 @@ fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     let status = Arc::new(AtomicU16::new(200));
     let served = Arc::clone(&status);
     let first = Origin::new("127.0.0.1", move |_| {
-        Does::Status(served.load(Ordering::Relaxed))
+        Reply::Status(served.load(Ordering::Relaxed))
     });
-    let second = Origin::new("127.0.0.1", |_| Does::Status(200));
+    let second = Origin::new("127.0.0.1", |_| Reply::Status(200));
     let [a, b] = [first.addr, second.addr].map(|address| format!("shop/{address}"));
     let group = |targets: Value| json!([{"targets": targets, "labels": {"name": "shop"}}]);
     let mut pop = Pop::new(1);
@@ -116,7 +116,7 @@ fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     wait_for_table(agent, &[("shop", Up), (&b, Up)]);
 
     // Proxies look up the target first, so the target must show the override of its group.
-    let drained = agent.ask(&["origin", "drain", "shop", "--for", "1h"]);
+    let drained = agent.cli(&["origin", "drain", "shop", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}");
     wait_for_table(agent, &[("shop", Draining), (&b, Draining)]);
 }

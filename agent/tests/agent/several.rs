@@ -1,36 +1,37 @@
-//! Origins with several checks, at real agents: one verdict, each check probed once, and
-//! every verb tells all of them.
+//! An origin with several checks has one verdict. Each check is probed once, and every subcommand
+//! lists all checks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
+use crate::support::schedule::assert_probed_every;
 use crate::support::{Agent, Pop};
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn json(agent: &Agent, verb: &[&str]) -> Value {
-    let output = agent.ask(&[verb, &["--json"]].concat());
+fn json(agent: &Agent, args: &[&str]) -> Value {
+    let output = agent.cli(&[args, &["--json"]].concat());
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}\n{}", agent.log()))
 }
 
-fn text(agent: &Agent, verb: &[&str]) -> (Option<i32>, String) {
-    let output = agent.ask(verb);
+fn text(agent: &Agent, args: &[&str]) -> (Option<i32>, String) {
+    let output = agent.cli(args);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.code(), text)
 }
 
 #[test]
-fn several_checks_make_one_verdict_and_every_verb_tells_them() {
-    let sick = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&sick);
+fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
+    let is_failing = Arc::new(AtomicBool::new(false));
+    let shared_flag = Arc::clone(&is_failing);
     let origin = Origin::new("127.0.0.1", move |path| {
-        let is_sick = told.load(Ordering::Relaxed) && path == "/db";
-        Does::Status(if is_sick { 503 } else { 200 })
+        let fails = shared_flag.load(Ordering::Relaxed) && path == "/db";
+        Reply::Status(if fails { 503 } else { 200 })
     });
     let addr = origin.addr;
     let two = "[[origin.check]]\nuse = \"app\"\n[[origin.check]]\npath = \"/db\"\n";
@@ -49,19 +50,15 @@ fn several_checks_make_one_verdict_and_every_verb_tells_them() {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, 3, PATIENCE);
-    sleep(Duration::from_secs(2));
-    let began = Instant::now();
-    sleep(Duration::from_secs(4));
-    let asked = origin.asked_within(began.elapsed());
-    assert!(
-        (14..=18).contains(&asked),
-        "{asked} probes, not 16: two checks"
-    );
+    pop.wait_for(Up, 3, TIMEOUT);
+    pop.wait_until_converged(["both"]);
+    assert_probed_every(Duration::from_millis(500), 8, || {
+        ["/app", "/db"].map(|path| origin.arrivals(path)).into()
+    });
 
-    sick.store(true, Ordering::Relaxed);
-    pop.wait_for(Down, 1, PATIENCE);
-    pop.wait_for(Up, 2, PATIENCE);
+    is_failing.store(true, Ordering::Relaxed);
+    pop.wait_for(Down, 1, TIMEOUT);
+    pop.wait_for(Up, 2, TIMEOUT);
     let agent = &pop.agents[0];
     let status = agent.status();
     assert_eq!((&status["up"], &status["down"]), (&2.into(), &1.into()));
@@ -119,16 +116,16 @@ fn several_checks_make_one_verdict_and_every_verb_tells_them() {
         (&"app".into(), &"http".into())
     );
 
-    // How they count may change, and no check with it.
+    // Changing `combine` does not change the checks.
     agent.write_origins(&origins.replace("\"any\"", "\"at least 2\""));
     let diff = json(agent, &["config", "diff"]);
     assert_eq!(diff["changed"], serde_json::json!(["either"]), "{diff}");
-    agent.ask(&["reload"]);
-    let until = Instant::now() + PATIENCE;
+    agent.cli(&["reload"]);
+    let until = Instant::now() + TIMEOUT;
     while agent.count(Down) != 2 {
         assert!(Instant::now() < until, "{}", agent.log());
         sleep(Duration::from_millis(50));
     }
-    sick.store(false, Ordering::Relaxed);
-    pop.wait_for(Up, 3, PATIENCE);
+    is_failing.store(false, Ordering::Relaxed);
+    pop.wait_for(Up, 3, TIMEOUT);
 }

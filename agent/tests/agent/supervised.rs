@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use crate::support::{Agent, Pop, origins_toml};
 use watchfire_table::Reader;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn ready_is_said_when_the_origins_are_in_the_table() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     let ear = UnixDatagram::bind(agent.home.join("notify")).unwrap();
-    ear.set_read_timeout(Some(PATIENCE)).unwrap();
+    ear.set_read_timeout(Some(TIMEOUT)).unwrap();
     let hear = || {
         let mut heard = [0; 64];
         let count = ear.recv(&mut heard).unwrap();
@@ -53,7 +53,7 @@ fn log_to_the_journal(socket: &str, has_started: &mut dyn FnMut(&Agent) -> bool)
         .stderr(log)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !has_started(agent) {
         assert!(Instant::now() < deadline, "{}", agent.log());
     }
@@ -66,7 +66,7 @@ fn the_journal_is_told_priorities_and_fields() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("journal");
     let journal = UnixDatagram::bind(&socket).unwrap();
-    journal.set_read_timeout(Some(PATIENCE)).unwrap();
+    journal.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut entries: Vec<String> = Vec::new();
     log_to_the_journal(socket.to_str().unwrap(), &mut |_| {
         let mut entry = vec![0; 1 << 17];

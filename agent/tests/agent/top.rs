@@ -1,4 +1,4 @@
-//! `watchfire top` on a real terminal, which tmux is, and where there is none.
+//! Tests `watchfire top` in a tmux terminal and without a terminal.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,23 +7,17 @@ use crate::support::{Agent, Pop, WATCHFIRE};
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A terminal of 80 by 24 of a server of its own, with a shell in it.
+/// A shell in an 80 by 24 terminal of a private tmux server.
 struct Terminal {
     socket: String,
 }
 
 impl Terminal {
-    /// Nothing where there is no tmux, which in CI is a failure.
+    /// Starts the terminal. If tmux is not installed, reports a skip and returns `None`.
     fn start() -> Option<Self> {
-        if Command::new("tmux").arg("-V").output().is_err() {
-            assert_ne!(
-                std::env::var("CI").as_deref(),
-                Ok("true"),
-                "tmux is not installed, and this test must run in CI"
-            );
-            eprintln!("skipped: no tmux");
+        if !watchfire_testkit::has_program("tmux") {
             return None;
         }
         let terminal = Self {
@@ -61,7 +55,7 @@ impl Terminal {
         self.tmux(&args);
     }
 
-    /// A line for the shell.
+    /// Types a command line into the shell.
     fn line(&self, text: &str) {
         self.keys(&["-l", text]);
         self.keys(&["Enter"]);
@@ -71,7 +65,7 @@ impl Terminal {
         self.tmux(&["capture-pane", "-p"])
     }
 
-    /// Waits until the screen is so, and gives it.
+    /// Waits until the screen satisfies a condition, and returns the screen.
     fn wait(&self, what: &str, is: impl Fn(&str) -> bool) -> String {
         let began = Instant::now();
         loop {
@@ -79,7 +73,7 @@ impl Terminal {
             if is(&screen) {
                 return screen;
             }
-            assert!(began.elapsed() < PATIENCE, "not {what}:\n{screen}");
+            assert!(began.elapsed() < TIMEOUT, "not {what}:\n{screen}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -88,10 +82,9 @@ impl Terminal {
         self.wait(part, |screen| screen.contains(part))
     }
 
-    /// Waits until the shell has the terminal again, as it was: lines, echo, and its
-    /// own screen.
+    /// Waits for the shell's prompt, and asserts that the terminal's modes and screen are restored.
     fn wait_for_shell(&self) {
-        // What is typed before the prompt is the program's, or is shown in the wrong place.
+        // Input before the prompt would go to `top`, or be echoed at the wrong position.
         self.wait("a prompt", |screen| {
             matches!(screen.trim_end().lines().last(), Some("$" | "#"))
         });
@@ -131,7 +124,7 @@ fn pop(farm: &Farm) -> Pop {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, 4, PATIENCE);
+    pop.wait_for(Up, 4, TIMEOUT);
     pop
 }
 
@@ -144,7 +137,7 @@ fn farm() -> Farm {
 }
 
 #[test]
-fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
+fn top_follows_the_pop_and_restores_the_terminal() {
     let Some(terminal) = Terminal::start() else {
         return;
     };
@@ -156,9 +149,9 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     terminal.wait_for("node-1");
     terminal.wait_for("live");
 
-    // What happens is shown without being asked for.
+    // The screen updates without input.
     farm.set_fault(2..3, OriginFault::Status(503)).unwrap();
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Down, 1, TIMEOUT);
     terminal.wait_for("up -> ✕ down");
     terminal.wait_for("> shop-2");
     terminal.keys(&["Enter"]);
@@ -177,21 +170,21 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     terminal.keys(&["Escape"]);
     assert!(
         pop.agents[1]
-            .ask(&["freeze", "--why", "works"])
+            .cli(&["freeze", "--why", "works"])
             .status
             .success()
     );
     terminal.wait_for("FROZEN by");
-    assert!(pop.agents[1].ask(&["unfreeze"]).status.success());
+    assert!(pop.agents[1].cli(&["unfreeze"]).status.success());
     terminal.wait("thawed", |screen| !screen.contains("FROZEN"));
 
-    // Another size.
+    // Resize the terminal.
     terminal.tmux(&["resize-window", "-x", "120", "-y", "40"]);
     terminal.wait("wider", |screen| {
         screen.lines().any(|it| it.chars().count() > 90)
     });
 
-    // An agent that ends is said, and waited for.
+    // `top` reports that the agent has stopped, and waits for it.
     pop.agents[0].kill();
     terminal.wait_for("DISCONNECTED since");
     pop.agents[0].start();
@@ -200,7 +193,7 @@ fn it_follows_the_pop_on_a_terminal_and_gives_it_back() {
     terminal.wait_for("status 0");
     terminal.wait_for_shell();
 
-    // By a signal, too.
+    // A signal also restores the terminal.
     terminal.line(&line);
     terminal.wait_for("live");
     let shell = terminal.tmux(&["display-message", "-p", "#{pane_pid}"]);
@@ -217,20 +210,20 @@ fn where_there_is_no_terminal_one_frame_is_printed() {
     let farm = farm();
     let pop = pop(&farm);
     let agent = &pop.agents[0];
-    let output = agent.ask(&["top"]);
+    let output = agent.cli(&["top"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && text.contains("● 4 up"), "{text}");
     assert!(
         !text.contains('\u{1b}') && text.contains("node-1"),
         "{text}"
     );
-    let output = agent.ask(&["top", "--json"]);
+    let output = agent.cli(&["top", "--json"]);
     let all: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(all["origins"]["name"].as_array().unwrap().len(), 4);
     assert_eq!(all["pop"]["members"].as_array().unwrap().len(), 2);
     let mut pop = pop;
     pop.agents[0].kill();
-    let output = pop.agents[0].ask(&["top", "--once"]);
+    let output = pop.agents[0].cli(&["top", "--once"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("check that the agent is running"));
 }

@@ -11,7 +11,7 @@ use watchfire_table::{Reader, TableVerdict};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::Reason;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ORIGINS: u32 = 24;
 
 /// Transitions that are asked about.
@@ -94,7 +94,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
         agent.write_origins(&origins);
         agent.start();
     }
-    pop.wait_for(Up, ORIGINS as usize, PATIENCE);
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
 
     // Each origin's last change, and what has been so since then.
     let seed = now_ms();
@@ -106,7 +106,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     let pace = (lasts() / 1_200).max(Duration::from_millis(150));
     let mut killed = false;
     // How many periods end within a fixed time depends on the seed and on the machine's load.
-    while begin.elapsed() < lasts() || (periods.len() < ASKED && begin.elapsed() < PATIENCE) {
+    while begin.elapsed() < lasts() || (periods.len() < ASKED && begin.elapsed() < TIMEOUT) {
         std::thread::sleep(pace);
         let n = rng.index(ORIGINS as usize);
         let (from_ms, fault): (u64, Option<(OriginFault, Reason)>) = since[n];
@@ -150,7 +150,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
         let at_ms = settled + rng.index(span) as u64;
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms));
         let agent = &pop.agents[asked % 3];
-        let told = agent.ask(&["why", &period.name, "--at", &at.to_string()]);
+        let told = agent.cli(&["why", &period.name, "--at", &at.to_string()]);
         let told = String::from_utf8(told.stdout).unwrap();
         let expected = format!(
             "{} was measured {} at {at}: {}\n",

@@ -1,6 +1,5 @@
-//! Checks whose way out of the host is not there: a property of the check on
-//! that server, said once. No member gives anything up for it, nothing wanders
-//! from one to the next, and who has the way tells all the others.
+//! If a check's egress does not exist on a server, only that check on that server is affected. The
+//! agent logs the cause once, and a member that has the egress probes the check.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -10,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn origins(listener: &TcpListener, interface: &str) -> String {
     let addr = listener.local_addr().unwrap();
@@ -24,23 +23,24 @@ fn origins(listener: &TcpListener, interface: &str) -> String {
 }
 
 fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.ask(&["why", "by", "--json"]);
+    let output = agent.cli(&["why", "by", "--json"]);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-fn is_calm(agent: &Agent) {
-    agent.assert_calm(|name| name.contains("no_way") || name.ends_with("unmeasurable"));
+fn assert_unaffected(agent: &Agent) {
+    agent.assert_healthy(|name| name.contains("no_way") || name.ends_with("unmeasurable"));
 }
 
 #[test]
-fn a_way_that_nobody_has_is_said_once_and_hurts_nobody() {
+fn an_egress_that_no_member_has_is_logged_once() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut pop = Pop::new(3);
     for agent in &mut pop.agents {
         agent.write_origins(&origins(&listener, "nowhere0"));
         agent.start();
     }
-    pop.wait_for(Up, 1, PATIENCE);
+    pop.wait_for(Up, 1, TIMEOUT);
+    // In this window, the check must not move between members or be logged again.
     sleep(Duration::from_secs(3));
     for agent in &pop.agents {
         assert_eq!((agent.count(Up), agent.count(Unknown)), (1, 1));
@@ -53,39 +53,39 @@ fn a_way_that_nobody_has_is_said_once_and_hurts_nobody() {
         );
         let log = agent.log();
         assert_eq!(log.matches("is not probed").count(), 1, "{log}");
-        is_calm(agent);
+        assert_unaffected(agent);
     }
 }
 
-/// Whether this command works here.
+/// Returns whether the shell command `line` succeeds. If it fails, reports a skip.
 fn works(line: &str) -> bool {
     let status = Command::new("sh").args(["-c", line]).status();
     let works = status.is_ok_and(|status| status.success());
     if !works {
-        assert!(std::env::var_os("CI").is_none(), "{line}");
-        eprintln!("skipped, for this does not work here: {line}");
+        watchfire_testkit::report_skip(format!("this command fails on this host: {line}"));
     }
     works
 }
 
-const POWERLESS: &str = "setpriv --bounding-set=-net_admin,-net_raw --inh-caps=-net_admin,-net_raw";
+const WITHOUT_NET_CAPABILITIES: &str =
+    "setpriv --bounding-set=-net_admin,-net_raw --inh-caps=-net_admin,-net_raw";
 
 #[test]
-fn who_has_the_way_probes_and_all_know() {
-    if !works(&format!("{POWERLESS} true")) {
+fn the_member_with_the_egress_probes_for_all() {
+    if !works(&format!("{WITHOUT_NET_CAPABILITIES} true")) {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut pop = Pop::new(3);
-    let powerless = POWERLESS.split(' ').map(str::to_owned);
-    pop.agents[0].behind = powerless.collect();
+    let powerless = WITHOUT_NET_CAPABILITIES.split(' ').map(str::to_owned);
+    pop.agents[0].wrapper = powerless.collect();
     for agent in &mut pop.agents {
         let toml = origins(&listener, "lo").replace("interface = \"lo\"", "mark = 7");
         agent.write_origins(&toml);
         agent.start();
     }
-    // It shows what those say who may set a mark.
-    pop.wait_for(Up, 2, PATIENCE);
+    // The unprivileged agent shows the verdict of the members that may set a mark.
+    pop.wait_for(Up, 2, TIMEOUT);
     let why = why(&pop.agents[0]);
     assert_eq!(
         (&why["verdict"], &why["probed_here"]),
@@ -97,16 +97,16 @@ fn who_has_the_way_probes_and_all_know() {
         "{because}"
     );
     assert_eq!(pop.agents[1].status()["checks_refused"], 0);
-    // What is dead is Down for it too.
+    // It also receives their Down verdict.
     drop(listener);
     for agent in &pop.agents {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while agent.count(Down) < 2 {
             assert!(Instant::now() < until, "{}", agent.log());
             sleep(Duration::from_millis(50));
         }
     }
-    pop.agents.iter().for_each(is_calm);
+    pop.agents.iter().for_each(assert_unaffected);
 }
 
 #[test]
@@ -117,20 +117,20 @@ fn an_interface_that_comes_and_goes_is_noticed() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
-    // In a network of its own, so that nobody else's is touched.
+    // A private network namespace keeps the host's interfaces untouched.
     let inside = "ip link set lo up && exec \"$0\" \"$@\"";
     let behind = ["unshare", "--net", "--map-root-user", "sh", "-c", inside];
-    agent.behind = behind.map(str::to_owned).into();
+    agent.wrapper = behind.map(str::to_owned).into();
     agent.write_origins(&origins(&listener, "wfway0"));
     agent.start();
-    let until = Instant::now() + PATIENCE;
-    while !agent.ask(&["status"]).status.success() {
+    let until = Instant::now() + TIMEOUT;
+    while !agent.cli(&["status"]).status.success() {
         assert!(Instant::now() < until, "{}", agent.log());
         sleep(Duration::from_millis(50));
     }
     let agent = &pop.agents[0];
     let refused = |wanted: u64| {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while agent.status()["checks_refused"] != wanted {
             assert!(Instant::now() < until, "{}", agent.log());
             sleep(Duration::from_millis(200));

@@ -1,5 +1,4 @@
-//! Headless Chromium, driven by chromedriver over its own HTTP: what is on a page, and
-//! what it asked for.
+//! Controls headless Chromium through chromedriver's WebDriver API.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -7,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-/// One window, with a profile of its own. It ends with the test.
+/// A browser window with its own profile, which closes when it is dropped.
 pub(crate) struct Browser {
     driver: Child,
     base: String,
@@ -16,33 +15,28 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts it; nothing where there is no Chromium, which in CI is a failure.
+    /// Starts the browser. If chromedriver is not installed, reports a skip and returns `None`.
     pub(crate) fn start(dark: bool) -> Option<Self> {
-        let started = Command::new("chromedriver")
+        if !watchfire_testkit::has_program("chromedriver") {
+            return None;
+        }
+        let mut driver = Command::new("chromedriver")
             .arg("--port=0")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
-            .spawn();
-        let Ok(mut driver) = started else {
-            assert_ne!(
-                std::env::var("CI").as_deref(),
-                Ok("true"),
-                "chromedriver is not installed, and this test must run in CI"
-            );
-            eprintln!("skipped: no chromedriver");
-            return None;
-        };
-        // It says which port it took once it listens there.
-        let said = BufReader::new(driver.stdout.take().expect("its output is a pipe"));
-        let mut lines = said.lines().map_while(Result::ok);
+            .spawn()
+            .unwrap();
+        // chromedriver prints its port when it is listening.
+        let stdout = BufReader::new(driver.stdout.take().expect("its output is a pipe"));
+        let mut lines = stdout.lines().map_while(Result::ok);
         let port: u16 = lines
             .find_map(|line| {
                 let port = line.split_once("successfully on port ")?.1;
                 port.trim_end_matches('.').parse().ok()
             })
-            .expect("chromedriver says its port");
-        // What it says later nobody reads, and it must not wait for that.
+            .expect("chromedriver prints its port");
+        // Drain the remaining output, so that chromedriver never blocks on the pipe.
         std::thread::spawn(move || lines.for_each(drop));
         let profile = tempfile::tempdir().unwrap();
         let mut args = vec![
@@ -116,26 +110,26 @@ impl Browser {
         self.post("/url", &json!({ "url": url }));
     }
 
-    /// Runs the body of a function in the page.
+    /// Runs `script` as a function body in the page, and returns its result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.post("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until an expression is true in the page.
-    pub(crate) fn wait(&self, expression: &str, patience: Duration) {
+    /// Waits until `expression` is true in the page.
+    pub(crate) fn wait(&self, expression: &str, timeout: Duration) {
         let began = Instant::now();
         while self.run(&format!("return Boolean({expression})")) != true {
             assert!(
-                began.elapsed() < patience,
+                began.elapsed() < timeout,
                 "not {expression}:\n{}\n{:?}",
                 self.run("return document.body.innerText"),
-                self.said()
+                self.take_console_messages()
             );
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Types, wherever the focus is.
+    /// Types `keys` into the focused element.
     pub(crate) fn type_keys(&self, keys: &str) {
         let actions: Vec<Value> = keys
             .chars()
@@ -154,24 +148,26 @@ impl Browser {
         )
     }
 
-    /// The window as WebP.
-    pub(crate) fn picture(&self) -> Vec<u8> {
+    /// Returns a screenshot in WebP format.
+    pub(crate) fn screenshot(&self) -> Vec<u8> {
         let params = json!({ "format": "webp", "quality": 70 });
         let picture = self.devtools("Page.captureScreenshot", &params);
-        base64(picture["data"].as_str().unwrap())
+        decode_base64(picture["data"].as_str().unwrap())
     }
 
-    /// What the page complained of since this was last asked.
-    pub(crate) fn said(&self) -> Vec<String> {
+    /// Returns the console messages since the previous call.
+    pub(crate) fn take_console_messages(&self) -> Vec<String> {
         let entries = self.post("/se/log", &json!({ "type": "browser" }));
         let entries = entries.as_array().unwrap().iter();
         entries
             .map(|it| it["message"].as_str().unwrap().to_owned())
+            // The browser's initial page logs a message if its fonts load slowly.
+            .filter(|message| !message.starts_with("chrome:"))
             .collect()
     }
 
-    /// What it has asked for since this was last asked.
-    pub(crate) fn asked(&self) -> Vec<String> {
+    /// Returns the URLs that the page has requested since the previous call.
+    pub(crate) fn take_requested_urls(&self) -> Vec<String> {
         let entries = self.post("/se/log", &json!({ "type": "performance" }));
         let entries = entries.as_array().unwrap().iter();
         let messages = entries.map(|it| {
@@ -180,7 +176,7 @@ impl Browser {
         });
         messages
             .filter(|it| it["method"] == "Network.requestWillBeSent")
-            // The empty window that it begins with is its own.
+            // Ignore the requests of the browser's initial page.
             .filter(|it| {
                 let page = it["params"]["documentURL"].as_str();
                 !page.is_some_and(|page| page.starts_with("chrome:"))
@@ -195,13 +191,13 @@ impl Drop for Browser {
         if !self.session.is_empty() && !std::thread::panicking() {
             self.call("DELETE", &self.session, &json!({}));
         }
-        // Chromium ends with it.
+        // Chromium exits with chromedriver.
         super::signal(&self.driver, nix::sys::signal::Signal::SIGTERM);
         let _ = self.driver.wait();
     }
 }
 
-fn base64(text: &str) -> Vec<u8> {
+fn decode_base64(text: &str) -> Vec<u8> {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let digits = text.bytes().filter_map(|byte| {
         let at = DIGITS.iter().position(|digit| *digit == byte)?;

@@ -1,109 +1,114 @@
-//! A DNS server in this process that answers as it is told, over UDP on the loopback. It
-//! knows A and SRV records; who asks for another type hears that there is none.
+//! An in-process DNS server with scripted answers, on UDP. It serves A and SRV records, and returns
+//! an empty answer for other types.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// What it says of every name.
+/// The server's reaction to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Says {
-    /// These addresses, for so many seconds.
+pub(crate) enum Answer {
+    /// A records, and their TTL in seconds.
     Addresses(Vec<Ipv4Addr>, u32),
-    /// This service: priority, weight, port and host of each record, for a second.
+    /// SRV records (priority, weight, port and target) with a TTL of one second.
     Service(Vec<([u16; 3], String)>),
-    /// There is no such name.
+    /// The name does not exist.
     NxDomain,
-    /// Something is wrong with it.
+    /// The server has failed.
     ServFail,
-    /// The query is not understood.
+    /// The server rejects the query as malformed.
     FormErr,
-    /// Nothing at all.
+    /// The server does not respond.
     Nothing,
-    /// An answer with these addresses, from another socket than the one that was asked,
-    /// and then nothing.
+    /// An A record, sent from a different port than the one that was queried.
     FromElsewhere(Ipv4Addr),
 }
 
-/// One query.
 pub(crate) struct Query<'a> {
     pub(crate) name: &'a str,
     pub(crate) is_aaaa: bool,
     pub(crate) has_edns: bool,
 }
 
-/// The server; it ends with the process.
+/// A server that runs until the test process exits.
 #[derive(Clone)]
 pub(crate) struct Dns {
     pub(crate) addr: SocketAddr,
-    asked: Arc<Mutex<Vec<(Instant, String)>>>,
+    a_queries: Arc<Mutex<Vec<(Instant, String)>>>,
 }
 
 impl Dns {
-    /// `plan` is asked what to say of each name.
-    pub(crate) fn new(mut plan: impl FnMut(&str) -> Says + Send + 'static) -> Self {
+    /// Starts a server. `plan` returns the answer for each queried name.
+    pub(crate) fn new(mut plan: impl FnMut(&str) -> Answer + Send + 'static) -> Self {
         Self::by_query(move |query| plan(query.name))
     }
 
-    /// `plan` returns the response to each query.
-    pub(crate) fn by_query(mut plan: impl FnMut(&Query<'_>) -> Says + Send + 'static) -> Self {
+    /// Starts a server. `plan` returns the answer to each query.
+    pub(crate) fn by_query(mut plan: impl FnMut(&Query<'_>) -> Answer + Send + 'static) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let server = Self {
             addr: socket.local_addr().unwrap(),
-            asked: Arc::default(),
+            a_queries: Arc::default(),
         };
-        let asked = Arc::clone(&server.asked);
+        let a_queries = Arc::clone(&server.a_queries);
         std::thread::spawn(move || {
             let elsewhere = UdpSocket::bind("127.0.0.1:0").unwrap();
             let mut buffer = [0; 1_500];
             while let Ok((bytes, from)) = socket.recv_from(&mut buffer) {
-                let Some((name, kind, end)) = question(&buffer[..bytes]) else {
+                let Some((name, kind, end)) = parse_question(&buffer[..bytes]) else {
                     continue;
                 };
                 let is_a = kind == 1;
                 if is_a {
-                    asked.lock().unwrap().push((Instant::now(), name.clone()));
+                    a_queries
+                        .lock()
+                        .unwrap()
+                        .push((Instant::now(), name.clone()));
                 }
-                let says = plan(&Query {
+                let answer = plan(&Query {
                     name: &name,
                     is_aaaa: kind == 28,
                     has_edns: bytes > end,
                 });
-                let socket = match says {
-                    Says::Nothing => continue,
-                    Says::FromElsewhere(_) => &elsewhere,
+                let socket = match answer {
+                    Answer::Nothing => continue,
+                    Answer::FromElsewhere(_) => &elsewhere,
                     _ => &socket,
                 };
-                let answer = answer(&buffer[..end], &says, kind);
-                // Who asked may be gone.
-                let _ = socket.send_to(&answer, from);
+                let response = encode_response(&buffer[..end], &answer, kind);
+                // The client may have exited.
+                let _ = socket.send_to(&response, from);
             }
         });
         server
     }
 
-    /// Says this from now on whenever it is changed.
-    pub(crate) fn told(says: Says) -> (Self, Arc<Mutex<Says>>) {
-        let says = Arc::new(Mutex::new(says));
-        let told = Arc::clone(&says);
-        (Self::new(move |_| told.lock().unwrap().clone()), says)
+    /// Starts a server that returns `initial`, and returns a handle through which the test can
+    /// change the answer.
+    pub(crate) fn switchable(initial: Answer) -> (Self, Arc<Mutex<Answer>>) {
+        let handle = Arc::new(Mutex::new(initial));
+        let current = Arc::clone(&handle);
+        (Self::new(move |_| current.lock().unwrap().clone()), handle)
     }
 
     /// Returns the names of all A queries so far.
     pub(crate) fn queried_names(&self) -> Vec<String> {
-        let asked = self.asked.lock().unwrap();
-        asked.iter().map(|(_, name)| name.clone()).collect()
+        let a_queries = self.a_queries.lock().unwrap();
+        a_queries.iter().map(|(_, name)| name.clone()).collect()
     }
 
-    /// Questions for addresses of IPv4 within the last so long.
-    pub(crate) fn asked_within(&self, span: Duration) -> usize {
-        let asked = self.asked.lock().unwrap();
-        asked.iter().filter(|(at, _)| at.elapsed() < span).count()
+    /// Returns the number of A queries within the last `span`.
+    pub(crate) fn requests_within(&self, span: Duration) -> usize {
+        let a_queries = self.a_queries.lock().unwrap();
+        a_queries
+            .iter()
+            .filter(|(at, _)| at.elapsed() < span)
+            .count()
     }
 }
 
-/// The name, the type, and where the question ends.
-fn question(bytes: &[u8]) -> Option<(String, u16, usize)> {
+/// Returns the name and type of the question in `bytes`, and the offset of its end.
+fn parse_question(bytes: &[u8]) -> Option<(String, u16, usize)> {
     let mut name = String::new();
     let mut at = 12;
     loop {
@@ -122,22 +127,22 @@ fn question(bytes: &[u8]) -> Option<(String, u16, usize)> {
     Some((name, kind, at + 4))
 }
 
-fn answer(question: &[u8], says: &Says, kind: u16) -> Vec<u8> {
+fn encode_response(question: &[u8], answer: &Answer, kind: u16) -> Vec<u8> {
     const SRV: u16 = 33;
     let is_a = kind == 1;
-    if let (Says::Service(records), SRV) = (says, kind) {
-        return service(question, records);
+    if let (Answer::Service(records), SRV) = (answer, kind) {
+        return encode_srv_response(question, records);
     }
-    let (code, addresses, ttl) = match says {
-        Says::Addresses(addresses, ttl) if is_a => (0, addresses.clone(), *ttl),
-        Says::FromElsewhere(address) if is_a => (0, vec![*address], 1),
-        Says::NxDomain => (3, Vec::new(), 0),
-        Says::FormErr => (1, Vec::new(), 0),
-        Says::ServFail => (2, Vec::new(), 0),
+    let (code, addresses, ttl) = match answer {
+        Answer::Addresses(addresses, ttl) if is_a => (0, addresses.clone(), *ttl),
+        Answer::FromElsewhere(address) if is_a => (0, vec![*address], 1),
+        Answer::NxDomain => (3, Vec::new(), 0),
+        Answer::FormErr => (1, Vec::new(), 0),
+        Answer::ServFail => (2, Vec::new(), 0),
         _ => (0, Vec::new(), 0),
     };
     let mut out = question.to_vec();
-    // A response that was recursed for; one question, so many answers.
+    // Set the flags QR, RD and RA, and then the record counts.
     out[2] = 0x81;
     out[3] = 0x80 | code;
     out[4..6].copy_from_slice(&1_u16.to_be_bytes());
@@ -153,7 +158,7 @@ fn answer(question: &[u8], says: &Says, kind: u16) -> Vec<u8> {
     out
 }
 
-fn service(question: &[u8], records: &[([u16; 3], String)]) -> Vec<u8> {
+fn encode_srv_response(question: &[u8], records: &[([u16; 3], String)]) -> Vec<u8> {
     let mut out = question.to_vec();
     (out[2], out[3]) = (0x81, 0x80);
     out[4..6].copy_from_slice(&1_u16.to_be_bytes());

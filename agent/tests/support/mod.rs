@@ -1,6 +1,6 @@
-//! Real agents as processes, for the tests that run them.
+//! Runs real agents as child processes.
 
-// Each test file is a program of its own and uses its own part of this.
+// Each test binary uses a different part of this module.
 #![allow(dead_code, reason = "shared between test programs")]
 
 pub(crate) mod browser;
@@ -8,10 +8,14 @@ pub(crate) mod dns;
 pub(crate) mod nginx;
 pub(crate) mod origin;
 pub(crate) mod program;
+pub(crate) mod schedule;
 pub(crate) mod tls;
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,20 +25,25 @@ use watchfire_table::{Reader, TableVerdict, monotonic_ns};
 
 pub(crate) const WATCHFIRE: &str = env!("CARGO_BIN_EXE_watchfire");
 
-/// Runs the program.
+/// The Debian path of the library that shifts a process's wall clock.
+pub(crate) const FAKETIME_LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs `watchfire` with `args`.
 pub(crate) fn watchfire(args: &[&str]) -> Output {
     Command::new(WATCHFIRE).args(args).output().unwrap()
 }
 
-/// One agent's files and, while it runs, its process.
+/// The files of one agent, and its process while it runs.
 pub(crate) struct Agent {
     pub(crate) name: String,
     pub(crate) home: PathBuf,
     pub(crate) gossip: SocketAddr,
-    /// What its process finds in its environment beside this one's.
+    /// Additional environment variables of the process.
     pub(crate) env: Vec<(String, String)>,
-    /// What its command line begins with, such as what takes a right away.
-    pub(crate) behind: Vec<String>,
+    /// A command that runs the agent, such as `setpriv` with its arguments.
+    pub(crate) wrapper: Vec<String>,
     process: Option<Child>,
 }
 
@@ -47,22 +56,22 @@ impl Agent {
         self.home.join("origins.toml")
     }
 
-    /// Changes its configuration's text, which must hold `from`.
+    /// Replaces `from` with `to` in `agent.toml`. Panics if `from` does not occur.
     pub(crate) fn edit(&self, from: &str, to: &str) {
         let text = fs::read_to_string(self.config()).unwrap();
         assert!(text.contains(from), "{from} is not in {text}");
         fs::write(self.config(), text.replace(from, to)).unwrap();
     }
 
-    /// For what a check lacks no member is ineligible, and none of the counters
-    /// that this picks has counted anything.
-    pub(crate) fn assert_calm(&self, of_ours: impl Fn(&str) -> bool) {
+    /// Asserts that every member's prober is healthy, and that every counter whose name satisfies
+    /// `must_be_zero` is zero.
+    pub(crate) fn assert_healthy(&self, must_be_zero: impl Fn(&str) -> bool) {
         let status = self.status();
         for member in status["members"].as_array().unwrap() {
             assert_eq!(member["prober_healthy"], true, "{member}");
         }
         for (name, count) in status["counters"].as_object().unwrap() {
-            assert!(!of_ours(name) || *count == 0, "{name} is {count}");
+            assert!(!must_be_zero(name) || *count == 0, "{name} is {count}");
         }
     }
 
@@ -70,7 +79,7 @@ impl Agent {
         self.home.join("table")
     }
 
-    /// Gives it these origins, whole or not at all, as an operator's tool would.
+    /// Atomically replaces the origins file with `text`.
     pub(crate) fn write_origins(&self, text: &str) {
         let temporary = self.home.join("origins.new");
         fs::write(&temporary, text).unwrap();
@@ -85,7 +94,7 @@ impl Agent {
             .open(self.home.join("log"))
             .unwrap();
         let program = WATCHFIRE.to_owned();
-        let mut line = self.behind.iter().chain([&program]);
+        let mut line = self.wrapper.iter().chain([&program]);
         let child = Command::new(line.next().unwrap())
             .args(line)
             .arg("run")
@@ -100,26 +109,35 @@ impl Agent {
         self.process = Some(child);
     }
 
-    /// Its process.
     pub(crate) fn pid(&self) -> u32 {
-        self.process.as_ref().expect("it runs").id()
+        self.process.as_ref().expect("the agent is running").id()
     }
 
-    /// SIGKILL.
+    /// Returns the total time for which the agent's threads have waited for a CPU. It is zero if the
+    /// kernel keeps no scheduler statistics.
+    pub(crate) fn run_queue_time(&self) -> Duration {
+        let of_thread = |thread: fs::DirEntry| {
+            let stats = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            Some(Duration::from_nanos(stats.split(' ').nth(1)?.parse().ok()?))
+        };
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap();
+        threads.flatten().filter_map(of_thread).sum()
+    }
+
+    /// Sends SIGKILL and waits until the process has exited.
     pub(crate) fn kill(&mut self) {
-        let mut child = self.process.take().expect("it runs");
+        let mut child = self.process.take().expect("the agent is running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Sends it a signal.
     pub(crate) fn signal(&self, which: nix::sys::signal::Signal) {
-        signal(self.process.as_ref().expect("it runs"), which);
+        signal(self.process.as_ref().expect("the agent is running"), which);
     }
 
-    /// SIGTERM, and waits for the goodbye.
+    /// Sends SIGTERM and waits until the process has exited.
     pub(crate) fn stop(&mut self) -> std::process::ExitStatus {
-        let mut child = self.process.take().expect("it runs");
+        let mut child = self.process.take().expect("the agent is running");
         signal(&child, nix::sys::signal::Signal::SIGTERM);
         child.wait().unwrap()
     }
@@ -130,9 +148,9 @@ impl Agent {
             .is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 
-    /// Waits until it ends by itself.
-    pub(crate) fn wait_for_end(&mut self, patience: Duration) -> Option<std::process::ExitStatus> {
-        let deadline = Instant::now() + patience;
+    /// Waits until the process exits by itself. Returns `None` after `timeout`.
+    pub(crate) fn wait_for_exit(&mut self, timeout: Duration) -> Option<std::process::ExitStatus> {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if let Some(status) = self.process.as_mut().unwrap().try_wait().unwrap() {
                 self.process = None;
@@ -147,37 +165,38 @@ impl Agent {
         fs::read_to_string(self.home.join("log")).unwrap_or_default()
     }
 
-    /// Runs a verb against this agent. One that has just been started may not listen
-    /// yet, while the table of its last life shows all there is: it is asked again.
-    pub(crate) fn ask(&self, verb: &[&str]) -> Output {
+    /// Runs the subcommand `args` against this agent. If the agent is still starting, waits until
+    /// its admin socket accepts connections.
+    pub(crate) fn cli(&self, args: &[&str]) -> Output {
         let began = Instant::now();
         loop {
             let output = Command::new(WATCHFIRE)
-                .args(verb)
+                .args(args)
                 .arg("--config")
                 .arg(self.config())
                 .output()
                 .unwrap();
-            let listens = !String::from_utf8_lossy(&output.stderr).contains("no agent answers");
-            if listens || self.process.is_none() || began.elapsed() > Duration::from_secs(20) {
+            let is_listening =
+                !String::from_utf8_lossy(&output.stderr).contains("no agent answers");
+            if is_listening || self.process.is_none() || began.elapsed() > Duration::from_secs(20) {
                 return output;
             }
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Waits until something is so, and gives how long that took.
+    /// Polls until `condition` holds, and returns the elapsed time. Panics after `timeout`.
     pub(crate) fn wait(
         &self,
         what: &str,
-        patience: Duration,
-        mut holds: impl FnMut() -> bool,
+        timeout: Duration,
+        mut condition: impl FnMut() -> bool,
     ) -> Duration {
         let began = Instant::now();
-        while !holds() {
+        while !condition() {
             assert!(
-                began.elapsed() < patience,
-                "{what}: not within {patience:?}\n{}",
+                began.elapsed() < timeout,
+                "{what}: not within {timeout:?}\n{}",
                 self.log()
             );
             pause_between_polls(began);
@@ -185,7 +204,7 @@ impl Agent {
         began.elapsed()
     }
 
-    /// Lets it serve metrics, and says where; `more` is written beside that.
+    /// Adds a `[metrics]` section with the further keys `more`, and returns its address.
     pub(crate) fn serve_metrics(&self, more: &str) -> SocketAddr {
         let listen = free_addresses(1)[0];
         let section = format!("[metrics]\nlisten = \"{listen}\"\n{more}\n[origins]");
@@ -193,20 +212,41 @@ impl Agent {
         listen
     }
 
-    /// Has it read its files again, which succeeds.
+    /// Reloads the configuration. Panics if the reload fails.
     pub(crate) fn reload(&self) {
-        let output = self.ask(&["reload"]);
+        let output = self.cli(&["reload"]);
         assert!(output.status.success(), "{output:?}\n{}", self.log());
     }
 
-    /// `watchfire status --json` of this agent.
+    /// Returns the output of `watchfire status --json`.
     pub(crate) fn status(&self) -> serde_json::Value {
-        let output = self.ask(&["status", "--json"]);
+        let output = self.cli(&["status", "--json"]);
         assert!(output.status.success(), "{output:?}\n{}", self.log());
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// How many entries of its table show this verdict.
+    /// Requests `target` from the admin API, which is much cheaper than running a subcommand.
+    /// Returns `None` if the agent does not respond with status 200.
+    fn get(&self, target: &str) -> Option<serde_json::Value> {
+        let mut socket = UnixStream::connect(self.home.join("admin.sock")).ok()?;
+        let request = format!("GET {target} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+        socket.write_all(request.as_bytes()).ok()?;
+        let mut response = String::new();
+        socket.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        (head.split(' ').nth(1) == Some("200")).then(|| serde_json::from_str(body).unwrap())
+    }
+
+    /// Returns the number of members that this agent considers alive, or `None` if it
+    /// suspects a member or does not respond.
+    fn count_live_members(&self) -> Option<usize> {
+        let status = self.get("/v1/status")?;
+        let members = status["members"].as_array()?;
+        let count = |state: &str| members.iter().filter(|it| it["state"] == state).count();
+        (count("suspect") == 0).then(|| count("alive"))
+    }
+
+    /// Returns the number of table entries with `verdict`, or 0 if the table is missing or stale.
     pub(crate) fn count(&self, verdict: TableVerdict) -> usize {
         let Ok(reader) = Reader::open(&self.table()) else {
             return 0;
@@ -230,14 +270,14 @@ impl Drop for Agent {
     }
 }
 
-/// A POP of agents in one folder on a tmpfs.
+/// A POP whose agents share one directory on a tmpfs.
 pub(crate) struct Pop {
     pub(crate) agents: Vec<Agent>,
     dir: tempfile::TempDir,
 }
 
 impl Pop {
-    /// Writes the files of so many agents, with no origins yet; starts none.
+    /// Writes the configurations of `nodes` agents without origins. Does not start the agents.
     pub(crate) fn new(nodes: usize) -> Self {
         let dir = tempfile::Builder::new()
             .prefix("watchfire-test-")
@@ -259,7 +299,7 @@ impl Pop {
                     home: dir.path().join(format!("node-{index}")),
                     gossip: *gossip,
                     env: Vec::new(),
-                    behind: Vec::new(),
+                    wrapper: Vec::new(),
                     process: None,
                 };
                 fs::create_dir_all(&agent.home).unwrap();
@@ -275,12 +315,68 @@ impl Pop {
         self.dir.path()
     }
 
-    /// Waits until every agent's table shows so many of this verdict.
+    fn running_agents(&self) -> impl Iterator<Item = &Agent> {
+        self.agents.iter().filter(|agent| agent.process.is_some())
+    }
+
+    /// Returns the sum of the counter `name` over the running agents.
+    pub(crate) fn sum_counter(&self, name: &str) -> u64 {
+        let value = |agent: &Agent| agent.status()["counters"][name].as_u64().unwrap();
+        self.running_agents().map(value).sum()
+    }
+
+    /// Waits until the running agents agree on the membership, and no takeover or handover is
+    /// pending for the checks of `origins`.
+    pub(crate) fn wait_until_converged(&self, origins: impl IntoIterator<Item: AsRef<str>>) {
+        let running = self.running_agents().count();
+        for agent in self.running_agents() {
+            agent.wait("a complete membership", CONVERGENCE_TIMEOUT, || {
+                agent.count_live_members() == Some(running)
+            });
+        }
+        let first = self.running_agents().next().expect("an agent is running");
+        for origin in origins {
+            let origin = origin.as_ref();
+            let what = format!("one prober of {origin}");
+            first.wait(&what, CONVERGENCE_TIMEOUT, || self.has_final_prober(origin));
+        }
+    }
+
+    /// Returns whether each check of `origin` is probed by exactly one agent: the first in rank
+    /// among those that have the origin and do not deny its address.
+    fn has_final_prober(&self, origin: &str) -> bool {
+        let target = format!("/v1/why?origin={origin}");
+        let candidates: BTreeMap<&str, serde_json::Value> = self
+            .running_agents()
+            .filter_map(|agent| Some((agent.name.as_str(), agent.get(&target)?)))
+            .filter(|(_, why)| why["reason"] != "denied")
+            .collect();
+        let (mut checks, mut probers) = (0, 0);
+        for (name, why) in &candidates {
+            let listed = why["checks"].as_array().filter(|all| !all.is_empty());
+            let all = listed.map_or(std::slice::from_ref(why), Vec::as_slice);
+            for check in all {
+                let ranks = check["ranks"].as_array().unwrap().iter();
+                let mut ranks = ranks.filter_map(serde_json::Value::as_str);
+                let first = ranks.find(|member| candidates.contains_key(member));
+                let is_probing = check["probed_here"] == true;
+                if is_probing != (first == Some(name)) {
+                    return false;
+                }
+                probers += usize::from(is_probing);
+            }
+            checks = all.len();
+        }
+        checks > 0 && probers == checks
+    }
+
+    /// Waits until every table has exactly `count` entries with `verdict`, and returns the elapsed
+    /// time.
     pub(crate) fn wait_for(
         &self,
         verdict: TableVerdict,
         count: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Duration {
         let started = Instant::now();
         loop {
@@ -293,8 +389,8 @@ impl Pop {
                 return started.elapsed();
             }
             assert!(
-                started.elapsed() < patience,
-                "{counts:?} origins are {verdict} after {patience:?}, not {count}\n{}",
+                started.elapsed() < timeout,
+                "{counts:?} origins are {verdict} after {timeout:?}, not {count}\n{}",
                 self.agents[0].log()
             );
             pause_between_polls(started);
@@ -323,7 +419,8 @@ pub(crate) fn agent_toml(name: &str, gossip: SocketAddr, join: &[SocketAddr]) ->
     )
 }
 
-/// So many HTTP origins on consecutive loopback addresses.
+/// Returns an origins file with one HTTP origin for each index in `range`, on consecutive loopback
+/// addresses.
 pub(crate) fn origins_toml(range: std::ops::Range<u32>, port: u16) -> String {
     let mut text = String::from("[defaults]\npath = \"/health\"\ninterval = \"1s\"\n\n");
     for index in range {
@@ -339,8 +436,8 @@ pub(crate) fn origin_address(index: u32) -> std::net::Ipv4Addr {
     std::net::Ipv4Addr::from(u32::from(std::net::Ipv4Addr::new(127, 40, 0, 1)) + index)
 }
 
-/// Addresses for gossip, each free for UDP and TCP. Not 127.0.0.1, from which
-/// probes connect: its ephemeral ports come and go.
+/// Returns `count` addresses that are free for UDP and TCP. They avoid 127.0.0.1, whose ephemeral
+/// ports the probes use.
 pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let net = u32::from(Ipv4Addr::new(127, 78, (std::process::id() % 250) as u8, 0));
@@ -352,7 +449,7 @@ pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// The metrics that an agent serves there, in a format that this header asks for.
+/// Fetches the metrics at `metrics`, with `accept` as the Accept header.
 pub(crate) fn scrape(metrics: SocketAddr, accept: &str) -> String {
     let output = Command::new("curl")
         .args(["-sSf", "-H", &format!("Accept: {accept}")])
@@ -366,17 +463,10 @@ pub(crate) fn scrape(metrics: SocketAddr, accept: &str) -> String {
 pub(crate) fn signal(child: &Child, signal: nix::sys::signal::Signal) {
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, signal).unwrap();
-    // Its threads go on until the one that was given the signal has had a processor.
+    // SIGSTOP takes effect only when the receiving thread is scheduled.
     if signal == nix::sys::signal::Signal::SIGSTOP {
         use nix::sys::wait::{Id, WaitPidFlag, waitid};
         let halted = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
         waitid(Id::Pid(pid), halted).unwrap();
     }
-}
-
-/// For what is measured over a span of time, which a pause of the machine spoils: one of three
-/// spans in a row must be as it should. A lasting fault of ours spoils them all.
-pub(crate) fn in_one_of_three_spans(mut measure: impl FnMut() -> Result<(), String>) {
-    let spoiled: Vec<_> = (0..3).map_while(|_| measure().err()).collect();
-    assert!(spoiled.len() < 3, "{spoiled:#?}");
 }

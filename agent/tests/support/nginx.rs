@@ -1,22 +1,19 @@
-//! Debian's nginx as the origins: one `listen` answers on every address of
-//! 127.0.0.0/8, and its access log says who asked whom when.
+//! A real nginx that serves as many origins. It listens on every address of 127.0.0.0/8, and its
+//! access log records each probe.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use watchfire_testkit::{ProxyProcess, free_port, has_nginx, nginx_lua_config};
+use watchfire_testkit::{ProxyProcess, StallMeter, free_port, has_nginx, nginx_lua_config};
 
 /// One line of the access log.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// The origin's address.
-    pub(crate) origin: String,
-    /// Wall clock, seconds since 1970.
-    pub(crate) at_s: f64,
-    /// The User-Agent.
-    pub(crate) who: String,
+    pub(crate) at: Instant,
+    pub(crate) user_agent: String,
 }
 
 pub(crate) struct Nginx {
@@ -27,14 +24,13 @@ pub(crate) struct Nginx {
 }
 
 impl Nginx {
-    /// Starts nginx on a free port, or says that it is not installed. Under
-    /// `CI=true` that is a failure.
+    /// Starts nginx on a free port. If nginx is not installed, reports a skip and returns `None`.
     pub(crate) fn start() -> Option<Self> {
         if !has_nginx() {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // nginx's worker may run as another user; it must get at its files.
+        // The worker may run as another user, and must be able to read the files.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(dir.path(), mode).unwrap();
         let port = free_port();
@@ -58,7 +54,7 @@ impl Nginx {
         Some(nginx)
     }
 
-    /// Starts it again after [`stop`](Self::stop).
+    /// Starts nginx again after [`stop`](Self::stop).
     pub(crate) fn run(&mut self) {
         self.process = Some(listening(self.dir.path(), &self.config, self.port));
     }
@@ -67,24 +63,25 @@ impl Nginx {
         drop(self.process.take().expect("it runs"));
     }
 
-    /// Probes of these origins that were logged so far, by origin, in order of
-    /// time.
-    pub(crate) fn log(&self, origins: std::ops::Range<u32>) -> BTreeMap<String, Vec<Request>> {
+    /// Returns the logged requests of `origins` in chronological order, by the origin's address.
+    pub(crate) fn log(&self, origins: Range<u32>) -> BTreeMap<String, Vec<Request>> {
         let text = fs::read_to_string(self.dir.path().join("access.log")).unwrap_or_default();
         let mut log: BTreeMap<String, Vec<Request>> = origins
             .map(|index| (super::origin_address(index).to_string(), Vec::new()))
             .collect();
+        let (now, wall_now) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap());
         for line in text.lines() {
             let mut words = line.splitn(3, ' ');
-            let (Some(origin), Some(at), Some(who)) = (words.next(), words.next(), words.next())
+            let (Some(origin), Some(at), Some(user_agent)) =
+                (words.next(), words.next(), words.next())
             else {
                 continue;
             };
             if let (Some(requests), Ok(at_s)) = (log.get_mut(origin), at.parse()) {
+                let age = wall_now.saturating_sub(Duration::from_secs_f64(at_s));
                 requests.push(Request {
-                    origin: origin.to_owned(),
-                    at_s,
-                    who: who.to_owned(),
+                    at: now.checked_sub(age).unwrap(),
+                    user_agent: user_agent.to_owned(),
                 });
             }
         }
@@ -92,8 +89,7 @@ impl Nginx {
     }
 }
 
-/// An nginx with Lua and these directives below `http`, from this folder: a proxy that reads
-/// the table.
+/// Starts an nginx with Lua in `folder`, with the directives `http` in its `http` block.
 pub(crate) fn with_lua(folder: &Path, port: u16, http: &str) -> ProxyProcess {
     listening(folder, &nginx_lua_config(http), port)
 }
@@ -104,32 +100,18 @@ fn listening(folder: &Path, config: &str, port: u16) -> ProxyProcess {
     process
 }
 
-/// The wall clock that nginx's log uses, seconds since 1970.
-pub(crate) fn wall_s() -> f64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_secs_f64()
-}
-
-/// The longest time within `from_s..to_s` that this origin was not probed,
-/// both ends included.
-pub(crate) fn longest_gap_s(requests: &[Request], from_s: f64, to_s: f64) -> f64 {
-    let mut last = from_s;
-    let mut longest: f64 = 0.0;
-    for request in requests.iter().filter(|r| (from_s..to_s).contains(&r.at_s)) {
-        longest = longest.max(request.at_s - last);
-        last = request.at_s;
+/// Returns the longest time within `window` that has none of `requests`, excluding stalls.
+pub(crate) fn longest_gap(
+    requests: &[Request],
+    window: Range<Instant>,
+    stalls: &StallMeter,
+) -> Duration {
+    let times = requests.iter().map(|request| request.at);
+    let times = times.filter(|at| window.contains(at)).chain([window.end]);
+    let (mut previous, mut longest) = (window.start, Duration::ZERO);
+    for at in times {
+        longest = longest.max((at - previous).saturating_sub(stalls.stalled_between(previous, at)));
+        previous = at;
     }
-    longest.max(to_s - last)
-}
-
-/// Requests that came less than `within_s` after another agent's, in
-/// `from_s..to_s`.
-pub(crate) fn doubles(requests: &[Request], from_s: f64, to_s: f64, within_s: f64) -> usize {
-    requests
-        .windows(2)
-        .filter(|pair| (from_s..to_s).contains(&pair[1].at_s))
-        .filter(|pair| pair[0].who != pair[1].who && pair[1].at_s - pair[0].at_s < within_s)
-        .count()
+    longest
 }

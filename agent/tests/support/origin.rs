@@ -1,77 +1,82 @@
-//! An HTTP origin in this process that answers as it is told, and remembers
-//! when it was asked.
+//! An in-process HTTP origin with scripted replies, which records its requests.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// What it does about a request.
+/// The origin's reaction to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Does {
-    /// Answers with this status.
+pub(crate) enum Reply {
+    /// Responds with this status code.
     Status(u16),
-    /// Closes without an answer.
+    /// Closes the connection without a response.
     Close,
-    /// Says nothing for longer than any probe waits.
+    /// Sends nothing for two seconds, and then closes the connection.
     Hang,
 }
 
-type Plan = dyn FnMut(&str) -> Does + Send;
+/// The arrival time and path of each request.
+type RequestLog = Mutex<Vec<(Instant, String)>>;
 
-/// The origin; it ends with the process.
+type Plan = dyn FnMut(&str) -> Reply + Send;
+
+/// An origin that runs until the test process exits.
 #[derive(Clone)]
 pub(crate) struct Origin {
     pub(crate) addr: SocketAddr,
-    asked: Arc<Mutex<Vec<Instant>>>,
+    requests: Arc<RequestLog>,
 }
 
 impl Origin {
-    /// On this address; `plan` is asked what to do for each request's path.
-    pub(crate) fn new(host: &str, plan: impl FnMut(&str) -> Does + Send + 'static) -> Self {
+    /// Listens on a free port of `host`. `plan` returns the reply for each request's path.
+    pub(crate) fn new(host: &str, plan: impl FnMut(&str) -> Reply + Send + 'static) -> Self {
         Self::on((host, 0), plan)
     }
 
-    /// The same on this port too.
+    /// Listens on `addr`. `plan` returns the reply for each request's path.
     pub(crate) fn on(
         addr: impl ToSocketAddrs,
-        plan: impl FnMut(&str) -> Does + Send + 'static,
+        plan: impl FnMut(&str) -> Reply + Send + 'static,
     ) -> Self {
         let listener = TcpListener::bind(addr).unwrap();
         let origin = Self {
             addr: listener.local_addr().unwrap(),
-            asked: Arc::default(),
+            requests: Arc::default(),
         };
-        let asked = Arc::clone(&origin.asked);
+        let requests = Arc::clone(&origin.requests);
         let plan: Arc<Mutex<Plan>> = Arc::new(Mutex::new(plan));
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (asked, plan) = (Arc::clone(&asked), Arc::clone(&plan));
+                let (requests, plan) = (Arc::clone(&requests), Arc::clone(&plan));
                 std::thread::spawn(move || {
-                    // A prober that goes away is no trouble of the origin's.
-                    let _ = serve(stream, &asked, &plan);
+                    // A prober may disconnect at any time.
+                    let _ = serve(stream, &requests, &plan);
                 });
             }
         });
         origin
     }
 
-    /// Requests within the last so long.
-    pub(crate) fn asked_within(&self, span: Duration) -> usize {
-        let asked = self.asked.lock().unwrap();
-        asked
+    /// Returns the number of requests within the last `span`.
+    pub(crate) fn requests_within(&self, span: Duration) -> usize {
+        let requests = self.requests.lock().unwrap();
+        requests
             .iter()
             .rev()
-            .take_while(|at| at.elapsed() < span)
+            .take_while(|(at, _)| at.elapsed() < span)
             .count()
+    }
+
+    /// Returns the arrival times of all requests for `path`.
+    pub(crate) fn arrivals(&self, path: &str) -> Vec<Instant> {
+        let requests = self.requests.lock().unwrap();
+        let matching = requests.iter().filter(|(_, requested)| requested == path);
+        matching.map(|(at, _)| *at).collect()
     }
 }
 
-fn serve(
-    mut stream: TcpStream,
-    asked: &Mutex<Vec<Instant>>,
-    plan: &Mutex<Plan>,
-) -> std::io::Result<()> {
+fn serve(mut stream: TcpStream, requests: &RequestLog, plan: &Mutex<Plan>) -> std::io::Result<()> {
     let mut request = Vec::new();
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
         let mut buffer = [0; 4_096];
@@ -81,17 +86,17 @@ fn serve(
         }
         request.extend_from_slice(&buffer[..read]);
     }
-    asked.lock().unwrap().push(Instant::now());
     let text = String::from_utf8_lossy(&request);
     let path = text.split(' ').nth(1).unwrap_or_default();
-    let does = (plan.lock().unwrap())(path);
-    match does {
-        Does::Status(status) => write!(
+    (requests.lock().unwrap()).push((Instant::now(), path.to_owned()));
+    let reply = (plan.lock().unwrap())(path);
+    match reply {
+        Reply::Status(status) => write!(
             stream,
             "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         ),
-        Does::Close => Ok(()),
-        Does::Hang => {
+        Reply::Close => Ok(()),
+        Reply::Hang => {
             std::thread::sleep(Duration::from_secs(2));
             Ok(())
         }

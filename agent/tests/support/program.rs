@@ -1,4 +1,4 @@
-//! Programs beside the agents.
+//! Helper processes, such as servers.
 
 use std::net::TcpStream;
 use std::process::Child;
@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-/// How long one may take to listen.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for a program to start listening.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A running program; it ends with its test.
+/// A child process that is stopped when this value is dropped.
 pub(crate) struct Running(pub(crate) Child);
 
 impl Running {
-    /// Waits until it listens on this port.
-    pub(crate) fn listens(mut self, port: u16) -> Self {
+    /// Waits until the program accepts connections on `port`.
+    pub(crate) fn wait_for_port(mut self, port: u16) -> Self {
         let began = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            let may_yet = self.0.try_wait().unwrap().is_none() && began.elapsed() < PATIENCE;
-            assert!(may_yet, "nobody listens on port {port}");
+            let is_starting = self.0.try_wait().unwrap().is_none() && began.elapsed() < TIMEOUT;
+            assert!(is_starting, "the program does not listen on port {port}");
             std::thread::sleep(Duration::from_millis(10));
         }
         self
@@ -27,7 +27,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Killed, a server would leave its workers behind.
+        // SIGKILL would orphan a server's workers.
         if self.0.try_wait().is_ok_and(|ended| ended.is_none()) {
             super::signal(&self.0, Signal::SIGTERM);
         }

@@ -1,12 +1,12 @@
-//! Certificates, and servers that show them.
+//! Test certificates and TLS servers.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::program::Running;
 
-/// Makes the files `key` and `cert` in this folder, for a server of these names, like
-/// `DNS:origin.test`. Who trusts it trusts `cert`.
+/// Creates a key and a self-signed certificate as the files `key` and `cert` in `folder`. `names`
+/// lists the subject alternative names, such as `DNS:origin.test`.
 pub(crate) fn certificate(folder: &Path, subject: &str, names: &str) {
     let made = Command::new("openssl")
         .args([
@@ -22,8 +22,8 @@ pub(crate) fn certificate(folder: &Path, subject: &str, names: &str) {
     assert!(made.success());
 }
 
-/// A server with the certificate of this folder, and its port: `-www` answers every request,
-/// `-WWW` with the folder's files.
+/// Starts `openssl s_server` with the certificate in `folder`, and returns it with its port. With
+/// the argument `-www` it answers every request, and with `-WWW` it serves the files in `folder`.
 pub(crate) fn serve(folder: &Path, arguments: &[&str]) -> (Running, u16) {
     let port = watchfire_testkit::free_port();
     let server = Command::new("openssl")
@@ -35,5 +35,5 @@ pub(crate) fn serve(folder: &Path, arguments: &[&str]) -> (Running, u16) {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    (Running(server).listens(port), port)
+    (Running(server).wait_for_port(port), port)
 }

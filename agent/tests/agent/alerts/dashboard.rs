@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
-use super::{PATIENCE, Prometheus, Trouble, origin, repository};
-use crate::support::origin::{Does, Origin};
+use super::{Prometheus, TIMEOUT, Trouble, origin, repository};
+use crate::support::origin::{Origin, Reply};
 
 /// Enough origins for each agent to own some.
 const ORIGINS: usize = 24;
@@ -36,11 +36,14 @@ fn has_data(prometheus: &Prometheus, query: &str) -> bool {
 
 #[test]
 fn every_query_has_data_with_classic_and_with_native_histograms() {
+    if !watchfire_testkit::has_program("prometheus") {
+        return;
+    }
     let fails = Arc::new(AtomicBool::new(false));
     let is_failing = Arc::clone(&fails);
     let server = Origin::new("127.0.0.1", move |path| match path {
-        "/failing" if is_failing.load(Ordering::Relaxed) => Does::Status(503),
-        _ => Does::Status(200),
+        "/failing" if is_failing.load(Ordering::Relaxed) => Reply::Status(503),
+        _ => Reply::Status(200),
     });
     let agents = Trouble::new("ams", 2);
     let healthy = (0..ORIGINS).map(|n| origin(&format!("o{n}"), server.addr, &n.to_string()));
@@ -57,7 +60,7 @@ fn every_query_has_data_with_classic_and_with_native_histograms() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let classic = Prometheus::run(folders[0].path(), &config, false);
     let native = Prometheus::run(folders[1].path(), &config, true);
-    agents.pop.wait_for(Up, ORIGINS + 1, PATIENCE);
+    agents.pop.wait_for(Up, ORIGINS + 1, TIMEOUT);
 
     // A rate needs a sample from before the transition and the takeover.
     let buckets = "watchfire_probe_duration_seconds_bucket";
@@ -65,23 +68,23 @@ fn every_query_has_data_with_classic_and_with_native_histograms() {
     let [agent, other] = &mut agents.pop.agents[..] else {
         panic!("there are two");
     };
-    agent.wait("the first scrapes", PATIENCE, || {
+    agent.wait("the first scrapes", TIMEOUT, || {
         has_data(&classic, buckets) && has_data(&native, histogram)
     });
     assert!(!has_data(&classic, histogram) && !has_data(&native, buckets));
-    other.wait("its share of the checks", PATIENCE, || {
+    other.wait("its share of the checks", TIMEOUT, || {
         other.status()["checks_probed"] != 0
     });
     other.kill();
     fails.store(true, Ordering::Relaxed);
-    agent.wait("the Down", PATIENCE, || agent.count(Down) == 1);
+    agent.wait("the Down", TIMEOUT, || agent.count(Down) == 1);
 
     let queries = queries();
     assert!(queries.iter().any(|query| query.contains(buckets)));
     for (mode, prometheus) in [("classic", &classic), ("native", &native)] {
         for query in &queries {
             let what = format!("data for {query} with {mode} histograms");
-            agent.wait(&what, PATIENCE, || has_data(prometheus, query));
+            agent.wait(&what, TIMEOUT, || has_data(prometheus, query));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::seeded::{Seeded, event, ids, oversized_event, write_secret};
 
 /// `user:s3cret/+` in a URL and in a header.
@@ -75,7 +75,7 @@ impl Server {
     /// Waits for `count` requests with `method`, and returns all of them.
     fn wait(&self, seeded: &Seeded, method: &str, count: usize) -> Vec<Request> {
         let has_them = || self.requests(method).len() >= count;
-        seeded.agent().wait(method, PATIENCE, has_them);
+        seeded.agent().wait(method, TIMEOUT, has_them);
         self.requests(method)
     }
 

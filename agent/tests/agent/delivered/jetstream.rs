@@ -12,6 +12,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 use watchfire_testkit::free_port;
+use watchfire_testkit::{has_program, program};
 
 use super::seeded::{Seeded, event, ids, oversized_event, write_secret};
 use crate::support::program::Running;
@@ -32,13 +33,13 @@ impl Server {
         let config =
             format!("listen: 127.0.0.1:{port}\njetstream {{ store_dir: data }}\n{config}\n");
         fs::write(dir.join("nats.conf"), config).unwrap();
-        let process = Command::new("nats-server")
+        let process = Command::new(program("nats-server"))
             .args(["-c", "nats.conf"])
             .current_dir(dir)
             .stderr(Stdio::null())
             .spawn()
             .expect("nats-server is installed");
-        let process = Running(process).listens(port);
+        let process = Running(process).wait_for_port(port);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         let context = runtime.block_on(async {
@@ -109,6 +110,9 @@ const UNLIMITED: i32 = -1;
 
 #[test]
 fn the_event_that_restores_the_order_is_not_dropped_as_a_duplicate() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), "", ConnectOptions::new(), UNLIMITED);
     let (late, newest) = (event("a", 1, "down"), event("a", 2, "up"));
@@ -127,6 +131,9 @@ fn the_event_that_restores_the_order_is_not_dropped_as_a_duplicate() {
 
 #[test]
 fn the_order_is_restored_across_a_restart_and_other_duplicates_are_dropped() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), "", ConnectOptions::new(), UNLIMITED);
     let events = [("b", 1), ("b", 2), ("a", 4), ("a", 3)];
@@ -146,6 +153,9 @@ fn the_order_is_restored_across_a_restart_and_other_duplicates_are_dropped() {
 
 #[test]
 fn an_event_above_a_size_limit_is_set_aside_and_the_others_arrive() {
+    if !has_program("nats-server") {
+        return;
+    }
     for (config, max_message_size, reason) in [
         ("max_payload: 2000", UNLIMITED, "max payload size exceeded"),
         ("", 2_000, "message size exceeds maximum allowed"),
@@ -169,6 +179,9 @@ fn an_event_above_a_size_limit_is_set_aside_and_the_others_arrive() {
 
 #[test]
 fn a_token_works_in_a_url_a_list_and_a_websocket_url() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (websocket, closed) = (free_port(), free_port());
     let config = format!(
@@ -185,6 +198,9 @@ fn a_token_works_in_a_url_a_list_and_a_websocket_url() {
 
 #[test]
 fn passwords_and_nkeys_work_and_a_refusal_is_logged() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (key, seed) = (KeyPair::new_user(), dir.path().join("seed"));
     write_secret(&seed, &format!("{}\n", key.seed().unwrap()));
@@ -209,6 +225,9 @@ fn passwords_and_nkeys_work_and_a_refusal_is_logged() {
 
 #[test]
 fn a_client_certificate_works_over_tls_and_a_secure_websocket() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path(), "/CN=nats", "IP:127.0.0.1");
     let (cert, key) = (dir.path().join("cert"), dir.path().join("key"));
@@ -227,6 +246,9 @@ fn a_client_certificate_works_over_tls_and_a_secure_websocket() {
 
 #[test]
 fn tls_first_works_through_a_tls_terminator() {
+    if !has_program("nats-server") || !has_program("socat") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path(), "/CN=nats", "IP:127.0.0.1");
     let server = Server::start(dir.path(), "", ConnectOptions::new(), UNLIMITED);
@@ -240,7 +262,7 @@ fn tls_first_works_through_a_tls_terminator() {
         .stderr(Stdio::null())
         .spawn()
         .expect("socat is installed");
-    let _terminator = Running(terminator).listens(port);
+    let _terminator = Running(terminator).wait_for_port(port);
     let cert = dir.path().join("cert");
     server.assert_accepts(&[&format!(
         "servers = ['127.0.0.1:{port}']\ntls_first = true\nca_file = {cert:?}"
@@ -260,6 +282,9 @@ fn jwt(issuer: &KeyPair, subject: &KeyPair, mut claims: Value) -> String {
 
 #[test]
 fn a_credentials_file_works() {
+    if !has_program("nats-server") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (operator, user) = (KeyPair::new_operator(), KeyPair::new_user());
     let (account, system) = (KeyPair::new_account(), KeyPair::new_account());

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::support::{Agent, Pop, scrape};
 
 pub(super) struct Seeded {
@@ -60,7 +60,7 @@ impl Seeded {
             format!("watchfire_events_lost_total{{to=\"{to}\"}} {lost}\n"),
             format!("watchfire_events_waiting{{to=\"{to}\"}} 0\n"),
         ];
-        self.agent().wait(&lines.concat(), PATIENCE, || {
+        self.agent().wait(&lines.concat(), TIMEOUT, || {
             let page = self.metrics();
             lines.iter().all(|line| page.contains(line))
         });
@@ -72,7 +72,7 @@ impl Seeded {
 
     pub(super) fn wait_for_log(&self, text: &str) {
         let agent = self.agent();
-        agent.wait(text, PATIENCE, || agent.log().contains(text));
+        agent.wait(text, TIMEOUT, || agent.log().contains(text));
     }
 
     pub(super) fn rejected(&self) -> Vec<Value> {

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::in_sandbox;
 
-use super::{PATIENCE, doctor};
+use super::{TIMEOUT, doctor};
 use crate::support::Pop;
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 
 const COUNTERS: &str = "/proc/sys/net/netfilter";
 
@@ -33,8 +33,8 @@ fn timeouts_are_not_measured_while_the_table_is_full() {
         let hangs = Arc::new(AtomicBool::new(false));
         let plan = Arc::clone(&hangs);
         let origin = Origin::new("127.0.0.1", move |_| match plan.load(Ordering::Relaxed) {
-            true => Does::Hang,
-            false => Does::Status(200),
+            true => Reply::Hang,
+            false => Reply::Status(200),
         });
         let mut pop = Pop::new(1);
         let agent = &mut pop.agents[0];
@@ -44,14 +44,14 @@ fn timeouts_are_not_measured_while_the_table_is_full() {
             origin.addr
         ));
         agent.start();
-        agent.wait("Up", PATIENCE, || agent.count(Up) == 1);
+        agent.wait("Up", TIMEOUT, || agent.count(Up) == 1);
         assert_eq!(doctor(agent, &[]), (Some(0), Vec::new()));
 
         set_count(1_000);
         hangs.store(true, Ordering::Relaxed);
-        agent.wait("more timeouts than `fall`", PATIENCE, || {
+        agent.wait("more timeouts than `fall`", TIMEOUT, || {
             assert_eq!(agent.count(Down), 0, "{}", agent.log());
-            let probes = agent.ask(&["why", "a", "--json"]).stdout;
+            let probes = agent.cli(&["why", "a", "--json"]).stdout;
             let probes = String::from_utf8(probes).unwrap();
             probes.matches("out_of_buffers").count() > 2
         });
@@ -63,6 +63,6 @@ fn timeouts_are_not_measured_while_the_table_is_full() {
         assert_eq!(lines.count(), 1, "{log}");
 
         set_count(10);
-        agent.wait("Down", PATIENCE, || agent.count(Down) == 1);
+        agent.wait("Down", TIMEOUT, || agent.count(Down) == 1);
     });
 }

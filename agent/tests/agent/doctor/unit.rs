@@ -3,13 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::Command;
 
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::{can_sandbox, in_sandbox};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::support::{Agent, Pop};
 
 const UNIT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/watchfire.service");
@@ -21,15 +20,6 @@ fn values(key: &str) -> Vec<String> {
     let unit = std::fs::read_to_string(UNIT).unwrap();
     let value = |line: &str| Some(line.strip_prefix(key)?.strip_prefix('=')?.to_owned());
     unit.lines().filter_map(value).collect()
-}
-
-fn has_systemd() -> bool {
-    let is_installed = Path::new(ANALYZE).exists();
-    if !is_installed {
-        assert!(std::env::var_os("CI").is_none(), "systemd is not installed");
-        eprintln!("not tested: systemd is not installed");
-    }
-    is_installed
 }
 
 /// Expands a system call, or a group such as `@clock`.
@@ -64,7 +54,7 @@ fn allowed_calls() -> BTreeSet<String> {
 
 fn confine(agent: &mut Agent, families: &str, denied_calls: &str) {
     let line = ["/usr/bin/python3", SECCOMP, families, denied_calls];
-    agent.behind.extend(line.map(str::to_owned));
+    agent.wrapper.extend(line.map(str::to_owned));
 }
 
 fn origin(address: &str) -> String {
@@ -81,7 +71,7 @@ fn shell(script: &str) {
 
 #[test]
 fn the_exposure_is_at_most_two() {
-    if !has_systemd() {
+    if !watchfire_testkit::has_file(ANALYZE) {
         return;
     }
     let output = Command::new(ANALYZE)
@@ -98,7 +88,7 @@ fn the_unit_allows_the_clock_status_proc_sys_and_the_events_file() {
     let example = include_str!("../../../examples/agent.toml");
     let directory = format!("file = \"/var/log/{}/", values("LogsDirectory")[0]);
     assert!(example.contains(&directory), "{directory}");
-    if has_systemd() {
+    if watchfire_testkit::has_file(ANALYZE) {
         let allowed = allowed_calls();
         assert!(allowed.contains("adjtimex") && allowed.contains("clock_adjtime"));
         assert!(!allowed.contains("clock_settime") && !allowed.contains("settimeofday"));
@@ -107,7 +97,7 @@ fn the_unit_allows_the_clock_status_proc_sys_and_the_events_file() {
 
 #[test]
 fn under_the_units_filters_a_lost_link_makes_no_origin_down() {
-    if !has_systemd() {
+    if !watchfire_testkit::has_file(ANALYZE) {
         return;
     }
     in_sandbox(|| {
@@ -139,21 +129,21 @@ fn under_the_units_filters_a_lost_link_makes_no_origin_down() {
         confine(agent, &families, &Vec::from_iter(denied).join(" "));
         agent.write_origins(&origin("192.0.2.2:80"));
         agent.start();
-        agent.wait("Up", PATIENCE, || agent.count(Up) == 1);
+        agent.wait("Up", TIMEOUT, || agent.count(Up) == 1);
         let last_reasons = || {
             assert_eq!(agent.count(Down), 0, "{}", agent.log());
-            let output = agent.ask(&["why", "a", "--json"]);
+            let output = agent.cli(&["why", "a", "--json"]);
             String::from_utf8(output.stdout).unwrap()
         };
         set_link("down");
-        agent.wait("more losses than `fall`", PATIENCE, || {
+        agent.wait("more losses than `fall`", TIMEOUT, || {
             let reasons = last_reasons();
             let losses = ["connect_timeout", "host_unreachable", "net_down"];
             losses.iter().flat_map(|key| reasons.matches(key)).count() > 3
         });
         let passes = last_reasons().matches("passed").count();
         set_link("up");
-        agent.wait("more passes than `rise`", PATIENCE, || {
+        agent.wait("more passes than `rise`", TIMEOUT, || {
             last_reasons().matches("passed").count() > passes + 3
         });
         assert_eq!(agent.count(Up), 1);
@@ -163,7 +153,7 @@ fn under_the_units_filters_a_lost_link_makes_no_origin_down() {
 
 #[test]
 fn each_blocked_call_is_logged_once() {
-    if !has_systemd() || !can_sandbox() {
+    if !watchfire_testkit::has_file(ANALYZE) || !can_sandbox() {
         return;
     }
     let mut pop = Pop::new(1);
@@ -178,11 +168,11 @@ fn each_blocked_call_is_logged_once() {
         hide,
         "sh",
     ];
-    agent.behind = line.map(str::to_owned).to_vec();
+    agent.wrapper = line.map(str::to_owned).to_vec();
     confine(agent, "AF_INET AF_INET6 AF_UNIX", "adjtimex clock_adjtime");
     agent.write_origins(&origin("127.0.0.1:9"));
     agent.start();
-    agent.wait("Down", PATIENCE, || agent.count(Down) == 1);
+    agent.wait("Down", TIMEOUT, || agent.count(Down) == 1);
     let log = agent.log();
     for subject in [
         "failed to list network interfaces",

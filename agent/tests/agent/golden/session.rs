@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use watchfire_table::{Reader, TableVerdict};
 
 use super::masks;
-use crate::support::origin::{Does, Origin};
+use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
 use crate::support::{WATCHFIRE, signal, watchfire};
 
@@ -81,9 +81,9 @@ impl Session {
         let is_shop_healthy = Arc::new(AtomicBool::new(true));
         let is_healthy = Arc::clone(&is_shop_healthy);
         Origin::on("127.0.0.1:8080", move |path| match path {
-            "/sick" => Does::Status(503),
-            "/shop" if !is_healthy.load(Ordering::Relaxed) => Does::Status(503),
-            _ => Does::Status(200),
+            "/sick" => Reply::Status(503),
+            "/shop" if !is_healthy.load(Ordering::Relaxed) => Reply::Status(503),
+            _ => Reply::Status(200),
         });
         Self {
             output,
@@ -195,7 +195,7 @@ pub(super) fn start_tls_server() -> Running {
     assert!(openssl(request).status().unwrap().success());
     let serve = "s_server -www -accept 127.0.0.1:8443 -cert cert.pem -key key.pem \
                  -ciphersuites TLS_AES_128_GCM_SHA256";
-    Running(openssl(serve).spawn().unwrap()).listens(8443)
+    Running(openssl(serve).spawn().unwrap()).wait_for_port(8443)
 }
 
 fn command(line: &str) -> Command {

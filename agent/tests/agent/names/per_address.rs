@@ -11,9 +11,9 @@ const EACH: &str = "addresses = \"each\"";
 
 /// Starts an origin on one port at each of `ips`.
 fn serve(ips: &[Ipv4Addr]) -> (u16, Vec<Origin>) {
-    let first = Origin::new(&ips[0].to_string(), well);
+    let first = Origin::new(&ips[0].to_string(), always_ok);
     let port = first.addr.port();
-    let others = ips[1..].iter().map(|ip| Origin::on((*ip, port), well));
+    let others = ips[1..].iter().map(|ip| Origin::on((*ip, port), always_ok));
     (port, std::iter::once(first).chain(others).collect())
 }
 
@@ -39,12 +39,12 @@ fn wait_for_entries(pop: &Pop, port: u16, combined: &str, addresses: &[(Ipv4Addr
 }
 
 fn json(agent: &Agent, arguments: &[&str]) -> Value {
-    let output = agent.ask(&[arguments, &["--json"]].concat());
+    let output = agent.cli(&[arguments, &["--json"]].concat());
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
 fn run(agent: &Agent, arguments: &[&str]) {
-    let output = agent.ask(arguments);
+    let output = agent.cli(arguments);
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -53,7 +53,7 @@ fn every_member_has_a_verdict_for_each_address() {
     let ips = block(4);
     let [a, b, c, dead] = ips[..].try_into().unwrap();
     let (port, _servers) = serve(&ips[..3]);
-    let (dns, answer) = Dns::told(Says::Addresses(ips, 1));
+    let (dns, answer) = Dns::switchable(Answer::Addresses(ips, 1));
     let address = format!("shop.example:{port}");
     // Only three members would resolve the name of an ordinary check.
     let pop = start_pop(4, &dns, &origin("shop", &address, EACH));
@@ -78,7 +78,7 @@ fn every_member_has_a_verdict_for_each_address() {
     let probed = json(agent, &["check", "shop"]);
     assert_eq!(probed["addresses"][0]["outcome"], "pass");
     assert_eq!(probed["addresses"][3]["entry"], entry);
-    assert_eq!(agent.ask(&["check", &entry]).status.code(), Some(1));
+    assert_eq!(agent.cli(&["check", &entry]).status.code(), Some(1));
     run(
         agent,
         &["check", &format!("shop/{a}:{port}"), "--everywhere"],
@@ -86,13 +86,13 @@ fn every_member_has_a_verdict_for_each_address() {
     run(agent, &["config", "diff"]);
     assert_eq!(transitions(agent, &entry), ["down"]);
 
-    *answer.lock().unwrap() = Says::Addresses(vec![dead], 1);
+    *answer.lock().unwrap() = Answer::Addresses(vec![dead], 1);
     wait_for_entries(&pop, port, "down", &[(dead, "down")]);
-    *answer.lock().unwrap() = Says::NxDomain;
+    *answer.lock().unwrap() = Answer::NxDomain;
     wait_for_entries(&pop, port, "down", &[]);
-    *answer.lock().unwrap() = Says::Addresses(vec![a], 1);
+    *answer.lock().unwrap() = Answer::Addresses(vec![a], 1);
     wait_for_entries(&pop, port, "up", &[(a, "up")]);
-    *answer.lock().unwrap() = Says::NxDomain;
+    *answer.lock().unwrap() = Answer::NxDomain;
     wait_for_entries(&pop, port, "unknown", &[]);
     assert_eq!(why(agent)["reason"], "name_not_found");
     assert_eq!(transitions(agent, "shop"), ["up", "down", "up", "unknown"]);
@@ -103,7 +103,7 @@ fn an_override_of_the_origin_covers_current_and_later_addresses() {
     let ips = block(3);
     let [a, b, c] = ips[..].try_into().unwrap();
     let (port, _servers) = serve(&ips);
-    let (dns, answer) = Dns::told(Says::Addresses(vec![a, b], 1));
+    let (dns, answer) = Dns::switchable(Answer::Addresses(vec![a, b], 1));
     let pop = start_pop(
         2,
         &dns,
@@ -115,7 +115,7 @@ fn an_override_of_the_origin_covers_current_and_later_addresses() {
     run(agent, &["origin", "down", &entry, "--why", "test"]);
     wait_for_entries(&pop, port, "up", &[(a, "down"), (b, "up")]);
     run(agent, &["origin", "drain", "shop", "--why", "test"]);
-    *answer.lock().unwrap() = Says::Addresses(ips, 1);
+    *answer.lock().unwrap() = Answer::Addresses(ips, 1);
     let drained = "draining";
     wait_for_entries(
         &pop,
@@ -139,14 +139,14 @@ fn an_override_of_the_origin_covers_current_and_later_addresses() {
 fn the_entries_survive_a_reload_and_a_restart_during_a_resolver_outage() {
     let ips = block(3);
     let (port, _servers) = serve(&ips[..1]);
-    let (dns, answer) = Dns::told(Says::Addresses(ips.clone(), 1));
+    let (dns, answer) = Dns::switchable(Answer::Addresses(ips.clone(), 1));
     let address = format!("shop.example:{port}");
     let mut pop = start_pop(1, &dns, &origin("shop", &address, EACH));
     let all = [(ips[0], "up"), (ips[1], "down"), (ips[2], "down")];
     wait_for_entries(&pop, port, "up", &all);
     let before = table(&pop.agents[0]);
 
-    *answer.lock().unwrap() = Says::ServFail;
+    *answer.lock().unwrap() = Answer::ServFail;
     let agent = &mut pop.agents[0];
     agent.write_origins(&origin(
         "shop",
@@ -159,7 +159,7 @@ fn the_entries_survive_a_reload_and_a_restart_during_a_resolver_outage() {
     agent.start();
     wait("the first probe", agent, |agent| {
         assert_eq!(table(agent), before);
-        let output = agent.ask(&["why", "shop", "--json"]);
+        let output = agent.cli(&["why", "shop", "--json"]);
         let why: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         why["resolved"]["failing"].is_string() && why["verdict"] == "up"
     });
@@ -179,10 +179,10 @@ fn srv_targets_of_all_priorities_have_entries_up_to_the_limit() {
     let (port, _servers) = serve(&ips[69..]);
     let hosts = ips.clone();
     let dns = Dns::new(move |name| match name.split('.').next().unwrap() {
-        "many" => Says::Addresses(hosts[..69].to_vec(), 60),
-        "main" => Says::Addresses(vec![hosts[0]], 60),
-        "backup" => Says::Addresses(vec![hosts[69]], 60),
-        _ => Says::Service(vec![
+        "many" => Answer::Addresses(hosts[..69].to_vec(), 60),
+        "main" => Answer::Addresses(vec![hosts[0]], 60),
+        "backup" => Answer::Addresses(vec![hosts[69]], 60),
+        _ => Answer::Service(vec![
             ([1, 0, port], "main".into()),
             ([2, 0, port], "backup".into()),
         ]),

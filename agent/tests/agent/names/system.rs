@@ -12,9 +12,7 @@ use crate::support::tls;
 /// a Kubernetes search list. Returns `None` if unbound is not installed.
 fn start_unbound(pop: &Pop, records: &[String]) -> Option<Running> {
     let program = watchfire_testkit::program("unbound");
-    if !program.exists() {
-        assert!(std::env::var_os("CI").is_none(), "unbound is not installed");
-        eprintln!("skipped: unbound is not installed");
+    if !watchfire_testkit::has_program("unbound") {
         return None;
     }
     let (port, agent) = (watchfire_testkit::free_port(), &pop.agents[0]);
@@ -40,13 +38,13 @@ fn start_unbound(pop: &Pop, records: &[String]) -> Option<Running> {
     );
     let mut command = Command::new(program);
     let server = command.args(["-d", "-c"]).arg(file).stderr(Stdio::null());
-    Some(Running(server.spawn().unwrap()).listens(port))
+    Some(Running(server.spawn().unwrap()).wait_for_port(port))
 }
 
 #[test]
 fn the_agent_and_check_resolve_every_form_of_name() {
     let mut pop = Pop::new(1);
-    let server = Origin::new("127.0.0.1", well);
+    let server = Origin::new("127.0.0.1", always_ok);
     let port = server.addr.port();
     let hosts = [
         "web.shop.svc.test",
@@ -96,17 +94,17 @@ fn the_agent_and_check_resolve_every_form_of_name() {
         .map(|(n, it)| origin(&format!("o{n}"), it, ""));
     pop.agents[0].write_origins(&origins.collect::<String>());
     for (n, address) in addresses.iter().enumerate() {
-        let once = pop.agents[0].ask(&["check", &format!("o{n}")]);
+        let once = pop.agents[0].cli(&["check", &format!("o{n}")]);
         assert!(once.status.success(), "{address}: {once:?}");
     }
     pop.agents[0].start();
-    pop.wait_for(Up, addresses.len(), PATIENCE);
+    pop.wait_for(Up, addresses.len(), TIMEOUT);
 }
 
 #[test]
 fn a_tenant_gets_neither_the_hosts_file_nor_the_search_list() {
     let mut pop = Pop::new(1);
-    let server = Origin::new("127.0.0.1", well);
+    let server = Origin::new("127.0.0.1", always_ok);
     let port = server.addr.port();
     let Some(_unbound) = start_unbound(&pop, &["db.svc.test. A 127.0.0.1".into()]) else {
         return;
@@ -124,13 +122,13 @@ fn a_tenant_gets_neither_the_hosts_file_nor_the_search_list() {
     for _ in 0..2 {
         pop.agents[0].start();
         let agent = &pop.agents[0];
-        agent.wait("the lookups", PATIENCE, || {
+        agent.wait("the lookups", TIMEOUT, || {
             agent.log().contains("local_names")
         });
-        pop.wait_for(Up, 2, PATIENCE);
+        pop.wait_for(Up, 2, TIMEOUT);
         for name in ["searched", "listed"] {
-            agent.wait(name, PATIENCE, || {
-                let why = agent.ask(&["why", name, "--json"]).stdout;
+            agent.wait(name, TIMEOUT, || {
+                let why = agent.cli(&["why", name, "--json"]).stdout;
                 String::from_utf8_lossy(&why).contains("name_not_found")
             });
             assert_eq!(transitions(agent, name), [""; 0]);
@@ -150,9 +148,9 @@ fn a_tenant_gets_neither_the_hosts_file_nor_the_search_list() {
     }
     pop.agents[0].edit("[resolver]", "[resolver]\nlocal_names = \"all\"");
     pop.agents[0].start();
-    pop.wait_for(Up, 4, PATIENCE);
+    pop.wait_for(Up, 4, TIMEOUT);
     fs::write(pop.agents[0].home.join("hosts"), "127.0.0.98 in-hosts\n").unwrap();
-    pop.wait_for(Down, 1, PATIENCE);
+    pop.wait_for(Down, 1, TIMEOUT);
 }
 
 #[test]
@@ -166,6 +164,6 @@ fn tls_verifies_a_name_with_an_underscore_and_a_trailing_dot() {
     let (_server, port) = tls::serve(&agent.home, &["-www"]);
     let keys = "kind = \"https\"\nca_file = \"cert\"";
     agent.write_origins(&origin("shop", &format!("web_1.test.:{port}"), keys));
-    let once = agent.ask(&["check", "shop"]);
+    let once = agent.cli(&["check", "shop"]);
     assert!(once.status.success(), "{once:?}");
 }

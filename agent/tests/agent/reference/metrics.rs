@@ -124,7 +124,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let proxy = "proxy = [{ kind = 'haproxy', socket = 'absent', pool = [{ match = '*' }] }]\n";
     agent.edit(files, &format!("{files}{proxy}"));
     agent.start();
-    let drained = agent.ask(&["origin", "drain", "absent", "--for", "1h"]);
+    let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}\n{}", agent.log());
 
     let mut families = BTreeMap::new();
