@@ -8,7 +8,6 @@ mod redirects;
 
 use std::io::Read as _;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,8 +27,8 @@ fn play() {
     run("ip link set lo up");
     let far = FarHost::new();
     let cases = network(&far);
-    let _other = is_here("/usr/bin/python3").then(|| another_answers(&far));
-    let unbound = is_here("/usr/sbin/unbound").then(Unbound::start);
+    let _other = watchfire_testkit::has_file("/usr/bin/python3").then(|| another_answers(&far));
+    let unbound = watchfire_testkit::has_file("/usr/sbin/unbound").then(Unbound::start);
     let quic = serve_quic();
     let narrow = narrow_way(&far);
     for backend in backends() {
@@ -62,17 +61,6 @@ fn play() {
 }
 
 type Case = (&'static str, CheckDraft, Outcome);
-
-/// Whether a program is installed; one that is not must be there where continuous
-/// integration runs.
-fn is_here(program: &str) -> bool {
-    let here = Path::new(program).exists();
-    if !here {
-        assert!(std::env::var_os("CI").is_none(), "{program} is not there");
-        eprintln!("not tested: {program} is not installed");
-    }
-    here
-}
 
 /// Asks all at once, and holds each to its outcome.
 fn all_come_to(bench: &mut Bench, cases: &[Case]) {

@@ -1,4 +1,4 @@
-//! What an HTTP check may ask for beyond a status, on real sockets.
+//! Tests the expectations of an HTTP check beyond the status code, on real sockets.
 
 mod common;
 
@@ -13,8 +13,7 @@ use watchfire_probe_core::HealthRule;
 use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_wire::{Reason, Verdict};
 
-/// Answers every request with `answer` after `delay`; remembers the last
-/// request.
+/// Starts an origin that responds with `answer` after `delay`, and records the last request.
 fn origin(answer: &'static str, delay: Duration) -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
@@ -151,7 +150,7 @@ fn degraded_is_a_flag_beside_up() {
     let (busy, _) = origin(busy, Duration::ZERO);
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
-        // Never down by a sign of trouble, expected or not.
+        // A degraded marker never makes an origin Down.
         let (outcome, phases) = bench.ask(&http(busy, &[("degraded_status", text("503"))]));
         assert_eq!((outcome, phases.degraded), (Outcome::Pass, true));
         let other = http(busy, &[("degraded_status", text("429"))]);
@@ -187,6 +186,7 @@ fn an_origin_that_says_so_is_down_at_once() {
             contrary: 0,
             passing: false,
         };
+        let id = spec.id();
         bench.start(
             spec,
             Start {
@@ -194,7 +194,8 @@ fn an_origin_that_says_so_is_down_at_once() {
                 ..Start::default()
             },
         );
-        let first = bench.reports(Duration::from_millis(900)).into_iter().next();
+        let is_measured = |kind: &ReportKind| matches!(kind, ReportKind::Measured { .. });
+        let first = bench.reports_through(id, is_measured).pop();
         assert!(
             matches!(
                 first.map(|report| report.kind),

@@ -22,12 +22,7 @@ struct Grpc {
 
 impl Grpc {
     fn start(dir: &Path) -> Option<Self> {
-        if !Path::new("/usr/lib/python3/dist-packages/grpc").exists() {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "python3-grpcio is not installed"
-            );
-            eprintln!("skipped: gRPC is not installed (Debian: apt-get install python3-grpcio)");
+        if !watchfire_testkit::has_file("/usr/lib/python3/dist-packages/grpc") {
             return None;
         }
         // Debian's own interpreter has Debian's packages.

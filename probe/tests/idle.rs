@@ -1,6 +1,5 @@
-//! What comes on a kept connection while no request is outstanding is no
-//! answer (RFC 9112, section 9.2), and no connection that its origin has ended
-//! is left behind.
+//! Data on an idle keep-alive connection is not a response (RFC 9112, section 9.2). The prober also
+//! closes an idle connection that the origin has closed.
 
 mod common;
 
@@ -18,7 +17,8 @@ use watchfire_wire::{First, Reason, Verdict};
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const BAD: &[u8] = b"HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n";
 
-/// Serves every connection by `handle`; counts those that are open here.
+/// Starts an origin that serves each connection with `handle`. Returns its address and the number
+/// of its open connections.
 fn origin(
     handle: impl Fn(&mut TcpStream) -> std::io::Result<()> + Send + Sync + 'static,
 ) -> (SocketAddr, Arc<AtomicUsize>) {
@@ -40,7 +40,7 @@ fn origin(
     (addr, open)
 }
 
-/// Reads one request; an error at the connection's end.
+/// Reads one request. Returns an error if the connection ends first.
 fn request(stream: &mut TcpStream) -> std::io::Result<()> {
     let mut seen = Vec::new();
     let mut bytes = [0; 1_024];
@@ -53,7 +53,7 @@ fn request(stream: &mut TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Answers, and says something more a moment later.
+/// Returns a handler that sends `extra` 40 ms after each response.
 fn then(extra: &'static [u8]) -> impl Fn(&mut TcpStream) -> std::io::Result<()> {
     move |stream| {
         loop {
@@ -103,8 +103,7 @@ fn an_answer_to_the_last_question_is_none_to_the_next() {
     for backend in backends() {
         let bad = Arc::new(AtomicBool::new(false));
         let turned = Arc::clone(&bad);
-        // It answers each request twice; once it is bad, each second answer
-        // still says that all is well.
+        // The origin responds twice to each request. The second response always has status 200.
         let (addr, _) = origin(move |stream| {
             loop {
                 request(stream)?;
@@ -139,7 +138,7 @@ fn an_answer_to_the_last_question_is_none_to_the_next() {
 #[test]
 fn what_the_origin_has_ended_is_not_kept() {
     for backend in backends() {
-        // It ends its side after an answer and waits for ours to end.
+        // The origin half-closes after the response, and waits until the prober closes.
         let (addr, open) = origin(|stream| {
             request(stream)?;
             stream.write_all(OK)?;
@@ -161,8 +160,7 @@ fn what_the_origin_has_ended_is_not_kept() {
                 ..Start::default()
             },
         );
-        bench.reports(Duration::from_millis(600));
-        assert_eq!(open.load(Ordering::SeqCst), 0, "{backend}");
+        bench.reports_until(|stats| stats.passed() >= 1 && open.load(Ordering::SeqCst) == 0);
         bench.settle();
     }
 }

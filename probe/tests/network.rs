@@ -1,7 +1,5 @@
-//! What the network says, and what this host says itself: ICMP messages of a
-//! firewall beside us and of one far away are the origin's failure, routes of
-//! our own that lead nowhere are not. Played in network namespaces of its own,
-//! on the real kernel, with real rules.
+//! An ICMP error from a local or remote firewall is a failure of the origin, but a missing local
+//! route is not. These tests use real firewall rules in private network namespaces.
 
 mod common;
 
@@ -99,17 +97,16 @@ fn net_of(kind: &str) -> u8 {
     }
 }
 
-/// Whatever the message, and whether it comes while the connect still runs: it
-/// is a fail.
+/// Every ICMP error fails the probe, whenever it arrives.
 fn the_network_speaks_of_the_origin(backend: Backend, cases: &[(String, String, Reason)]) {
     let mut bench = Bench::new(options(backend));
     let specs: Vec<CheckDraft> = cases
         .iter()
         .flat_map(|(_, addr, _)| both(addr.parse().expect("an address")))
         .collect();
-    // A message that finds the connect at work loses its number, or is lost
-    // itself: what is told then is that nothing is reached, or the time-out.
-    // It is never a pass, and never our fault.
+    // If the message arrives during the connect call, the kernel may lose its code or the whole
+    // message. The probe then fails as unreachable or times out. It never passes, and it is always
+    // measured.
     let found = bench.ask_all(&specs);
     for ((name, _, reason), found) in cases.iter().zip(found.chunks(2)) {
         for (outcome, phases) in found {
@@ -124,7 +121,7 @@ fn the_network_speaks_of_the_origin(backend: Backend, cases: &[(String, String, 
     bench.settle();
 }
 
-/// No route, one that is unreachable, one that prohibits, a black hole.
+/// Covers a missing route, and routes of the types unreachable, prohibit and blackhole.
 fn our_own_routes_measure_nothing(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     for (addr, unmeasured) in [
@@ -148,8 +145,8 @@ fn our_own_routes_measure_nothing(backend: Backend) {
     bench.settle();
 }
 
-/// A socket that comes from the port that it goes to, at an address of this host, connects
-/// to itself: nothing listens, and it stands.
+/// A local socket whose source port equals its destination port connects to itself, although
+/// nothing listens.
 fn no_probe_answers_itself(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     for addr in (42_000..=42_003).flat_map(|port| [([127, 0, 0, 1], port).into(), six(port)]) {
@@ -174,8 +171,8 @@ fn six(port: u16) -> SocketAddr {
     (Ipv6Addr::LOCALHOST, port).into()
 }
 
-/// Where IPv6 is switched off the kernel says the same as where ports run out;
-/// taken for that, it would make the whole thread unfit to probe.
+/// If IPv6 is disabled, the kernel returns the same error as for exhausted ports. Confusing the two
+/// would mark the whole thread unhealthy.
 fn a_family_without_an_address_is_no_want_of_ports(backend: Backend) {
     let mut bench = Bench::new(options(backend));
     for addr in ["[::1]:80", "[2001:db8::1]:80"] {
@@ -187,14 +184,14 @@ fn a_family_without_an_address_is_no_want_of_ports(backend: Backend) {
     bench.settle();
 }
 
-/// Whoever closes first has a TIME_WAIT; a prober that resets after a whole
-/// response has none, and leaves none to the origin.
+/// The side that closes first enters TIME_WAIT. A reset after the complete response avoids that
+/// state on both sides.
 fn nothing_lingers(backend: Backend) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
     let addr = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            // It waits for the client to close.
+            // The origin waits until the client closes.
             let _ = stream.read(&mut [0; 1_024]);
             let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
             let _ = stream.read(&mut [0; 1_024]);
@@ -230,12 +227,11 @@ fn nothing_lingers(backend: Backend) {
             .count()
     };
     assert_eq!(lingering(false), 0, "{backend}");
-    // Where the origin minds a reset, the price is paid.
+    // A graceful close leaves sockets in TIME_WAIT.
     assert!(lingering(true) > 0, "{backend}");
 }
 
-/// A half-open check and one that carries bytes.
-/// The cable of this host's own interface is pulled, and put back.
+/// Takes the link of the local interface down and up again.
 fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost) {
     let mut bench = Bench::new(options(backend));
     let rule = HealthRule::RiseFall { rise: 1, fall: 1 };
@@ -249,23 +245,19 @@ fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost)
         };
         let id = spec.id();
         bench.start(spec, Start::default());
-        let reports = bench.reports(Duration::from_millis(900));
-        let why = |report: &Report| match report.kind {
-            ReportKind::Unmeasured { reason, .. } => Some(reason),
-            _ => None,
-        };
-        let why: Vec<_> = reports.iter().map(why).collect();
-        assert!(why.contains(&Some(Unmeasured::NetDown)), "{reports:?}");
-        assert!(!why.contains(&None), "{reports:?}");
+        let mut reports = bench.reports_through(id, |kind| {
+            matches!(kind, ReportKind::Unmeasured { reason, .. } if *reason == Unmeasured::NetDown)
+        });
+        // The next two probes must not produce a verdict either.
+        reports.extend(bench.reports(Duration::from_millis(600)));
+        let is_unmeasured = |report: &Report| matches!(report.kind, ReportKind::Unmeasured { .. });
+        assert!(reports.iter().all(is_unmeasured), "{reports:?}");
         run(&format!("{} ip link set vo up", far.enter()));
-        // Nobody listens there, which the origin can say again.
+        // Nothing listens on the port, so the origin now refuses the connection.
         bench.prober.attend(id);
-        let reports = bench.reports(Duration::from_secs(2));
-        let down = |report: &Report| {
-            let down = Verdict::Down;
-            matches!(report.kind, ReportKind::Measured { verdict, .. } if verdict == down)
-        };
-        assert!(reports.last().is_some_and(down), "{reports:?}");
+        bench.reports_through(id, |kind| {
+            matches!(kind, ReportKind::Measured { verdict, .. } if *verdict == Verdict::Down)
+        });
         bench.prober.stop_check(id);
         bench.prober.flush();
     }

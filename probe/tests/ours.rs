@@ -1,12 +1,12 @@
-//! Trouble of our own, as real as it gets: too few open files, no local port
-//! left, a process that is stopped for three seconds. Not one origin may turn
-//! Down. Each scene runs in a process of its own, as limits and stops are a
-//! process's own.
+//! Local faults must not make any origin Down: too few descriptors, no free local port, or a
+//! process that is stopped for three seconds. These faults affect a whole process, so each scene
+//! runs in its own child process.
 
 #![allow(unsafe_code, reason = "a system call filter is set by a raw call")]
 
 mod common;
 
+use std::io::{BufRead as _, BufReader};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +22,12 @@ use watchfire_probe::{
 use watchfire_probe_core::{Egress, HealthRule};
 use watchfire_wire::{CheckId, Unmeasured, Verdict};
 
-/// Names the scene that a child process plays.
+/// The environment variable that selects a child's scene.
 const SCENE: &str = "WATCHFIRE_TEST_SCENE";
 const BACKEND: &str = "WATCHFIRE_TEST_BACKEND";
+
+/// The line with which a child asks its parent to stop it for three seconds.
+const STOP_REQUEST: &str = "stop this process";
 
 fn main() -> ExitCode {
     if common::listing::list_if_requested() {
@@ -55,21 +58,22 @@ fn main() -> ExitCode {
     }
 }
 
-/// Plays a scene in a child process, and stops that for a while if the scene
-/// says so.
+/// Runs `scene` in a child process, and returns whether it passed.
 fn run(scene: &str, backend: Backend) -> bool {
     let this = std::env::current_exe().expect("this test has a path");
     let mut child = Command::new(this)
         .env(SCENE, scene)
         .env(BACKEND, backend.as_str())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .spawn()
         .expect("a child process starts");
-    if scene == "stopped" {
-        let pid = Pid::from_raw(child.id() as i32);
-        for (signal, pause_ms) in [(Signal::SIGSTOP, 1_500), (Signal::SIGCONT, 3_000)] {
-            std::thread::sleep(Duration::from_millis(pause_ms));
-            kill(pid, signal).expect("the child still plays");
+    let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
+    for line in stdout.lines().map_while(Result::ok) {
+        if line == STOP_REQUEST {
+            let pid = Pid::from_raw(child.id() as i32);
+            kill(pid, Signal::SIGSTOP).expect("the child is running");
+            std::thread::sleep(Duration::from_secs(3));
+            kill(pid, Signal::SIGCONT).expect("the child is running");
         }
     }
     child.wait().is_ok_and(|status| status.success())
@@ -86,7 +90,7 @@ fn play(scene: &str, backend: Backend) {
     }
 }
 
-/// A healthy farm of HTTP origins.
+/// Starts `count` healthy HTTP origins.
 fn farm(count: u32) -> Farm {
     Farm::start(FarmOptions {
         count,
@@ -95,7 +99,7 @@ fn farm(count: u32) -> Farm {
     .expect("a farm starts")
 }
 
-/// Checks that a single fail would turn Down.
+/// Starts `specs` as Up checks that one failed probe would make Down.
 fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) -> Vec<CheckId> {
     let mut ids = Vec::new();
     for spec in specs {
@@ -137,15 +141,15 @@ fn none_is_down(reports: &[Report], stats: &Stats) {
     assert!(stats.passed() > 0, "nothing was measured at all");
 }
 
-/// The limit on open files is far too small from the start, and origins take their time:
-/// most probes find a place all the same.
+/// The descriptor limit is far too low and the origins are slow. Most probes must still be
+/// measured.
 fn few_files(backend: Backend) {
     let farm = farm(100);
     farm.set_fault(0..100, OriginFault::SlowFirstByte(30))
         .expect("a fault");
     let held = common::open_files() as u64;
-    // The farm's ends of the connections are files of this process, too. Of a quarter of all
-    // for probes there are as many left for them: a farm that cannot accept is silent.
+    // The farm's sockets count towards the same limit. Probes get a quarter of it, which leaves
+    // enough for the farm to accept them.
     let limit = 2 * held + 40;
     assert!(limit < watchfire_probe::FILES_BESIDE, "{held} are open");
     setrlimit(Resource::RLIMIT_NOFILE, limit, limit).expect("a lower limit");
@@ -161,10 +165,9 @@ fn few_files(backend: Backend) {
     assert!(stats.passed() > found_none, "{:?}", stats.by_unmeasured);
 }
 
-/// The rest of the process takes all descriptors while the prober runs.
+/// The process runs out of descriptors while the prober is running.
 fn files_run_out(backend: Backend) {
-    // The farm's connections come out of the same purse; half-open checks
-    // need none there.
+    // Half-open checks need no descriptors in the farm, which shares the limit.
     let farm = farm(50);
     let mut bench = Bench::new(options(backend));
     let ids = watch(
@@ -173,7 +176,7 @@ fn files_run_out(backend: Backend) {
     );
     let mut reports = bench.reports(Duration::from_secs(1));
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
-    // What is open stays open; not one descriptor more can be had.
+    // Open descriptors remain valid, but no new one can be opened.
     setrlimit(Resource::RLIMIT_NOFILE, 3, hard).expect("a lower limit");
     // The first checks would continue on reused sockets. Checks with another DSCP need new ones.
     for id in ids {
@@ -204,7 +207,7 @@ fn files_run_out(backend: Backend) {
     }
 }
 
-/// Two local ports for forty checks of one slow origin.
+/// Forty checks of one slow origin share two local ports.
 fn no_ports(backend: Backend) {
     let farm = farm(1);
     farm.set_fault(0..1, OriginFault::SlowFirstByte(150))
@@ -230,8 +233,7 @@ fn no_ports(backend: Backend) {
     );
 }
 
-/// The whole process is stopped for three seconds, from outside; its farm is
-/// stopped with it, so that whatever is silent is silent by our fault.
+/// The parent stops this process, including its farm, for three seconds.
 fn stopped(backend: Backend) {
     let farm = farm(300);
     let mut bench = Bench::new(options(backend));
@@ -243,22 +245,17 @@ fn stopped(backend: Backend) {
         &mut bench,
         (150..300).map(|origin| CheckDraft::tcp(farm.address(origin))),
     );
-    let began = watchfire_probe::now();
-    let mut reports = bench.reports(Duration::from_secs(1));
-    while watchfire_probe::now().since(began) < Duration::from_secs(6) {
-        reports.extend(bench.reports(Duration::from_millis(100)));
-    }
-    let stats = bench.prober.statistics().sum();
+    let (mut reports, before) = bench.reports_until(|stats| stats.passed() >= 600);
+    println!("{STOP_REQUEST}");
+    // Each of the 300 checks misses at least five probes during the stop.
+    let (during, resumed) = bench.reports_until(|stats| stats.skipped >= before.skipped + 1_200);
+    let (after, stats) = bench.reports_until(|stats| stats.passed() >= resumed.passed() + 900);
+    reports.extend(during.into_iter().chain(after));
     none_is_down(&reports, &stats);
-    assert!(
-        stats.skipped >= 300,
-        "it was not stopped: {} skipped",
-        stats.skipped
-    );
 }
 
-/// A container whose seccomp profile refuses io_uring: `auto` falls back and
-/// says why, `io_uring` refuses and names the way out.
+/// If a seccomp profile denies io_uring, `auto` falls back and reports the cause, and `io_uring`
+/// fails with a remedy.
 fn no_io_uring() {
     forbid_io_uring();
     let farm = farm(1);
@@ -276,8 +273,7 @@ fn no_io_uring() {
     );
 }
 
-/// Lets `io_uring_setup` fail with EPERM in this process, as container
-/// runtimes do.
+/// Makes `io_uring_setup` fail with EPERM in this process, as container runtimes do.
 fn forbid_io_uring() {
     let statement = |code: u32, jt, jf, k| libc::sock_filter {
         code: code as u16,
@@ -287,7 +283,7 @@ fn forbid_io_uring() {
     };
     let number = libc::SYS_io_uring_setup as u32;
     let refuse = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    // The call's number is the first word of what the filter reads.
+    // The system call number is the first word of the filter's input.
     let mut filter = [
         statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
         statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, number),

@@ -1,12 +1,11 @@
-//! Servers and certificates that the proxies beside us accept, and that one
-//! TLS library alone would not: played by OpenSSL's own server, judged by curl
-//! too. And every fault of a certificate by its own name.
+//! Tests against OpenSSL's server. Watchfire must accept the servers and certificates that proxies
+//! and curl accept, and must report each certificate fault with its own reason.
 
 mod common;
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::openssl::{BROAD, RSA, Server, certificate, shell};
 use common::{Bench, backends, options};
@@ -64,7 +63,7 @@ fn what_the_proxies_speak_is_spoken() {
         ("unknown critical extension", "odd", ""),
         ("plain RSA", "rsa", ""),
     ];
-    // Where OpenSSL was built without DHE no server can speak it, and no proxy.
+    // If OpenSSL was built without DHE, neither a server nor a proxy supports it.
     let ciphers = Command::new("openssl").args(["ciphers", "kDHE"]).output();
     let has_dhe = ciphers
         .expect("openssl is installed")
@@ -78,7 +77,7 @@ fn what_the_proxies_speak_is_spoken() {
         .collect();
     let spoken = servers.iter().map(|(name, server)| {
         let spoken = server.curl(None);
-        // A host's own rules for OpenSSL may leave it out, and then the proxies do.
+        // The host's OpenSSL configuration may disable it, which also affects the proxies.
         assert!(spoken || *name == "DHE only", "curl -k refuses {name}");
         spoken
     });
@@ -128,8 +127,8 @@ fn a_name_is_sent_without_the_dot_at_its_end() {
     }
 }
 
-/// As Apache does where only some paths want a certificate. HAProxy forwards to it, and curl
-/// has its page.
+/// Apache renegotiates like this if only some paths require a client certificate. HAProxy and curl
+/// accept it.
 #[test]
 fn a_server_may_ask_for_another_handshake_when_it_has_the_request() {
     let dir = tempfile::tempdir().unwrap();
@@ -144,7 +143,7 @@ fn a_server_may_ask_for_another_handshake_when_it_has_the_request() {
 #[test]
 fn a_pinned_certificate_is_trusted_whatever_it_says_of_itself() {
     let dir = tempfile::tempdir().unwrap();
-    // OpenSSL makes an authority of what signs itself.
+    // OpenSSL marks a self-signed certificate as a CA.
     certificate(dir.path(), "pinned", RSA);
     let cert = dir.path().join("pinned.pem");
     let server = Server::start(dir.path(), "pinned", "");
@@ -159,7 +158,7 @@ fn a_pinned_certificate_is_trusted_whatever_it_says_of_itself() {
     }
 }
 
-/// A certificate of nine days, by a clock that is a month off.
+/// The certificate is valid for nine days, and the clock is off by a month.
 #[test]
 fn certificates_are_judged_by_the_time_and_not_by_this_servers_clock() {
     const MONTH_S: i64 = 30 * 86_400;
@@ -171,16 +170,26 @@ fn certificates_are_judged_by_the_time_and_not_by_this_servers_clock() {
             tls_roots: Some(dir.path().join("fresh.pem")),
             ..options(backend)
         });
+        let mut previous = Outcome::Pass;
         for (ahead_s, wanted) in [
             (MONTH_S, Outcome::Fail(Reason::TlsNotYetValid)),
             (-MONTH_S, Outcome::Fail(Reason::TlsExpired)),
             (0, Outcome::Pass),
         ] {
             bench.prober.correct_clock(ahead_s);
-            // Each thread follows within a second.
-            std::thread::sleep(Duration::from_millis(1_500));
-            let (outcome, _) = bench.ask(&https(server.addr, true));
-            assert_eq!(outcome, wanted, "{backend}: {ahead_s}");
+            // A probe thread reads the clock only periodically.
+            let deadline = Instant::now() + common::TIMEOUT;
+            loop {
+                let (outcome, _) = bench.ask(&https(server.addr, true));
+                if outcome == wanted {
+                    break;
+                }
+                // Until then, the outcome of the previous clock applies.
+                assert_eq!(outcome, previous, "{backend}: {ahead_s}");
+                assert!(Instant::now() < deadline, "{backend}: {ahead_s}");
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            previous = wanted;
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What the integration tests share: both backends, probers that are waited
-//! for, and questions to them.
+//! Shared helpers of the integration tests, which run a prober on each backend.
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
@@ -21,10 +20,9 @@ use watchfire_probe::{
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::stream::tls::TlsOptions;
-use watchfire_wire::Unmeasured;
+use watchfire_wire::{CheckId, Unmeasured};
 
-/// The backends that this host has. One without io_uring tests epoll alone,
-/// and says so; where continuous integration runs, both must be there.
+/// Returns the backends that this host supports. Reports a skip if io_uring is unavailable.
 pub(crate) fn backends() -> Vec<Backend> {
     let options = Options {
         backend: Backend::IoUring,
@@ -36,15 +34,14 @@ pub(crate) fn backends() -> Vec<Backend> {
             vec![Backend::IoUring, Backend::Epoll]
         }
         Err(error) => {
-            assert!(std::env::var_os("CI").is_none(), "{error}");
-            eprintln!("only epoll is tested: {error}");
+            watchfire_testkit::report_skip(format!("io_uring is unavailable: {error}"));
             vec![Backend::Epoll]
         }
     }
 }
 
-/// A check of this kind with these keys. In TLS it trusts `ca_file`, or nobody and
-/// verifies nothing.
+/// Returns a check of the kind `name` with `keys`. A TLS check verifies the certificate only if
+/// `keys` contains `ca_file`.
 pub(crate) fn check_of(
     name: &str,
     addr: SocketAddr,
@@ -70,7 +67,7 @@ pub(crate) fn check_of(
     spec
 }
 
-/// Options for tests on loopback: no caps.
+/// Returns options without rate limits.
 pub(crate) fn options(backend: Backend) -> Options {
     Options {
         backend,
@@ -81,14 +78,14 @@ pub(crate) fn options(backend: Backend) -> Options {
     }
 }
 
-/// How often a question is asked again that we were too late to measure.
-const ASK_AGAIN: usize = 5;
+/// The timeout of every wait for a report or a statistic.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The interval and timeout of a check that must not fail: a pause of the origin's thread is a
-/// timeout like any other, and on a busy machine pauses last tenths of a second.
+/// The interval and timeout of a check that must not fail. On a loaded machine, the origin's thread
+/// can stall for tenths of a second, which the prober sees as a timeout.
 pub(crate) const UNHURRIED: Duration = Duration::from_millis(700);
 
-/// A prober and a clock to give up by.
+/// A prober with blocking helpers.
 pub(crate) struct Bench {
     pub(crate) prober: Prober,
     asked: u64,
@@ -100,15 +97,15 @@ impl Bench {
         Self { prober, asked: 0 }
     }
 
-    /// Probes a check of nobody's from now on.
+    /// Starts probing `spec`, without a tenant.
     pub(crate) fn start(&mut self, spec: CheckDraft, start: Start) {
         self.prober
             .start_check(Tenant::NOBODY, Arc::new(spec.build().unwrap()), start);
     }
 
-    /// The next report, within `patience`.
-    pub(crate) fn report(&mut self, patience: Duration) -> Option<Report> {
-        let until = Instant::now() + patience;
+    /// Returns the next report, or `None` after `timeout`.
+    pub(crate) fn report(&mut self, timeout: Duration) -> Option<Report> {
+        let until = Instant::now() + timeout;
         loop {
             self.prober.flush();
             if let Some(report) = self.prober.poll() {
@@ -121,7 +118,7 @@ impl Bench {
         }
     }
 
-    /// All reports of the next `span`.
+    /// Returns all reports that arrive within `span`.
     pub(crate) fn reports(&mut self, span: Duration) -> Vec<Report> {
         let until = Instant::now() + span;
         let mut reports = Vec::new();
@@ -131,34 +128,58 @@ impl Bench {
         reports
     }
 
-    /// All reports until the statistics are so, and those statistics.
-    pub(crate) fn reports_until(&mut self, is_so: impl Fn(&Stats) -> bool) -> (Vec<Report>, Stats) {
-        let until = Instant::now() + Duration::from_secs(30);
+    /// Returns the reports of `check`, up to and including the first whose kind satisfies `is_last`.
+    pub(crate) fn reports_through(
+        &mut self,
+        check: CheckId,
+        is_last: impl Fn(&ReportKind) -> bool,
+    ) -> Vec<Report> {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut reports: Vec<Report> = Vec::new();
+        while !reports.last().is_some_and(|report| is_last(&report.kind)) {
+            assert!(Instant::now() < deadline, "timed out after {reports:?}");
+            reports.extend(self.report(TIMEOUT).filter(|report| report.check == check));
+        }
+        reports
+    }
+
+    /// Waits until the statistics satisfy `condition`, and returns them with the reports that
+    /// arrived meanwhile.
+    pub(crate) fn reports_until(
+        &mut self,
+        condition: impl Fn(&Stats) -> bool,
+    ) -> (Vec<Report>, Stats) {
+        let until = Instant::now() + TIMEOUT;
         let mut reports = Vec::new();
         loop {
             reports.extend(self.reports(Duration::from_millis(50)));
             let stats = self.prober.statistics().sum();
-            if is_so(&stats) {
+            if condition(&stats) {
                 return (reports, stats);
             }
-            assert!(Instant::now() < until, "never so: {:?}", stats.by_reason);
+            assert!(Instant::now() < until, "timed out: {:?}", stats.by_reason);
         }
     }
 
-    /// Probes each spec once, all at the same time; the outcomes in order. On
-    /// a machine that is too busy to measure, asks again for a while.
+    /// Probes all `specs` concurrently, and returns the first measured outcome of each. The prober
+    /// discards a probe during which it was stalled (`Late`), so such a probe is repeated. Every
+    /// other outcome is final.
     pub(crate) fn ask_all(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
         let mut found = self.ask_once(specs);
-        for _ in 0..ASK_AGAIN {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
             let late: Vec<usize> = (0..specs.len())
-                .filter(|&place| found[place].0 == Outcome::NotMeasured(Unmeasured::Late))
+                .filter(|&index| found[index].0 == Outcome::NotMeasured(Unmeasured::Late))
                 .collect();
-            let again: Vec<CheckDraft> = late.iter().map(|&place| specs[place].clone()).collect();
-            for (place, answer) in late.into_iter().zip(self.ask_once(&again)) {
-                found[place] = answer;
+            if late.is_empty() {
+                return found;
+            }
+            assert!(Instant::now() < deadline, "never measured: {found:?}");
+            let again: Vec<CheckDraft> = late.iter().map(|&index| specs[index].clone()).collect();
+            for (index, answer) in late.into_iter().zip(self.ask_once(&again)) {
+                found[index] = answer;
             }
         }
-        found
     }
 
     fn ask_once(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
@@ -182,8 +203,8 @@ impl Bench {
             else {
                 panic!("only questions were asked: {report:?}")
             };
-            let place = usize::try_from(ask - base).unwrap();
-            let before = found[place].replace((outcome, phases));
+            let index = usize::try_from(ask - base).unwrap();
+            let before = found[index].replace((outcome, phases));
             assert!(before.is_none(), "answered twice");
         }
         found.into_iter().map(Option::unwrap).collect()

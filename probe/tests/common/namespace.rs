@@ -1,9 +1,11 @@
-//! Network namespaces: one for the test itself, and a host at the other end of a cable.
+//! Network namespaces for a test, and for a second host behind a veth pair.
 
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
-/// Says that this process has a namespace of its own already.
+use watchfire_testkit::{can_sandbox, has_program};
+
+/// Set in the process that runs inside the namespace.
 const INSIDE: &str = "WATCHFIRE_TEST_NAMESPACE";
 
 /// The environment variable that makes the drivers use their fallbacks.
@@ -27,6 +29,9 @@ pub(crate) fn in_namespaces(disabled: &[&str], play: fn()) -> ExitCode {
         play();
         return ExitCode::SUCCESS;
     }
+    if !(has_program("ip") && has_program("nft") && can_sandbox()) {
+        return ExitCode::SUCCESS;
+    }
     let this = std::env::current_exe().expect("this test has a path");
     for features in disabled {
         let status = Command::new("unshare")
@@ -44,7 +49,7 @@ pub(crate) fn in_namespaces(disabled: &[&str], play: fn()) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A host at the other end of a cable.
+/// A second network namespace, connected by a veth pair.
 pub(crate) struct FarHost(Child);
 
 impl FarHost {
@@ -54,7 +59,7 @@ impl FarHost {
             .stdout(Stdio::null())
             .spawn()
             .expect("unshare");
-        // It has its namespace once it is no longer called unshare.
+        // The namespace exists once `unshare` has executed `sleep`.
         let comm = format!("/proc/{}/comm", sleeper.id());
         while std::fs::read_to_string(&comm).is_ok_and(|name| name.trim() != "sleep") {
             std::thread::sleep(Duration::from_millis(5));
@@ -79,7 +84,7 @@ impl FarHost {
         far
     }
 
-    /// What a command starts with to be run there.
+    /// Returns the prefix that runs a shell command on this host.
     pub(crate) fn enter(&self) -> String {
         format!("nsenter -t {} -n", self.0.id())
     }

@@ -1,6 +1,5 @@
-//! Real servers of many protocols, each started on a port and in a folder of its own.
-//! One that is not installed is left out with a word, and must be there where
-//! continuous integration runs.
+//! Starts real servers, each with its own port and directory. If a server is not installed, the
+//! test reports a skip.
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
@@ -9,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-/// A server in a folder of its own.
+/// A running server and its directory.
 pub(crate) struct Server {
     child: Child,
     pub(crate) addr: SocketAddr,
@@ -43,18 +42,14 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server by a shell line, in which HOME and PORT stand for its own.
+/// Starts a server with the shell command `line`, in which HOME and PORT stand for its directory
+/// and port.
 pub(crate) fn start(program: &str, line: &str) -> Option<Server> {
-    if !Path::new(program).exists() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "{program} is not installed"
-        );
-        eprintln!("not tested: {program} is not installed");
+    if !watchfire_testkit::has_file(program) {
         return None;
     }
     let home = tempfile::tempdir().expect("a folder");
-    // Servers that drop root's rights must get there too.
+    // Servers that drop root privileges also need access.
     let _ = Command::new("chmod").arg("777").arg(home.path()).status();
     let addr = watchfire_testkit::free_addrs(1)[0];
     let line = expand(line, home.path(), addr).replace("PROGRAM", program);

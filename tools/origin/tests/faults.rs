@@ -316,9 +316,12 @@ fn a_client_that_leaves_a_slow_answer_frees_it() {
         .unwrap();
     let mut client = TcpStream::connect(farm.address(0)).unwrap();
     client.write_all(REQUEST).unwrap();
-    std::thread::sleep(Duration::from_millis(20));
-    client.shutdown(Shutdown::Both).unwrap();
     let began = Instant::now();
+    while farm.counts().requests == 0 {
+        assert!(began.elapsed() < PATIENCE, "the farm read no request");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    client.shutdown(Shutdown::Both).unwrap();
     let mut hits = Vec::new();
     while hits.is_empty() && began.elapsed() < PATIENCE {
         farm.take_hits(&mut hits);
