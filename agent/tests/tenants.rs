@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use support::Pop;
+use support::{Agent, Pop};
 use watchfire_origin::{Farm, FarmOptions, OriginFault, now_us};
 use watchfire_table::TableVerdict::{self, Down, Up};
 use watchfire_table::layout::hash_name;
@@ -353,7 +353,11 @@ fn a_pop_sends_an_address_no_more_than_one_agent_may() {
         agent.start();
     }
     pop.wait_for(Up, 90, TIMEOUT);
-    pop.wait_until_converged((0..90).map(|n| format!("other-{n}")));
+    // Any assignment will do. At the rate limit, the final one takes half a minute.
+    pop.agents[0].wait("one prober per check", TIMEOUT, || {
+        let probed = |agent: &Agent| agent.status()["checks_probed"].as_u64().unwrap();
+        pop.agents.iter().map(probed).sum::<u64>() == 90
+    });
     let (before, began) = (farm.counts().requests, Instant::now());
     // Load can only lower the rate in this window.
     sleep(Duration::from_secs(3));
