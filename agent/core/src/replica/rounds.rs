@@ -45,7 +45,8 @@ impl PullRounds {
     pub(super) fn note_mass(&mut self, now: Time, peers: usize) {
         self.mass_until = now + length(peers) * MASS_LASTS;
         self.until = self.mass_until + length(peers) * doublings(peers);
-        if self.next == Time::NEVER {
+        // Without peers, a round would end at once and be scheduled again for the same instant.
+        if self.next == Time::NEVER && peers > 0 {
             self.next = now;
         }
     }
