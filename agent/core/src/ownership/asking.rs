@@ -69,6 +69,21 @@ pub(super) struct RoundResult {
     pub(super) said: Vec<(NodeId, Option<Vote>)>,
 }
 
+impl RoundResult {
+    /// Returns the result of a round on `ix` that ends at once, because there is no peer to ask.
+    pub(super) const fn without_peers(ix: CheckIx, now: Time) -> Self {
+        Self {
+            ix,
+            agreed: 0,
+            dissented: 0,
+            complete: true,
+            asked_at: now,
+            since: now,
+            said: Vec::new(),
+        }
+    }
+}
+
 /// What a round goes by.
 #[derive(Clone, Copy)]
 pub(super) struct RoundTerms<'a> {
@@ -222,7 +237,12 @@ impl OpinionRounds {
             if round.peers.is_empty() {
                 let found = self.call(terms, &mut round);
                 if !found || round.peers.is_empty() && round.ends <= now {
-                    over.push(round.heard());
+                    // A round in which the rate limit allowed no request counts as unanswered.
+                    let complete = !found;
+                    over.push(RoundResult {
+                        complete,
+                        ..round.heard()
+                    });
                 } else {
                     self.put(round);
                 }

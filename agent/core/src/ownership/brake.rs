@@ -30,10 +30,13 @@ pub(super) use self::rules::{Families, Freed, Ruling, family_of};
 pub(super) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
 };
-use self::survey::{SurveyWindow, any_answers};
+use self::survey::{SurveyWindow, any_answers, loses_packets};
 use super::check::Check;
 use super::checks::Checks;
 use super::config::BrakeConfig;
+use super::context::Ctx;
+use super::path::PathSigns;
+use super::ranks::CheckIx;
 use super::windows::brake_extension;
 
 /// What a node has heard of others' probes, and its own holds.
@@ -48,8 +51,8 @@ pub struct Brake {
     free: Families<Option<Free>>,
     /// What others are to be told of this node's probes.
     telling: Option<Families<FailureShare>>,
-    /// Whether this node saw nothing at a moment.
-    nothing: Option<(Time, Families<bool>)>,
+    /// The cached result of [`Brake::path_signs`], and the time at which it was computed.
+    signs: Option<(Time, Families<PathSigns>)>,
     /// Until then it has yet to show that its own way is back, see [`Brake::begins_anew`].
     unproven_until: Families<Time>,
     pub(super) controls: Families<ControlProbes>,
@@ -272,21 +275,25 @@ impl Brake {
         }
     }
 
-    /// Whether this node sees nothing of a family. It takes a look at all that is probed: in
-    /// a mass event one serves the questions of a moment.
-    pub(super) fn sees_nothing(
-        &mut self,
-        now: Time,
-        checks: &Checks,
-        family: usize,
-        config: &BrakeConfig,
-    ) -> bool {
-        let known = self.nothing;
-        let known = known.filter(|(at, _)| now.since(*at) < config.survey_lasts);
-        let (_, nothing) = *self
-            .nothing
-            .insert(known.unwrap_or_else(|| (now, sees_nothing(checks, now, config))));
-        nothing[family] || (now < self.unproven_until[family] && !any_answers(checks, family))
+    /// Returns the state of this node's path to the address family of `ix`. The result is cached
+    /// briefly, because it takes a scan of all probed checks and a mass failure needs it often.
+    pub(super) fn path_signs(&mut self, ctx: &Ctx<'_>, checks: &Checks, ix: CheckIx) -> PathSigns {
+        let (now, config) = (ctx.now, &ctx.config.brake);
+        let cached = self
+            .signs
+            .filter(|(at, _)| now.since(*at) < config.survey_lasts);
+        let (_, signs) = *self.signs.insert(cached.unwrap_or_else(|| {
+            let loses_packets = loses_packets(checks, now, config);
+            let of_family = |sees_nothing| PathSigns {
+                sees_nothing,
+                loses_packets,
+            };
+            (now, sees_nothing(checks, now, config).map(of_family))
+        }));
+        let family = family_of(checks[ix].meta.network);
+        let mut signs = signs[family];
+        signs.sees_nothing |= now < self.unproven_until[family] && !any_answers(checks, family);
+        signs
     }
 
     /// It lets go because much passes in the POP, and forgets what failed here. That may be

@@ -225,6 +225,13 @@ impl Check {
         measured.is_some_and(|it| it.reason == Reason::Silent.cause())
     }
 
+    /// Returns whether the last probe was answered or refused, which no local delay can cause.
+    pub(super) fn has_definite_failure(&self) -> bool {
+        let measured = self.probing().and_then(|probing| probing.measured);
+        let reason = measured.and_then(|it| it.reason.reason());
+        reason.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
+    }
+
     pub(super) fn new(id: CheckId, ix: CheckIx, meta: Meta, now: Time) -> Self {
         Self {
             id,

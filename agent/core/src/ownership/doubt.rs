@@ -25,54 +25,31 @@ pub(super) struct Doubt {
     recheck_at: Option<Time>,
     seen: usize,
     rechecked: usize,
-    /// Since when nobody has answered any question, and the last that was not.
-    unanswered: Option<(Time, Time)>,
-    /// When somebody saw what this node saw: the last [`MASS_AGREEMENTS`] times, oldest first.
+    /// The time at which a peer last voted that an origin passes, even if its round had ended.
+    contradicted_at: Time,
+    /// The times of the last [`MASS_AGREEMENTS`] Downs that peers confirmed, oldest first.
     agreements: VecDeque<Time>,
 }
 
-/// How the rest of the POP looks from here.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PopSignals {
-    /// For how long no member was heard.
-    pub(super) silence: Duration,
-    /// Living members, this node among them.
-    pub(super) living: usize,
-    /// Those of them that are suspected.
-    pub(super) suspects: usize,
-}
-
-/// How long each reason for self-doubt lasts, for the check that is being decided.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct DoubtWindows {
-    /// See [`UNANSWERED_MAX`].
-    unanswered: Duration,
-    /// See [`UNHEARD_AFTER`].
-    unheard: Duration,
-    /// See [`FORGOTTEN_AFTER`].
-    forgotten: Duration,
-    /// See [`blind_window`](OwnershipConfig::blind_window).
-    overruled: Duration,
-}
-
-impl DoubtWindows {
-    /// Returns the windows for a check with this `timeout`. Each has room for two rounds of second
-    /// opinions, so that one round starts after a network outage has ended.
-    pub(super) fn new(timeout: Duration, config: &OwnershipConfig) -> Self {
-        let extension = 2 * excess(timeout);
-        Self {
-            unanswered: UNANSWERED_MAX + extension,
-            unheard: UNHEARD_AFTER + extension,
-            forgotten: FORGOTTEN_AFTER + config.round_deadline(timeout) - config.opinion_bound,
-            overruled: config.blind_window + extension,
-        }
-    }
+/// The signs that a failed probe was caused by this node's own network.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NetworkSigns {
+    /// At least one other member is alive or suspect.
+    pub(super) has_peers: bool,
+    /// This node suspects more than half of the other members.
+    pub(super) suspects_most: bool,
+    /// This node received no gossip during the failed probes or for much of the round.
+    pub(super) was_isolated: bool,
+    /// Nearly all of this node's checks are failing, in several networks.
+    pub(super) sees_nothing: bool,
+    /// The probe timed out, and other checks of this node have recently failed and recovered.
+    pub(super) loses_packets: bool,
 }
 
 /// Returns the longest time from the first request for a second opinion until a node decides
 /// alone, if its peers are reachable but have no opinion.
 pub(super) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> Duration {
-    DoubtWindows::new(timeout, config).unanswered + 2 * config.round_deadline(timeout)
+    ABSTAINED_WAIT + 2 * excess(timeout) + 2 * config.round_deadline(timeout)
 }
 
 /// What a second opinion means for a Down.
@@ -82,46 +59,29 @@ pub(super) enum Confirmation {
     Confirmed((u8, u8)),
     /// The others see the origin.
     Overruled(u8),
-    /// Nobody answered, and this node has reason to doubt itself.
+    /// Too few peers voted, and this node has reason to doubt itself.
     Held,
 }
 
 /// Overruled checks that are remembered; the oldest gives way.
 const REMEMBERED: usize = 256;
 
-/// Where members live that could answer, and none does, this node waits so long
-/// before it decides alone: its questions or their answers were lost.
-const UNANSWERED_MAX: Duration = Duration::from_secs(6);
+/// The time for which a check must keep failing if all peers abstain and nearly all checks fail.
+const ABSTAINED_WAIT: Duration = Duration::from_secs(6);
 
-/// Members that are heard all this time and never answer do not hear this node. What it
-/// decides reaches no table but its own, and that is wrong for as long as it waits.
-const UNHEARD_AFTER: Duration = Duration::from_secs(12);
+/// The time for which a check must keep failing before a node with a suspect network decides
+/// alone. A stalling network lets a probe pass within this time, and a dead origin does not.
+const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
-/// Questions that went unanswered so long ago say nothing of today.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
-
-/// So many Downs that others confirm within [`MASS_WINDOW`] are a mass event, in which questions
-/// go unanswered for their number. One origin that is dead says nothing of another.
+/// The number of Downs that peers must confirm within [`MASS_WINDOW`] to show a mass failure, in
+/// which requests exceed the rate limits and go unanswered.
 const MASS_AGREEMENTS: usize = 8;
 
-/// See [`MASS_AGREEMENTS`].
+/// The period in which [`MASS_AGREEMENTS`] are counted.
 const MASS_WINDOW: Duration = Duration::from_secs(3);
 
 /// Checks probed in one look.
 pub(super) const RECHECKS: usize = 5;
-
-/// The majority of those who answered decides, this node's own finding among
-/// them unless it doubts itself; a tie leaves the verdict as it is.
-pub(super) const fn judge(heard: &RoundResult, doubts: bool) -> Confirmation {
-    if heard.agreed == 0 && heard.dissented == 0 && doubts {
-        return Confirmation::Held;
-    }
-    let own = if doubts { 0 } else { 1 };
-    if heard.dissented > 0 && heard.dissented >= heard.agreed.saturating_add(own) {
-        return Confirmation::Overruled(heard.dissented);
-    }
-    Confirmation::Confirmed((heard.agreed, heard.dissented))
-}
 
 impl Doubt {
     pub(super) const fn is_blind(&self) -> bool {
@@ -156,76 +116,79 @@ impl Doubt {
         true
     }
 
-    /// A round is over, in which others said what they could.
-    pub(super) fn answered(&mut self, now: Time, agreed: bool) {
-        self.unanswered = None;
-        if agreed {
+    /// Records that a peer has voted that an origin passes. The vote may have missed its round,
+    /// so every Down that waits for a vote starts its wait again.
+    pub(super) const fn contradicted(&mut self, now: Time) {
+        self.contradicted_at = now;
+    }
+
+    /// Decides a Down from the votes of a finished `round`, for a check with this `timeout`.
+    ///
+    /// The majority decides, and a tie leaves the verdict unchanged. This node's own result counts
+    /// as a vote unless this node was recently overruled or suspects most members.
+    pub(super) fn judge(
+        &mut self,
+        now: Time,
+        round: &RoundResult,
+        signs: NetworkSigns,
+        timeout: Duration,
+        config: &OwnershipConfig,
+    ) -> Confirmation {
+        if round.agreed > 0 {
             if self.agreements.len() == MASS_AGREEMENTS {
                 self.agreements.pop_front();
             }
             self.agreements.push_back(now);
         }
+        // Each window has room for two rounds, so that one round starts after an outage has ended.
+        let extension = 2 * excess(timeout);
+        let is_recent = |&(at, _): &(Time, _)| now.since(at) < config.blind_window + extension;
+        let was_overruled = self.overruled.iter().any(is_recent);
+        let own = u8::from(!was_overruled && !signs.suspects_most);
+        if round.dissented > 0 && round.dissented >= round.agreed.saturating_add(own) {
+            return Confirmation::Overruled(round.dissented);
+        }
+        let waited = now.since(round.since.max(self.contradicted_at));
+        let wait = self.required_wait(now, round, signs);
+        if was_overruled && round.agreed == 0 || wait.is_some_and(|it| waited < it + extension) {
+            return Confirmation::Held;
+        }
+        Confirmation::Confirmed((round.agreed, round.dissented))
     }
 
-    /// A round is over, in which nobody said anything of an origin that was first asked about then.
-    pub(super) fn unanswered(&mut self, now: Time, asked_at: Time, windows: DoubtWindows) {
-        self.unanswered = match self.unanswered {
-            _ if self.is_vouched_for(now, asked_at, windows) => None,
-            Some((since, last)) if now.since(last) < windows.forgotten => Some((since, now)),
-            _ => Some((now, now)),
-        };
-    }
-
-    /// Others confirm this node's other Downs, and still did after `asked_at`: what they said
-    /// before may be from before its network failed. It takes a mass of them, until the question
-    /// has waited its time; then one does, or answers about other checks would hold it for ever.
-    fn is_vouched_for(&self, now: Time, asked_at: Time, windows: DoubtWindows) -> bool {
-        let has_waited = now.since(asked_at) >= windows.unanswered;
-        let wanted = if has_waited { 1 } else { MASS_AGREEMENTS };
-        let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
-        self.agreements.iter().filter(is_recent).count() >= wanted
-            && self.agreements.back().is_some_and(|&at| at > asked_at)
-    }
-
-    /// Somebody sees an origin that this node does not. Though that came too late for its round,
-    /// it is answered, and has no right to decide alone.
-    pub(super) const fn contradicted(&mut self) {
-        self.unanswered = None;
-    }
-
-    /// This node has reason to doubt what it sees: it was overruled of late,
-    /// most of the POP fell silent at once, or it has heard nobody at all for
-    /// `deaf_after`, which are more likely to be its own network's doing than
-    /// theirs. All of that passes: dissents after
-    /// [`blind_window`](OwnershipConfig::blind_window), suspects live or die, a long
-    /// silence means that they are gone, and whoever hears and is never answered is
-    /// not heard.
-    pub(super) fn has_reason(
+    /// Returns for how long the check of `round` must keep failing before its Down is written, or
+    /// `None` if the votes suffice or nothing points to this node's own network.
+    ///
+    /// The wait is counted for each check. If one wait covered all checks, then after its end a
+    /// brief stall would suffice to mark any healthy origin Down.
+    fn required_wait(
         &self,
         now: Time,
-        pop: PopSignals,
-        deaf_after: Duration,
-        windows: DoubtWindows,
-    ) -> bool {
-        let reachable = pop.living.saturating_sub(1) > pop.suspects;
-        let unanswered = self.unanswered.map(|(since, _)| now.since(since));
-        if reachable && unanswered.is_some_and(|long| long < windows.unanswered) {
-            return true;
+        round: &RoundResult,
+        signs: NetworkSigns,
+    ) -> Option<Duration> {
+        if !signs.has_peers || round.agreed > 1 || self.is_mass_failure(now, round.since) {
+            return None;
         }
-        let mut overruled = self.overruled.iter();
-        if overruled.any(|&(at, _)| now.since(at) < windows.overruled) {
-            return true;
+        // A single vote may come from a peer whose network is stalling too.
+        if signs.loses_packets && !signs.sees_nothing {
+            return Some(UNCONFIRMED_WAIT);
         }
-        let is_heard = unanswered.is_none_or(|long| long < windows.unheard || pop.silence >= long);
-        if !is_heard {
-            return false;
+        if round.agreed > 0 {
+            None
+        } else if !round.complete || signs.was_isolated || signs.suspects_most {
+            Some(UNCONFIRMED_WAIT)
+        } else {
+            signs.sees_nothing.then_some(ABSTAINED_WAIT)
         }
-        if !pop.silence.is_zero() && pop.silence >= deaf_after {
-            return true;
-        }
-        // In a POP of two the other's silence is no sign of anything.
-        let others = pop.living.saturating_sub(1);
-        others > 1 && 2 * pop.suspects > others
+    }
+
+    /// Returns whether peers are confirming many of this node's Downs, and still did after
+    /// `asked_at`. Earlier confirmations may date from before this node's network failed.
+    fn is_mass_failure(&self, now: Time, asked_at: Time) -> bool {
+        let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
+        self.agreements.iter().filter(is_recent).count() >= MASS_AGREEMENTS
+            && self.agreements.back().is_some_and(|&at| at > asked_at)
     }
 
     /// It is time to look again: the checks on which this node was overruled.
@@ -265,31 +228,63 @@ impl Doubt {
 mod tests {
     use super::*;
 
-    fn windows() -> DoubtWindows {
-        DoubtWindows::new(Duration::from_millis(500), &OwnershipConfig::default())
+    const TIMEOUT: Duration = Duration::from_millis(500);
+
+    const HEALTHY: NetworkSigns = NetworkSigns {
+        has_peers: true,
+        suspects_most: false,
+        was_isolated: false,
+        sees_nothing: false,
+        loses_packets: false,
+    };
+
+    /// Returns a round for a Down that was first requested at `since_ms`.
+    fn round(agreed: u8, dissented: u8, complete: bool, since_ms: u64) -> RoundResult {
+        let since = Time::from_millis(since_ms);
+        RoundResult {
+            ix: 0,
+            agreed,
+            dissented,
+            complete,
+            asked_at: since,
+            since,
+            said: Vec::new(),
+        }
+    }
+
+    fn judge(
+        doubt: &mut Doubt,
+        at_ms: u64,
+        round: &RoundResult,
+        signs: NetworkSigns,
+    ) -> Confirmation {
+        let config = OwnershipConfig::default();
+        doubt.judge(Time::from_millis(at_ms), round, signs, TIMEOUT, &config)
+    }
+
+    /// Returns the whole seconds for which the Down of `round` is held.
+    fn held_s(round: &RoundResult, signs: NetworkSigns) -> usize {
+        let is_held =
+            |s: &u64| judge(&mut Doubt::default(), s * 1_000, round, signs) == Confirmation::Held;
+        (0..60).take_while(is_held).count()
     }
 
     #[test]
     fn a_long_timeout_gets_two_more_rounds_before_a_node_decides_alone() {
-        let pop = PopSignals {
-            silence: Duration::ZERO,
-            living: 5,
-            suspects: 0,
-        };
         let (config, timeout) = (OwnershipConfig::default(), Duration::from_secs(30));
-        let (windows, mut doubt) = (DoubtWindows::new(timeout, &config), Doubt::default());
-        let doubts = [1, 2, 3, 4].map(|round| {
-            let now = Time::ZERO + config.opinion_deadline(timeout, false) * round;
-            doubt.unanswered(now, Time::ZERO, windows);
-            doubt.has_reason(now, pop, Duration::MAX, windows)
+        let is_held = [1, 2, 3].map(|rounds| {
+            let now = Time::ZERO + config.opinion_deadline(timeout, false) * rounds;
+            let unanswered = round(0, 0, false, 0);
+            Doubt::default().judge(now, &unanswered, HEALTHY, timeout, &config)
+                == Confirmation::Held
         });
-        assert_eq!(doubts, [true, true, true, false]);
+        assert_eq!(is_held, [true, true, false]);
     }
 
     #[test]
     fn the_majority_decides_and_a_tie_changes_nothing() {
         let rows = [
-            // Agreed, dissented, in doubt.
+            // The fail votes, the pass votes, and whether this node was recently overruled.
             (2, 0, false, Confirmation::Confirmed((2, 0))),
             (1, 1, false, Confirmation::Confirmed((1, 1))),
             (0, 1, false, Confirmation::Overruled(1)),
@@ -298,37 +293,36 @@ mod tests {
             (1, 1, true, Confirmation::Overruled(1)),
             (2, 1, true, Confirmation::Confirmed((2, 1))),
         ];
-        for (agreed, dissented, doubts, expected) in rows {
-            let heard = RoundResult {
-                ix: 0,
-                agreed,
-                dissented,
-                complete: true,
-                asked_at: Time::ZERO,
-                since: Time::ZERO,
-                said: Vec::new(),
-            };
-            assert_eq!(judge(&heard, doubts), expected, "{heard:?} {doubts}");
+        for row @ (agreed, dissented, was_overruled, expected) in rows {
+            let mut doubt = Doubt::default();
+            if was_overruled {
+                doubt.overruled(
+                    Time::ZERO,
+                    CheckId([1; 16]),
+                    20,
+                    &OwnershipConfig::default(),
+                );
+            }
+            let votes = round(agreed, dissented, true, 0);
+            assert_eq!(judge(&mut doubt, 0, &votes, HEALTHY), expected, "{row:?}");
         }
     }
 
     #[test]
-    fn many_dissents_are_blindness_and_what_it_sees_again_ends_it() {
+    fn repeated_overruling_makes_a_node_blind_until_its_test_probes_pass() {
         let config = OwnershipConfig::default();
         let mut doubt = Doubt::default();
         let now = Time::from_millis(1_000);
-        let pop = PopSignals {
-            silence: Duration::ZERO,
-            living: 5,
-            suspects: 0,
+        let is_held = |doubt: &mut Doubt| {
+            judge(doubt, 1_000, &round(0, 0, true, 0), HEALTHY) == Confirmation::Held
         };
-        assert!(!doubt.has_reason(now, pop, Duration::MAX, windows()));
+        assert!(!is_held(&mut doubt));
         for n in 1..config.blind_checks {
             let check = CheckId([u8::try_from(n).unwrap(); 16]);
             assert!(!doubt.overruled(now, check, 20, &config));
             assert!(!doubt.overruled(now, check, 20, &config), "it counts once");
         }
-        assert!(doubt.has_reason(now, pop, Duration::MAX, windows()));
+        assert!(is_held(&mut doubt));
         assert!(doubt.overruled(now, CheckId([9; 16]), 20, &config));
         let later = doubt.next_timeout();
         let checks = doubt.recheck(later, &config).map(Iterator::count);
@@ -339,93 +333,67 @@ mod tests {
         assert!(doubt.saw(Vote::Pass));
         doubt.end();
         assert!(!doubt.is_blind());
-        assert!(!doubt.has_reason(later, pop, Duration::MAX, windows()));
+        assert!(!is_held(&mut doubt));
     }
 
     #[test]
-    fn who_is_contradicted_too_late_does_not_come_to_decide_alone() {
-        let pop = PopSignals {
-            silence: Duration::ZERO,
-            living: 5,
-            suspects: 0,
-        };
-        let later = Time::ZERO + UNANSWERED_MAX;
-        for contradicted in [false, true] {
+    fn a_late_pass_vote_restarts_the_wait() {
+        for is_contradicted in [false, true] {
             let mut doubt = Doubt::default();
-            doubt.unanswered(Time::ZERO, Time::ZERO, windows());
-            if contradicted {
-                doubt.contradicted();
+            if is_contradicted {
+                doubt.contradicted(Time::from_millis(5_000));
             }
-            doubt.unanswered(later, later, windows());
-            assert_eq!(
-                doubt.has_reason(later, pop, Duration::MAX, windows()),
-                contradicted
-            );
+            let finding = judge(&mut doubt, 12_000, &round(0, 0, false, 0), HEALTHY);
+            assert_eq!(finding == Confirmation::Held, is_contradicted);
         }
     }
 
     #[test]
-    fn a_missing_answer_is_excused_by_a_mass_event_or_after_a_wait() {
-        // Members are heard: only the answers are missing.
-        let pop = PopSignals {
-            silence: Duration::ZERO,
-            living: 5,
-            suspects: 0,
-        };
+    fn a_mass_failure_excuses_missing_votes() {
         let rows = [
-            // Downs confirmed at 7 s; when the question was asked and given up; in doubt.
+            // The Downs that were confirmed at 7 s, the start and the end of the unanswered round,
+            // and whether its Down is held.
             (MASS_AGREEMENTS, 6_500, 8_000, false),
             (MASS_AGREEMENTS - 1, 6_500, 8_000, true),
             (MASS_AGREEMENTS, 7_100, 8_000, true),
             (MASS_AGREEMENTS, 6_500, 10_000, true),
-            (1, 2_000, 8_000, false),
         ];
-        for row @ (confirmed, asked_ms, over_ms, expected) in rows {
+        for row @ (confirmed, asked_ms, over_ms, is_held) in rows {
             let mut doubt = Doubt::default();
             for _ in 0..confirmed {
-                doubt.answered(Time::from_millis(7_000), true);
+                judge(&mut doubt, 7_000, &round(2, 0, true, 6_000), HEALTHY);
             }
-            let now = Time::from_millis(over_ms);
-            doubt.unanswered(now, Time::from_millis(asked_ms), windows());
-            let doubts = doubt.has_reason(now, pop, Duration::MAX, windows());
-            assert_eq!(doubts, expected, "{row:?}");
+            let finding = judge(&mut doubt, over_ms, &round(0, 0, false, asked_ms), HEALTHY);
+            assert_eq!(finding == Confirmation::Held, is_held, "{row:?}");
         }
     }
 
     #[test]
-    fn silence_of_all_and_suspicion_of_most_are_reasons() {
-        let doubt = Doubt::default();
-        let of = |silence_ms, living, suspects| {
-            let pop = PopSignals {
-                silence: Duration::from_millis(silence_ms),
-                living,
-                suspects,
-            };
-            doubt.has_reason(Time::ZERO, pop, Duration::from_millis(300), windows())
+    fn each_sign_of_a_local_fault_delays_an_unconfirmed_down() {
+        let with = |set: fn(&mut NetworkSigns)| {
+            let mut signs = HEALTHY;
+            set(&mut signs);
+            signs
         };
-        assert!(!of(0, 6, 2));
-        assert!(of(400, 6, 0));
-        assert!(of(0, 6, 3));
-        assert!(!of(0, 2, 1), "in a POP of two that says nothing");
+        let (abstained, unanswered) = (round(0, 0, true, 0), round(0, 0, false, 0));
+        let lossy = with(|it| it.loses_packets = true);
+        assert_eq!(held_s(&abstained, HEALTHY), 0);
+        assert_eq!(held_s(&unanswered, HEALTHY), 12);
+        assert_eq!(held_s(&unanswered, with(|it| it.has_peers = false)), 0);
+        assert_eq!(held_s(&abstained, with(|it| it.was_isolated = true)), 12);
+        assert_eq!(held_s(&abstained, with(|it| it.suspects_most = true)), 12);
+        assert_eq!(held_s(&abstained, with(|it| it.sees_nothing = true)), 6);
+        assert_eq!(held_s(&abstained, lossy), 12);
+        assert_eq!(held_s(&round(1, 0, true, 0), lossy), 12);
+        assert_eq!(held_s(&round(2, 0, true, 0), lossy), 0);
     }
 
     #[test]
-    fn whoever_hears_and_is_never_answered_decides_in_the_end() {
+    fn the_wait_of_one_check_does_not_count_for_another() {
         let mut doubt = Doubt::default();
-        let mut doubts = |now: u64, silence: u64| {
-            let pop = PopSignals {
-                silence: Duration::from_secs(silence),
-                living: 6,
-                suspects: 5,
-            };
-            let now = Time::from_millis(now * 1_000);
-            doubt.unanswered(now, now, windows());
-            doubt.has_reason(now, pop, Duration::from_secs(1), windows())
-        };
-        assert!(doubts(1, 2));
-        assert!(doubts(12, 2));
-        assert!(!doubts(13, 2));
-        assert!(doubts(14, 14), "it hears nobody");
-        assert!(doubts(90, 2), "the next time it begins anew");
+        let first = judge(&mut doubt, 13_000, &round(0, 0, false, 0), HEALTHY);
+        assert_eq!(first, Confirmation::Confirmed((0, 0)));
+        let second = judge(&mut doubt, 13_000, &round(0, 0, false, 12_000), HEALTHY);
+        assert_eq!(second, Confirmation::Held);
     }
 }

@@ -374,7 +374,10 @@ impl Ownership {
         let of_other = self.answering.check_of(ask);
         let ix = of_other.and_then(|check| self.checks.ix(check));
         let fails = ix.filter(|_| answer == Vote::Fail);
-        let answer = if fails.is_some_and(|ix| self.sees_nothing(ctx, ix)) {
+        // A node that has just become blind no longer probes anything that could show it.
+        let sees_nothing =
+            |ix| self.is_blind() || self.brake.path_signs(ctx, &self.checks, ix).sees_nothing;
+        let answer = if fails.is_some_and(sees_nothing) {
             Vote::Silent
         } else {
             answer
@@ -424,21 +427,13 @@ impl Ownership {
         self.brake.take_telling()
     }
 
-    /// This node sees nothing of the family of addresses that this check is of.
-    fn sees_nothing(&mut self, ctx: &Ctx<'_>, ix: CheckIx) -> bool {
-        let family = family_of(self.checks[ix].meta.network);
-        let (checks, config) = (&self.checks, &ctx.config.brake);
-        // Who turned blind a moment ago probes nothing any more that could show it.
-        self.is_blind() || self.brake.sees_nothing(ctx.now, checks, family, config)
-    }
-
     /// Rounds of second opinions are over.
     fn rounds_over(&mut self, ctx: &mut Ctx<'_>, over: impl IntoIterator<Item = RoundResult>) {
         for heard in over {
             let ix = heard.ix;
-            let sees_nothing = self.sees_nothing(ctx, ix);
+            let path = self.brake.path_signs(ctx, &self.checks, ix);
             let panel = panel(&self.roster, &self.checks);
-            match self.opinions.weigh(ctx, panel, heard, sees_nothing) {
+            match self.opinions.weigh(ctx, panel, heard, path) {
                 Confirmation::Held => {}
                 Confirmation::Confirmed(votes) => {
                     if let Some(probing) = self.checks[ix].probing_mut() {

@@ -132,6 +132,13 @@ impl Candidates {
         self.suspects.len()
     }
 
+    /// Returns whether more than half of the other members are suspect. In a POP of two, a suspect
+    /// peer does not show which member is at fault, so the result is `false`.
+    pub(super) fn suspects_most(&self) -> bool {
+        let others = self.living.saturating_sub(1);
+        others > 1 && 2 * self.suspects() > others
+    }
+
     /// How many of the living others hold new Downs of a family back.
     pub(super) fn braked(&self, me: NodeId, family: usize) -> usize {
         let others = self.views.iter().filter(|&(node, _)| node != me);

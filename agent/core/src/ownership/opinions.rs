@@ -10,7 +10,8 @@ use watchfire_wire::{CheckId, NodeId, Time, Vote};
 use super::asking::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
 use super::checks::Checks;
 use super::context::Ctx;
-use super::doubt::{Confirmation, Doubt, DoubtWindows, PopSignals, judge};
+use super::doubt::{Confirmation, Doubt, NetworkSigns};
+use super::path::PathSigns;
 use super::ranks::CheckIx;
 use super::roster::Roster;
 use super::standing::declined;
@@ -60,9 +61,15 @@ impl Opinions {
         self.asking.take_questions()
     }
 
-    /// Asks whether a check is Down, unless that is being asked. True if there is nobody to
-    /// ask, so that this node decides alone; it does not while it doubts itself.
-    pub(super) fn ask(&mut self, ctx: &mut Ctx<'_>, panel: Panel<'_>, ix: CheckIx) -> bool {
+    /// Requests second opinions on the Down of `ix`, unless a round is running. Returns `true` if
+    /// there is no peer to ask and this node may decide alone now.
+    pub(super) fn ask(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        panel: Panel<'_>,
+        ix: CheckIx,
+        path: impl FnOnce(&Ctx<'_>) -> PathSigns,
+    ) -> bool {
         let subject = panel.subject(ix, ctx.now);
         let ask = |terms: RoundTerms<'_>| self.asking.ask(terms, subject);
         match panel.with_terms(ctx, ask) {
@@ -70,11 +77,10 @@ impl Opinions {
                 ctx.counters.second_opinions += u64::from(new);
                 false
             }
-            RoundStart::Nobody if self.doubts(ctx, panel.roster, subject, ctx.config.patience) => {
-                self.asking.ask_later(ctx.now, subject, ctx.config);
-                false
+            RoundStart::Nobody => {
+                let round = RoundResult::without_peers(ix, ctx.now);
+                self.judge(ctx, panel, &round, path(ctx)) != Confirmation::Held
             }
-            RoundStart::Nobody => true,
         }
     }
 
@@ -92,7 +98,7 @@ impl Opinions {
         opinion: Opinion,
     ) -> Option<RoundResult> {
         if opinion.answer == Vote::Pass {
-            self.doubt.contradicted();
+            self.doubt.contradicted(ctx.now);
         }
         panel.with_terms(ctx, |terms| self.asking.answer(terms, from, opinion))
     }
@@ -112,45 +118,24 @@ impl Opinions {
         panel.with_terms(ctx, |terms| self.asking.tick(terms))
     }
 
-    /// A round is over: what does it mean for the check? Where this node sees nothing and
-    /// nobody else could say, that is as if nobody had answered.
+    /// Reports a finished `round`, and returns its consequence for the check's Down.
     pub(super) fn weigh(
         &mut self,
         ctx: &mut Ctx<'_>,
         panel: Panel<'_>,
-        mut heard: RoundResult,
-        sees_nothing: bool,
+        mut round: RoundResult,
+        path: PathSigns,
     ) -> Confirmation {
-        let subject = panel.subject(heard.ix, heard.since);
-        let said = core::mem::take(&mut heard.said);
-        ctx.tell(Event::Opinions(subject.check, said));
-        let has_said = heard.agreed + heard.dissented > 0;
-        if !has_said {
+        let check = panel.checks[round.ix].id;
+        ctx.tell(Event::Opinions(check, core::mem::take(&mut round.said)));
+        if round.dissented > 0 {
+            ctx.tell(Event::Dissent(check));
+        } else if round.agreed == 0 {
             ctx.counters.second_opinions_silent += 1;
         }
-        // That a peer cannot say may be the first that is heard after a stall which failed the probes.
-        let deaf_after = if has_said {
-            Duration::MAX
-        } else {
-            // A member that was heard just after the question says nothing of the time since.
-            (ctx.now.since(heard.asked_at) / 2).max(ctx.config.patience)
-        };
-        let silence = silence_during(ctx, subject.timeout);
-        if has_said || heard.complete && !sees_nothing && silence < deaf_after {
-            self.doubt.answered(ctx.now, heard.agreed > 0);
-        } else {
-            let windows = DoubtWindows::new(subject.timeout, ctx.config);
-            self.doubt.unanswered(ctx.now, heard.since, windows);
-        }
-        if heard.dissented > 0 {
-            ctx.tell(Event::Dissent(subject.check));
-        }
-        let finding = judge(&heard, self.doubts(ctx, panel.roster, subject, deaf_after));
+        let finding = self.judge(ctx, panel, &round, path);
         match finding {
-            Confirmation::Held => {
-                ctx.counters.downs_held += 1;
-                self.asking.ask_later(ctx.now, subject, ctx.config);
-            }
+            Confirmation::Held => ctx.counters.downs_held += 1,
             Confirmation::Overruled(_) => ctx.counters.overruled += 1,
             Confirmation::Confirmed(_) => {}
         }
@@ -187,20 +172,30 @@ impl Opinions {
         ctx.tell(Event::Blind(false));
     }
 
-    fn doubts(
-        &self,
+    /// Decides the Down of `round`, and schedules another round if the Down is held.
+    fn judge(
+        &mut self,
         ctx: &Ctx<'_>,
-        roster: &Roster,
-        subject: Subject,
-        deaf_after: Duration,
-    ) -> bool {
-        let pop = PopSignals {
-            silence: silence_during(ctx, subject.timeout),
-            living: roster.members().living(),
-            suspects: roster.members().suspects(),
+        panel: Panel<'_>,
+        round: &RoundResult,
+        path: PathSigns,
+    ) -> Confirmation {
+        let subject = panel.subject(round.ix, round.since);
+        let members = panel.roster.members();
+        // Gossip that arrived just after the request shows nothing about the time since.
+        let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
+        let signs = NetworkSigns {
+            has_peers: members.living() > 1,
+            suspects_most: members.suspects_most(),
+            was_isolated: silence_during(ctx, subject.timeout) >= isolated_after,
+            sees_nothing: path.sees_nothing || self.is_blind(),
+            loses_packets: path.loses_packets && !panel.checks[round.ix].has_definite_failure(),
         };
-        let windows = DoubtWindows::new(subject.timeout, ctx.config);
-        self.doubt.has_reason(ctx.now, pop, deaf_after, windows)
+        let finding = (self.doubt).judge(ctx.now, round, signs, subject.timeout, ctx.config);
+        if finding == Confirmation::Held {
+            self.asking.ask_later(ctx.now, subject, ctx.config);
+        }
+        finding
     }
 }
 

@@ -4,6 +4,15 @@ use core::time::Duration;
 
 use watchfire_wire::{Cause, Reason, Time};
 
+/// The state of this node's network path to one address family, according to all of its checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PathSigns {
+    /// Nearly all checks are failing, in several networks.
+    pub(super) sees_nothing: bool,
+    /// Several checks have recently failed and recovered before they became Down.
+    pub(super) loses_packets: bool,
+}
+
 /// What a probe of a check showed of the path to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PathState {
@@ -50,7 +59,7 @@ impl PathState {
             self.took = took;
             self.was_triggered = is_triggered;
         }
-        if self.failing && !fails && self.failed_at.is_some() {
+        if self.failing && !fails && good && self.failed_at.is_some() {
             self.recovered_at = Some(now);
         }
         self.failing = fails;

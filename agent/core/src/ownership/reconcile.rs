@@ -348,19 +348,21 @@ impl Reconciler<'_, '_> {
             roster: self.roster,
             checks: self.checks,
         };
-        self.opinions.ask(self.ctx, panel, ix).then_some((0, 0))
+        let path = |ctx: &Ctx<'_>| self.brake.path_signs(ctx, panel.checks, ix);
+        self.opinions
+            .ask(self.ctx, panel, ix, path)
+            .then_some((0, 0))
     }
 
     /// A node that has just been late says nothing bad of an origin, and asks nobody to: what it
     /// saw may be its own lateness. But lateness that goes on may be everybody's, and the origin
     /// dead all the same. Nor does it excuse one that answered or refused, or that others saw fail.
     fn holds_back(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
+        let is_definite = self.checks[ix].has_definite_failure();
         let Some(probing) = self.checks[ix].probing_mut() else {
             return false;
         };
-        let last = probing.measured.and_then(|it| it.reason.reason());
-        let is_certain = last.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
-            || probing.confirmed.is_some_and(|(agreed, _)| agreed > 0);
+        let is_certain = is_definite || probing.confirmed.is_some_and(|(agreed, _)| agreed > 0);
         if !self.ctx.load.late || is_certain {
             return false;
         }

@@ -268,8 +268,7 @@ impl Roster {
 
     /// This node suspects most of the others, and is on time itself.
     pub(super) fn is_cut_off(&self, late: bool) -> bool {
-        let others = self.members.living().saturating_sub(1);
-        !late && others > 1 && 2 * self.members.suspects() > others
+        !late && self.members.suspects_most()
     }
 
     /// Is this actor the present life of an eligible member? This node's own

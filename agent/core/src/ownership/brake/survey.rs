@@ -289,16 +289,7 @@ impl<'a> Survey<'a> {
 
     /// Failures that were none a moment later are too many for origins.
     pub(super) fn loses_packets(&self) -> bool {
-        if !self.config.enabled {
-            return false;
-        }
-        let (mut checks, mut recovered) = (0_u64, 0_u64);
-        for seen in self.checks.own().filter_map(counts) {
-            checks += 1;
-            let lately = |at: Time| self.now.since(at) < 2 * self.config.window;
-            recovered += u64::from(seen.path.recovered_at.is_some_and(lately));
-        }
-        recovered > 1 && recovered * 1_000 >= checks * self.config.lossy
+        self.config.enabled && loses_packets(self.checks, self.now, self.config)
     }
 
     /// By then references that died with the uplink are Down everywhere: two or
@@ -392,6 +383,18 @@ pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> 
         networks.len() >= config.networks as usize
             && dark[family].len() as u64 * 1_000 >= all[family] * config.share_of_few
     })
+}
+
+/// Returns whether too many of `checks` have recently failed and recovered for the origins to be
+/// the likely cause.
+pub(super) fn loses_packets(checks: &Checks, now: Time, config: &BrakeConfig) -> bool {
+    let (mut all, mut recovered) = (0_u64, 0_u64);
+    for seen in checks.own().filter_map(counts) {
+        all += 1;
+        let is_recent = |at: Time| now.since(at) < 2 * config.window;
+        recovered += u64::from(seen.path.recovered_at.is_some_and(is_recent));
+    }
+    recovered > 1 && recovered * 1_000 >= all * config.lossy
 }
 
 /// Some origin of this family of addresses answered this node's last probe of it.
