@@ -41,6 +41,7 @@ pub mod oracle;
 pub mod plot;
 pub mod report;
 pub mod reports;
+pub mod retention;
 pub mod run;
 pub mod stats;
 pub mod storm;

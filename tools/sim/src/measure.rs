@@ -23,6 +23,9 @@ pub struct Measures {
     pub false_positives: u64,
     /// Writes of Down for an origin that had not been bad.
     pub false_downs: u64,
+    /// Down verdicts for healthy origins that a member wrote while it was cut off from both the
+    /// origins and the other members. They are not counted in `false_downs`.
+    pub isolated_downs: u64,
     /// Probes in the quiet minute, and those that were a second one of their
     /// interval.
     pub quiet_probes: u64,
@@ -66,6 +69,7 @@ impl Measures {
         self.mass_spread_ms.extend(&other.mass_spread_ms);
         self.false_positives += other.false_positives;
         self.false_downs += other.false_downs;
+        self.isolated_downs += other.isolated_downs;
         self.quiet_probes += other.quiet_probes;
         self.quiet_duplicates += other.quiet_duplicates;
         self.quiet_bytes += other.quiet_bytes;

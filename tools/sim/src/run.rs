@@ -172,6 +172,7 @@ impl Summary {
             "control_probes": m.control_probes,
             "false_positives": m.false_positives,
             "false_downs": m.false_downs,
+            "isolated_downs": m.isolated_downs,
             "duplicate_probe_ratio": m.duplicate_ratio(),
             "idle_bytes_per_node_s": round(m.idle_bytes_per_node_s()),
             "faults_fired": self.fired.by_name(),

@@ -2,6 +2,7 @@
 
 use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::options::Options;
+use watchfire_sim::retention;
 use watchfire_sim::run::{self, SeedResult};
 use watchfire_sim::trace::History;
 use watchfire_sim::uplink::Uplink;
@@ -86,6 +87,50 @@ fn all_faults_together_are_survived() {
             seed,
         );
     }
+}
+
+/// In this seed, a member's network stalls after a one-way partition has left its requests for
+/// second opinions unanswered for 12 s.
+#[test]
+fn a_stall_behind_a_one_way_partition_marks_no_healthy_origin_down() {
+    let options = Options {
+        faults: FaultSet::ALL,
+        ..Options::default()
+    };
+    assert_eq!(expect_peace(options, 5_073).measures.isolated_downs, 0);
+}
+
+/// In these seeds, a member's network stalls while its only peer abstains or is unreachable.
+#[test]
+fn a_stall_in_a_pop_of_two_marks_no_healthy_origin_down() {
+    let options = Options {
+        nodes: 2,
+        checks: 30,
+        quiet_s: 5,
+        faults: "slow,one-way,partition,pop-restart,config-skew,flapping,loss"
+            .parse()
+            .unwrap(),
+        ..Options::default()
+    };
+    for seed in [16, 38, 59, 82, 96, 130] {
+        expect_peace(options, seed);
+    }
+}
+
+#[test]
+fn the_replicated_state_returns_to_one_slot_per_check_after_faults() {
+    let options = Options {
+        nodes: 5,
+        checks: 20,
+        ..Options::default()
+    };
+    let result = retention::run(options, 5, 1);
+    assert!(result.violations.is_empty(), "{:#?}", result.violations);
+    assert!(
+        result.peak() > 3 * options.checks,
+        "the faults left too few slots behind"
+    );
+    assert!(result.is_bounded(), "{result:?}");
 }
 
 #[test]

@@ -4,10 +4,12 @@ mod compare;
 mod costs;
 mod endure;
 mod exhaustive;
+mod explore;
 mod measured;
 mod mutations;
 mod progress;
 mod report;
+mod retention;
 mod run;
 mod storm;
 mod storms;
@@ -31,6 +33,8 @@ Examples:
     watchfire-sim run --nodes 24 --checks 200 --seeds 20
   Run 1,000 seeds with all faults:
     watchfire-sim run --nodes 24 --checks 200 --seeds 1000 --faults all --json
+  Run fresh seeds with all faults for ten minutes:
+    watchfire-sim explore --for 10m
   Drop 20 % of the datagrams and cut one agent off from the origins:
     watchfire-sim run --faults loss,blind --loss 0.2
   Write the events of one seed to a file:
@@ -52,6 +56,11 @@ enum Command {
     /// Some faults, such as packet loss, last for the whole run. The other faults occur in an
     /// additional phase before the first origin fails.
     Run(run::RunVerb),
+    /// Run fresh seeds of the standard workload for a given time.
+    ///
+    /// The first seed is taken from the clock, so each call covers new schedules. For each seed
+    /// that fails, the output includes a command that replays it.
+    Explore(explore::ExploreArgs),
     /// Verify that the simulator detects deliberately injected bugs.
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
@@ -84,6 +93,11 @@ enum Command {
     /// The command restarts one of four agents. The state of the other agents must have the same
     /// size after all restarts as after the first 100.
     Endure(endure::Endure),
+    /// Check that the replicated state shrinks back after a period of faults.
+    ///
+    /// The command injects crashes, partitions and configuration changes, and then leaves the POP
+    /// idle. It fails unless every agent returns to one slot per check within 25 minutes.
+    Retention(retention::RetentionArgs),
     /// Compare the membership protocol with the foca library.
     ///
     /// Both implementations run with their LAN defaults on the same simulated network. The command
@@ -98,6 +112,8 @@ impl Cli {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         match self.command {
             Command::Run(run) => run.run(),
+            Command::Explore(explore) => explore.run(),
+            Command::Retention(retention) => retention.run(),
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),
             Command::Storms(storms) => storms.run(),

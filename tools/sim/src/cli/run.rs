@@ -188,7 +188,7 @@ fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedRes
     Ok(verdict)
 }
 
-fn describe(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
+pub(super) fn describe(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
     let at_s = violation.at_us as f64 / 1e6;
     let node = violation
         .node

@@ -48,30 +48,28 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
 
 /// Who holds the same must read the same from it.
 pub(crate) fn judge_equal_winners(world: &mut World) {
-    let mut readers: BTreeMap<u64, usize> = BTreeMap::new();
-    // A share of the checks at a time, so that a large POP costs no more.
+    // Each sweep compares only a share of the checks, so that a large POP costs no more.
     let step = (world.hosts.len() * world.catalog.ids.len()).div_ceil(limits::WINNERS_PER_SWEEP);
     let from = world.oracles.sweeps as usize / 4 % step;
-    let mut wrong = None;
-    'hosts: for host in world.living() {
-        let Some(agent) = &world.hosts[host].agent else {
-            continue;
-        };
-        let first = *readers.entry(agent.node().digest()).or_insert(host);
-        let Some(other) = &world.hosts[first].agent else {
-            continue;
-        };
-        if first == host {
-            continue;
+    let checks = || (from..world.catalog.ids.len()).step_by(step);
+    // For each digest, the first host that has it and the winners that this host reads.
+    let mut readers: BTreeMap<u64, (usize, Option<Vec<_>>)> = BTreeMap::new();
+    let winners = |host: usize| {
+        let (agent, ids) = (world.hosts[host].agent.as_ref(), &world.catalog.ids);
+        checks().map(move |check| winner(agent?, ids[check]))
+    };
+    let wrong = world.living().find_map(|host| {
+        let digest = world.hosts[host].agent.as_ref()?.node().digest();
+        let (first, expected) = readers.entry(digest).or_insert((host, None));
+        if *first == host {
+            return None;
         }
-        for check in (from..world.catalog.ids.len()).step_by(step) {
-            let id = world.catalog.ids[check];
-            if winner(agent, id) != winner(other, id) {
-                wrong = Some((first, host, check));
-                break 'hosts;
-            }
-        }
-    }
+        let expected = expected.get_or_insert_with(|| winners(*first).collect());
+        let at = winners(host)
+            .zip(expected)
+            .position(|(read, expected)| read != *expected)?;
+        Some((*first, host, from + at * step))
+    });
     if let Some((a, b, check)) = wrong {
         world.violate(Some(b), "convergence", || {
             format!("n{a} and n{b} hold the same and read different winners of check {check}")

@@ -28,12 +28,16 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     if new == Verdict::Down && check >= world.options.references() {
         let reach_us = limits::TRUTH_INTERVALS * world.options.period_us();
         let since_us = world.now_us.saturating_sub(reach_us);
-        world.load.false_downs += u64::from(!world.origins.was_bad_since(check, since_us));
-        if !is_isolated(world, host, since_us) && !world.origins.was_bad_since(check, since_us) {
-            world.measures.false_downs += 1;
-            world.violate(Some(host), "truthfulness", || {
-                format!("wrote Down for check {check}, whose origin is good")
-            });
+        if !world.origins.was_bad_since(check, since_us) {
+            world.load.false_downs += 1;
+            if is_isolated(world, host, check, since_us) {
+                world.measures.isolated_downs += 1;
+            } else {
+                world.measures.false_downs += 1;
+                world.violate(Some(host), "truthfulness", || {
+                    format!("wrote Down for check {check}, whose origin is good")
+                });
+            }
         }
     }
     let mass = match world.phase {
@@ -71,15 +75,31 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     }
 }
 
-/// Since then this host lost its way both to the origins and to the POP, which it cannot tell
-/// from the death of the origins. A network that only stalls excuses none that could ask a member.
-fn is_isolated(world: &World, host: usize, since_us: u64) -> bool {
+/// Returns whether, since `since_us`, `host` has lost its path to the origins and was cut off from
+/// every member that could vote on `check`. It cannot distinguish that from failed origins. A
+/// stalled network counts only if `host` knows no other member at all.
+fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let it = &world.hosts[host];
     let was_cut = !world.net.is_whole() || world.healed_us > since_us;
-    let was_blind = it.blind || it.sighted_us > since_us;
-    let is_alone = it.agent.as_ref().is_some_and(|agent| {
-        let members = agent.node().members();
-        members.filter(|member| member.state.is_living()).count() == 1
+    let Some(agent) = it.agent.as_ref().filter(|_| was_cut) else {
+        return false;
+    };
+    let members = agent.node().members();
+    let living = members.filter(|member| member.state.is_living());
+    let peers: Vec<_> = living
+        .filter(|member| member.actor != agent.actor())
+        .collect();
+    let could_vote = peers.iter().any(|member| {
+        world.host_of(member.actor.node).is_some_and(|peer| {
+            world.is_current(peer, member.actor)
+                && !world.net.last_cut_separated(host, peer)
+                && world.hosts[peer].config[check as usize]
+                && member.profile.prober_healthy
+                && !member.profile.draining
+                && !world.hosts[peer].sick
+                && !world.hosts[peer].unmeasurable
+        })
     });
-    was_cut && (was_blind || is_alone && it.held_until_us > since_us)
+    let was_blind = it.blind || it.sighted_us > since_us;
+    was_blind && !could_vote || peers.is_empty() && it.held_until_us > since_us
 }

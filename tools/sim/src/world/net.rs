@@ -76,6 +76,8 @@ pub(crate) struct Net {
     side: Vec<u8>,
     /// Only what side 1 sends to side 0 is cut off.
     one_way: bool,
+    /// The hosts that the current or the last partition cut off.
+    last_cut: Vec<usize>,
     tape: Vec<Recorded>,
     tape_at: usize,
     recording: bool,
@@ -110,6 +112,7 @@ impl Net {
             impairment: Impairment::default(),
             side: vec![0; hosts],
             one_way: false,
+            last_cut: Vec::new(),
             tape: Vec::new(),
             tape_at: 0,
             recording: false,
@@ -271,6 +274,12 @@ impl Net {
             self.side[host] = 1;
         }
         self.one_way = one_way;
+        self.last_cut = hosts.to_vec();
+    }
+
+    /// Returns whether the current or the last partition separated hosts `a` and `b`.
+    pub(crate) fn last_cut_separated(&self, a: usize, b: usize) -> bool {
+        self.last_cut.contains(&a) != self.last_cut.contains(&b)
     }
 
     /// Everybody hears everybody again.
