@@ -247,6 +247,7 @@ pub const AILING: usize = 16;
 /// Maximum number of members that give up a check after a single probe that measured nothing. Later
 /// owners try several probes first, so that an unmeasurable check does not cycle through the whole
 /// POP.
+#[deprecated(note = "has no effect")]
 pub const QUICK_DECLINES: usize = 6;
 
 /// Number of backup probes that an agent may send in a burst beyond the [`BACKUP_TENTHS`] rate

@@ -11,12 +11,16 @@ const SECOND_US: u64 = 1_000_000;
 
 /// Runs one seed, requires that no oracle fails, and returns the measurements.
 fn measure(options: Options) -> Measures {
-    let (result, _) = run::one(options, 1, History::default());
+    measure_seed(options, 1)
+}
+
+fn measure_seed(options: Options, seed: u64) -> Measures {
+    let (result, _) = run::one(options, seed, History::default());
     assert!(
         result.violations.is_empty(),
         "{:#?}\n{}",
         result.violations,
-        run::replay(&options, 1)
+        run::replay(&options, seed)
     );
     result.measures
 }
@@ -104,7 +108,20 @@ fn the_end_of_a_short_outage_makes_no_member_blind() {
         duration_us: 600_000,
         ..ReportOptions::new(ReportScenario::UplinkRefuses)
     };
-    assert_eq!(measure(pop(4, 200, reports)).false_downs, 0);
+    for seed in [1, 2] {
+        assert_eq!(measure_seed(pop(4, 200, reports), seed).false_downs, 0);
+    }
+}
+
+#[test]
+fn control_probes_reveal_a_refusing_uplink_before_the_first_down() {
+    let reports = ReportOptions {
+        reported_percent: 10,
+        ..ReportOptions::new(ReportScenario::UplinkRefuses)
+    };
+    let measures = measure_seed(Options::with_reports(reports), 0);
+    assert!(measures.control_probes > 0);
+    assert_eq!(measures.false_downs, 0);
 }
 
 #[test]

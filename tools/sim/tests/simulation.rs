@@ -196,6 +196,19 @@ fn probes_still_in_flight_do_not_hide_a_dead_uplink() {
     }
 }
 
+/// In this seed, a member without an uplink releases its brake because other members' probes pass,
+/// and is then asked to vote.
+#[test]
+fn a_member_that_has_just_released_its_brake_confirms_no_false_down() {
+    let options = Options {
+        nodes: 16,
+        checks: 100,
+        uplink: Some(Uplink::HalfOfPop),
+        ..Options::default()
+    };
+    expect_peace(options, 69);
+}
+
 #[test]
 fn the_brake_waits_for_references_that_no_peer_can_confirm() {
     let options = Options {

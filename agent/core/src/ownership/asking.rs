@@ -18,7 +18,6 @@ use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
 use crate::limits;
 use crate::rate::Rate;
-use crate::swim::limits::LATE;
 
 /// The rounds that are out.
 #[derive(Clone, Debug)]
@@ -110,8 +109,6 @@ struct Round {
     asked_at: Time,
     ends: Time,
     due: Time,
-    /// Its end was put off once, for this node came late to it.
-    graced: bool,
 }
 
 impl Round {
@@ -248,12 +245,6 @@ impl OpinionRounds {
                 }
                 continue;
             }
-            if round.waits() && round.ends <= now && now.since(at) >= LATE && !round.graced {
-                // This node was stopped, or is behind: the answers may be right
-                // behind what it looks at now.
-                round.graced = true;
-                round.ends = now + config.opinion_wait;
-            }
             if round.ends <= now || !round.waits() {
                 over.push(round.heard());
                 continue;
@@ -288,7 +279,6 @@ impl OpinionRounds {
             asked_at: now,
             ends: now + lasts,
             due: now + config.opinion_repeat.min(lasts),
-            graced: false,
         }
     }
 

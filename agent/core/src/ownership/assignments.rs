@@ -5,7 +5,7 @@ use core::time::Duration;
 use watchfire_wire::{First, NodeId, Time, Verdict};
 
 use super::budget::{BACKUP_START, Budgets, SHADOW_START};
-use super::check::{Basis, Check, Probing, Standby};
+use super::check::{Basis, Check, Probing, Role, Standby};
 use super::context::Ctx;
 use crate::io::{Inherit, Output};
 use crate::replica::AuthoredSlot;
@@ -25,9 +25,8 @@ pub(super) struct Assignments {
 pub(super) enum Beginning {
     /// At the check's phase, as before.
     AtPhase,
-    /// A little ahead of it, for somebody else probes it then until it hears of
-    /// this; or a little after it, while so much moves that this takes longer.
-    Aside { after: bool },
+    /// Shortly before the phase, so that the previous owner can skip its own probe.
+    BeforePhase,
     /// Soon, for the phase may have passed unprobed.
     CatchUp,
     /// Within a window, for no verdict is known at all.
@@ -90,15 +89,10 @@ impl Assignments {
         self.budgets.pay(now, basis, cost);
         let latest = match first {
             First::At(first) => first,
-            First::Phase { .. } => now + meta.interval,
-            First::AfterPhase(delay) => now + meta.interval + delay,
+            First::Phase { .. } | First::AfterPhase(_) => now + meta.interval,
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
-        let mut probing = Probing::new(basis, now + paid_for, outcome_due);
-        if basis == Basis::Shadow {
-            probing.silent_until = Some(now + ctx.config.shadow_silence);
-        }
-        check.set_probing(probing);
+        check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
         check.change_rare(|rare| rare.backoff.until = None);
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
@@ -116,9 +110,6 @@ impl Assignments {
             return;
         };
         let before = core::mem::replace(&mut probing.basis, basis);
-        if before == Basis::Shadow && basis != Basis::Shadow {
-            probing.silent_until = None;
-        }
         if pays {
             probing.paid_until = now + interval;
             self.budgets.pay(now, basis, 1);
@@ -148,7 +139,7 @@ impl Assignments {
         let Some(&probing) = check.probing() else {
             return;
         };
-        check.set_standby(Standby::default());
+        check.role = Role::Standby(Standby::Idle);
         self.cease(ctx, check, probing.basis);
         ctx.counters.stops += 1;
         let contrary = probing.measured.map_or(0, |measured| measured.contrary);
@@ -187,14 +178,9 @@ impl Assignments {
         let interval = check.meta.interval;
         match beginning {
             Beginning::AtPhase => First::PHASE,
-            Beginning::Aside { after } => {
-                let aside = (interval / 10).min(ctx.config.aside);
-                if after {
-                    First::AfterPhase(aside)
-                } else {
-                    First::Phase { ahead: aside }
-                }
-            }
+            Beginning::BeforePhase => First::Phase {
+                ahead: (interval / 10).min(ctx.config.aside),
+            },
             Beginning::Within(window) if window < interval => {
                 First::At(ctx.now + share(window, check.id.prefix()))
             }
@@ -209,7 +195,7 @@ impl Assignments {
         let (now, config) = (ctx.now, ctx.config);
         let soon = now + share(config.spread, part);
         let at = soon.max(self.catch_up_at);
-        let last = now + config.catch_up_within.min(interval);
+        let last = now + config.catch_up_window().min(interval);
         let per_second = 10 + self.budgets.own_rate() / 1_000_000;
         self.catch_up_at = at.min(last) + Duration::from_micros(1_000_000 / per_second);
         if at > last {

@@ -340,7 +340,7 @@ impl Brake {
     ) -> impl Iterator<Item = (Time, &'a Families<FailureShare>)> {
         self.heard
             .values()
-            .filter(move |(at, _)| now.since(*at) < config.heard)
+            .filter(move |(at, _)| now.since(*at) < config.peer_counts_ttl())
             .map(|(at, failure_share)| (*at, failure_share))
     }
 
@@ -382,11 +382,13 @@ impl Brake {
             return false;
         }
         self.heard
-            .retain(|_, (at, _)| now.since(*at) < config.heard);
+            .retain(|_, (at, _)| now.since(*at) < config.peer_counts_ttl());
         if is_foul(own) {
             self.foul_at = Some(now);
         }
-        let lately = self.foul_at.is_some_and(|at| now.since(at) < config.heard);
+        let lately = self
+            .foul_at
+            .is_some_and(|at| now.since(at) < config.peer_counts_ttl());
         // Members that hold because others do can release only on the evidence of many checks.
         let foul = lately
             || self.held_since().is_some()
@@ -402,7 +404,7 @@ impl Brake {
     pub(super) fn reviews(&mut self, now: Time, config: &BrakeConfig) -> bool {
         let due = self.review_at.is_some_and(|at| at <= now);
         if due {
-            self.review_at = Some(now + config.review);
+            self.review_at = Some(now + config.review_period());
         }
         due
     }
@@ -418,7 +420,7 @@ impl Brake {
     ) -> bool {
         let first = self.held_since().is_none();
         if first {
-            self.review_at = Some(now + config.review);
+            self.review_at = Some(now + config.review_period());
         }
         let was_dark = false;
         self.holds[family].get_or_insert(BrakeHold {

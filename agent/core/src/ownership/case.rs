@@ -114,12 +114,6 @@ impl<'a> Case<'a> {
         self.roster.ranks().best(self.check.ix, could).is_some()
     }
 
-    /// How many have tried it, and given it up.
-    pub(super) fn tried_before(&self) -> usize {
-        let declined = self.standing.declined.iter();
-        declined.filter(|&&node| self.may_hold(node)).count()
-    }
-
     /// How many would rank above this node if all were well. That is the same order for
     /// everybody, whatever news is on its way.
     pub(super) fn place_among_all(&self) -> usize {
@@ -141,14 +135,9 @@ impl<'a> Case<'a> {
             (_, Basis::Backup | Basis::Shadow) => Beginning::CatchUp,
             (None, Basis::Owner) if self.check.rare().carried.is_some() => Beginning::AtPhase,
             (None, Basis::Owner) => Beginning::Within(self.first_within()),
-            // Others may take it back too, and none knows of the next before that has written.
-            (Some(_), Basis::Owner) if self.standing.declined.contains(&self.roster.me()) => {
-                Beginning::CatchUp
+            (Some(_), Basis::Owner) if overlap && !self.standing.is_weak() => {
+                Beginning::BeforePhase
             }
-            (Some(_), Basis::Owner) if overlap && !self.standing.is_weak() => Beginning::Aside {
-                after: self.roster.members().many_came(),
-            },
-            (Some(authored), Basis::Owner) if self.is_in_time(authored) => Beginning::AtPhase,
             (Some(_), Basis::Owner) => Beginning::CatchUp,
         }
     }
@@ -255,7 +244,6 @@ impl<'a> Case<'a> {
             None if self.check.rare().carried.is_some() => meta.interval + behind,
             None => self.first_within() + behind,
             Some(authored) if self.goes_on_elsewhere(authored) => self.config.handover_news,
-            Some(authored) if self.is_in_time(authored) => meta.interval,
             Some(_) => self.config.spread,
         }
     }
@@ -281,20 +269,5 @@ impl<'a> Case<'a> {
     fn hands_over(&self, authored: &AuthoredSlot) -> bool {
         let members = self.roster.members();
         members.is_current(authored.actor) && !members.is_suspect(authored.actor.node)
-    }
-
-    /// It does so in time: the check's phase has not been missed.
-    fn is_in_time(&self, authored: &AuthoredSlot) -> bool {
-        self.hands_over(authored)
-            && match authored.slot.hold {
-                Hold::Live => self.check.meta.interval < self.config.handover_bound / 2,
-                // Another's release took its time to come here; and when all stepped back, nobody
-                // went on.
-                Hold::Released => {
-                    authored.actor.node == self.roster.me()
-                        && !self.roster.members().is_trouble_common(self.now)
-                }
-                Hold::Declined => false,
-            }
     }
 }

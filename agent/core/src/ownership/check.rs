@@ -12,6 +12,7 @@ use super::path::PathState;
 use super::ranks::CheckIx;
 use crate::compact::Interner;
 use crate::io::{Carried, CheckMeta, Published};
+use crate::limits::LATE_HOLD;
 use crate::replica::AuthoredSlot;
 
 /// One configured check. Every node has one for each check of the POP, so its size matters.
@@ -25,7 +26,7 @@ pub struct Check {
     pub(super) meta: Meta,
     /// Since when it is configured here.
     pub(super) learnt_at: Time,
-    role: StoredRole,
+    pub(super) role: Role,
     /// Names the present or last start.
     pub(super) generation: u32,
     /// This node has measured it once in this life.
@@ -111,33 +112,24 @@ impl Rare {
     };
 }
 
-/// A [`Role`] in 16 bytes.
-#[derive(Clone, Debug)]
-enum StoredRole {
-    Idle,
-    LostAt(Time),
-    FirstSince(Time),
-    Standby(Box<Standby>),
+/// This node's role for one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// This node does not probe the check.
+    Standby(Standby),
+    /// This node probes the check. The state is boxed, because few checks have it.
     Probing(Box<Probing>),
 }
 
-/// What this node is to one check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// It does not probe it.
-    Standby(Standby),
-    /// It probes it.
-    Probing(Probing),
-}
-
-/// What a node remembers of a check that it does not probe.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Standby {
-    /// Since when there has been no evidence that anybody measures it.
-    pub(super) lost_at: Option<Time>,
-    /// Since when this node has been the first that should, while somebody
-    /// else is at it.
-    pub(super) first_since: Option<Time>,
+/// The event that a node is waiting for on a check that it does not probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standby {
+    /// Another member probes the check, and nothing is pending.
+    Idle,
+    /// Since this time, there has been no evidence that any member measures the check.
+    LostAt(Time),
+    /// Since this time, this node has ranked first for a check that another member probes.
+    FirstSince(Time),
 }
 
 /// What a node remembers of a check that it probes.
@@ -146,8 +138,6 @@ pub(super) struct Probing {
     pub(super) basis: Basis,
     /// Backups and shadows: the next probe after this must be afforded.
     pub(super) paid_until: Time,
-    /// A shadow, or a late node without a verdict, says nothing until then unless the verdict changes.
-    pub(super) silent_until: Option<Time>,
     /// The prober should have told of an outcome by then.
     pub(super) outcome_due: Time,
     /// This node was late to look for it, and waits once more.
@@ -239,7 +229,7 @@ impl Check {
             configured: true,
             meta,
             learnt_at: now,
-            role: StoredRole::Idle,
+            role: Role::Standby(Standby::Idle),
             generation: 0,
             measured_before: false,
             was_up: false,
@@ -275,35 +265,6 @@ impl Check {
         result
     }
 
-    pub(super) fn role(&self) -> Role {
-        let standby = |lost_at, first_since| {
-            Role::Standby(Standby {
-                lost_at,
-                first_since,
-            })
-        };
-        match &self.role {
-            StoredRole::Idle => standby(None, None),
-            StoredRole::LostAt(at) => standby(Some(*at), None),
-            StoredRole::FirstSince(at) => standby(None, Some(*at)),
-            StoredRole::Standby(standby) => Role::Standby(**standby),
-            StoredRole::Probing(probing) => Role::Probing(**probing),
-        }
-    }
-
-    pub(super) fn set_standby(&mut self, standby: Standby) {
-        self.role = match (standby.lost_at, standby.first_since) {
-            (None, None) => StoredRole::Idle,
-            (Some(at), None) => StoredRole::LostAt(at),
-            (None, Some(at)) => StoredRole::FirstSince(at),
-            (Some(_), Some(_)) => StoredRole::Standby(Box::new(standby)),
-        };
-    }
-
-    pub(super) fn set_probing(&mut self, probing: Probing) {
-        self.role = StoredRole::Probing(Box::new(probing));
-    }
-
     /// It is what was there before.
     pub(super) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Declined
@@ -311,7 +272,7 @@ impl Check {
     }
 
     pub(super) const fn is_probed(&self) -> bool {
-        matches!(self.role, StoredRole::Probing(_))
+        matches!(self.role, Role::Probing(_))
     }
 
     /// It is Down, as far as the table was told.
@@ -322,14 +283,14 @@ impl Check {
 
     pub(super) fn probing(&self) -> Option<&Probing> {
         match &self.role {
-            StoredRole::Probing(probing) => Some(probing),
+            Role::Probing(probing) => Some(probing),
             _ => None,
         }
     }
 
     pub(super) fn probing_mut(&mut self) -> Option<&mut Probing> {
         match &mut self.role {
-            StoredRole::Probing(probing) => Some(probing),
+            Role::Probing(probing) => Some(probing),
             _ => None,
         }
     }
@@ -355,7 +316,6 @@ impl Probing {
         Self {
             basis,
             paid_until,
-            silent_until: None,
             outcome_due,
             outcome_graced: false,
             unmeasured: None,
@@ -372,10 +332,7 @@ impl Probing {
     /// When to look at it again, if not before then.
     pub(super) fn wake_at(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
         let mut at = until.min(self.outcome_due);
-        if let Some(aloud_at) = self.silent_until {
-            at = at.min(aloud_at);
-        }
-        let held_until = self.held_since.map(|since| since + config.late_hold);
+        let held_until = self.held_since.map(|since| since + LATE_HOLD);
         for until in [held_until, self.waits_until].into_iter().flatten() {
             if until > now {
                 at = at.min(until);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
-use super::check::{Check, Meta, SharedMeta, Standby};
+use super::check::{Check, Meta, Role, SharedMeta, Standby};
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
 use super::stretch::ProbeLoad;
@@ -184,7 +184,7 @@ impl Checks {
         if check.published.take().is_none() {
             self.unheard -= 1;
         }
-        check.set_standby(Standby::default());
+        check.role = Role::Standby(Standby::Idle);
         self.references.retain(|&other| other != ix);
         self.free.push(ix);
     }

@@ -13,7 +13,8 @@ pub struct OwnershipConfig {
     pub patience: Duration,
     /// First probes after a takeover are spread over this.
     pub spread: Duration,
-    /// Many first probes after takeovers at once take at most this long.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `spread`")]
     pub catch_up_within: Duration,
     /// First probes of checks without any verdict are spread over this, or over
     /// the interval if that is shorter.
@@ -25,8 +26,8 @@ pub struct OwnershipConfig {
     /// Whoever does not say that it configures a check may do so for this long
     /// after this node learnt of it: the news of a reload takes its time.
     pub news_grace: Duration,
-    /// The same while the POP is strained: this node is late, or suspects many,
-    /// or was and did a moment ago. Then news takes longer than its time.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `news_grace`")]
     pub news_grace_strained: Duration,
     /// For so long after that it counts as strained.
     pub strained: Duration,
@@ -43,19 +44,21 @@ pub struct OwnershipConfig {
     pub settle_rollout: Duration,
     /// However long members come and change, a check is taken over after this.
     pub standing_max: Duration,
-    /// A suspicion must have lasted this long before the owner's checks are
-    /// probed beside it.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a shadow starts without a delay")]
     pub shadow_after: Duration,
-    /// How long a shadow says nothing unless the verdict changes.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a shadow writes its first result at once")]
     pub shadow_silence: Duration,
-    /// The same for a late node that has no verdict yet: one is likely to follow, and each slot
-    /// costs every member.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: an overloaded node writes its first result at once")]
     pub undecided_silence: Duration,
     /// First probes of new checks take at least this long each, if that is more
     /// than [`first_within`](Self::first_within) for all: then each has its first one at
     /// its phase, and an agent that starts sends no more than one that has run for days.
     pub pace: Duration,
-    /// The longest wait for the backup budget until it is looked at again.
+    /// The longest time until a backup or shadow that could not start, because of its budget or
+    /// an overload, tries again.
     pub budget_retry: Duration,
     /// Who takes over from one that goes on until it hears of it probes so much
     /// beside the check's phase; a tenth of the interval at most.
@@ -85,10 +88,11 @@ pub struct OwnershipConfig {
     /// Once most members could not measure, none steps back for so long: each gives up single
     /// checks.
     pub common_trouble: Duration,
-    /// A late node looks again after this whether it still is.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: `budget_retry` applies instead")]
     pub late_retry: Duration,
-    /// For so long after it finds itself late a node holds Downs back: a moment's lateness is over
-    /// by then.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: `limits::LATE_HOLD` applies instead")]
     pub late_hold: Duration,
     /// A node that has been late for this long gives checks away.
     pub late_long: Duration,
@@ -109,7 +113,8 @@ pub struct OwnershipConfig {
     pub blind_checks: usize,
     /// See [`blind_checks`](Self::blind_checks).
     pub blind_window: Duration,
-    /// From one look of a blind node to the next.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `blind_window`")]
     pub blind_retry: Duration,
     /// When new Downs are held back.
     pub brake: BrakeConfig,
@@ -118,6 +123,21 @@ pub struct OwnershipConfig {
 }
 
 impl OwnershipConfig {
+    /// Returns the time over which the first probes are spread when many checks are taken over.
+    pub(super) fn catch_up_window(&self) -> Duration {
+        5 * self.spread
+    }
+
+    /// Returns the grace period for new checks while the POP is overloaded.
+    pub(super) fn strained_grace(&self) -> Duration {
+        10 * self.news_grace
+    }
+
+    /// Returns the time between two self-tests of a blind node.
+    pub(super) fn self_test_period(&self) -> Duration {
+        self.blind_window / 2
+    }
+
     /// The same with these planted bugs.
     #[must_use]
     pub fn with_mutations(mut self, mutations: Mutations) -> Self {
@@ -131,6 +151,7 @@ impl OwnershipConfig {
     }
 }
 
+#[allow(deprecated)]
 impl Default for OwnershipConfig {
     fn default() -> Self {
         Self {
@@ -194,8 +215,8 @@ pub struct BrakeConfig {
     pub share_to_let_go: u64,
     /// So many checks must have been probed for the larger share.
     pub few: u64,
-    /// So many of its own, if nearly all of them fail, are enough for a node to
-    /// hold, whatever others say, until it knows whose trouble that is.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `many`")]
     pub alone: u64,
     /// And so many for the smaller one.
     pub many: u64,
@@ -204,19 +225,21 @@ pub struct BrakeConfig {
     pub networks: u32,
     /// The window over which outcomes are counted, at most.
     pub window: Duration,
-    /// What others said counts for this long.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `telling`")]
     pub heard: Duration,
     /// From one telling to the next.
     pub telling: Duration,
     /// Peers that are told each time.
     pub peers: usize,
-    /// From one look of a braked node to the next.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `telling`")]
     pub review: Duration,
     /// The same for one family of addresses, if it is to be at fault alone: a
     /// provider may well have most of a POP's IPv6.
     pub networks_of_family: u32,
-    /// After their last failure references that died with the uplink are Down
-    /// everywhere within this.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: derived from `telling`")]
     pub reference_spread: Duration,
     /// The longest hold where some networks still answer.
     pub hold: Duration,
@@ -232,6 +255,24 @@ pub struct BrakeConfig {
     pub survey_lasts: Duration,
 }
 
+impl BrakeConfig {
+    /// Returns the smallest sample from which a clear result is accepted.
+    pub(super) const fn min_clear_sample(&self) -> u64 {
+        self.many / 2
+    }
+
+    /// Returns the time for which another member's failure counts stay valid.
+    pub(super) fn peer_counts_ttl(&self) -> Duration {
+        6 * self.telling
+    }
+
+    /// Returns the time between two evaluations of an engaged brake.
+    pub(super) fn review_period(&self) -> Duration {
+        2 * self.telling
+    }
+}
+
+#[allow(deprecated)]
 impl Default for BrakeConfig {
     fn default() -> Self {
         Self {

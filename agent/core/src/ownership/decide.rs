@@ -14,7 +14,7 @@
 //!    all but the first three, and stops nobody who measures.
 //! 3. Who becomes the first while somebody else is at it takes over once that
 //!    has lasted; or each step of a rollout would move each check.
-//! 4. Once the owner has been suspected for a while the first that is not probes
+//! 4. Once the owner is suspected the first that is not probes
 //!    beside it, on the backup budget, unless this node is late itself.
 //!    A node that suspects most of the POP is cut off with few others: there it
 //!    waits for no place and no budget.
@@ -125,24 +125,23 @@ pub(super) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> Ro
 fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleChange {
     let now = facts.now;
     if !facts.ready || !facts.eligible {
-        return rest(Standby::default(), Time::NEVER);
+        return rest(Standby::Idle, Time::NEVER);
     }
     match facts.evidence {
         Evidence::Other {
             suspected: None, ..
         } => {
             if facts.place > 0 {
-                return rest(Standby::default(), facts.place_at);
+                return rest(Standby::Idle, facts.place_at);
             }
-            let since = standby.first_since.unwrap_or(now);
+            let since = match *standby {
+                Standby::FirstSince(since) => since,
+                _ => now,
+            };
             let settled = facts.settled_at.min(since + config.standing_max);
             let due = (since + config.standing).max(settled);
             if due > now {
-                let standby = Standby {
-                    first_since: Some(since),
-                    lost_at: None,
-                };
-                return rest(standby, due);
+                return rest(Standby::FirstSince(since), due);
             }
             RoleChange::Start {
                 basis: Basis::Owner,
@@ -156,24 +155,24 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
             let behind = facts.follows.filter(|&n| n < RANKS_WITHOUT_EVIDENCE);
             let near = facts.place < RANKS_WITHOUT_EVIDENCE || facts.cut_off;
             let Some(behind) = behind.filter(|_| near) else {
-                return rest(Standby::default(), facts.place_at);
+                return rest(Standby::Idle, facts.place_at);
             };
             let behind = u32::try_from(behind).unwrap_or(u32::MAX).min(8);
             back_up(
                 facts,
                 Basis::Shadow,
-                since + config.shadow_after + facts.patience * behind,
-                Standby::default(),
+                since + facts.patience * behind,
+                Standby::Idle,
                 config,
             )
         }
         Evidence::None | Evidence::Weak | Evidence::Mine => {
             let weak = facts.evidence == Evidence::Weak;
-            let lost_at = standby.lost_at.unwrap_or(now);
-            let standby = Standby {
-                lost_at: Some(lost_at),
-                first_since: None,
+            let lost_at = match *standby {
+                Standby::LostAt(at) => at,
+                _ => now,
             };
+            let standby = Standby::LostAt(lost_at);
             let open = facts.bugs.on(Mutation::WeakSlotOpensTheDoor) && !facts.given_up;
             // On a side that was cut off those who are suspected do not count.
             let place = facts
@@ -215,7 +214,7 @@ fn back_up(
         return rest(standby, due.min(facts.place_at));
     }
     if facts.late {
-        return rest(standby, facts.now + config.late_retry);
+        return rest(standby, facts.now + config.budget_retry);
     }
     if facts.start_afforded_at > facts.now && !facts.bugs.on(Mutation::BackupWithoutBudget) {
         // What is earned changes with what is owned.

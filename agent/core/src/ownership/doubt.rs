@@ -112,7 +112,7 @@ impl Doubt {
             return false;
         }
         self.blind = true;
-        self.recheck_at = Some(now + config.blind_retry);
+        self.recheck_at = Some(now + config.self_test_period());
         true
     }
 
@@ -200,7 +200,7 @@ impl Doubt {
         if self.recheck_at.is_none_or(|at| at > now) {
             return None;
         }
-        self.recheck_at = Some(now + config.blind_retry);
+        self.recheck_at = Some(now + config.self_test_period());
         self.seen = 0;
         self.rechecked = 0;
         Some(self.overruled.iter().map(|&(_, check)| check))
@@ -327,7 +327,7 @@ mod tests {
         let later = doubt.next_timeout();
         let checks = doubt.recheck(later, &config).map(Iterator::count);
         assert_eq!(checks, Some(config.blind_checks));
-        doubt.rechecks(3, later + config.blind_retry);
+        doubt.rechecks(3, later + config.self_test_period());
         assert!(!doubt.saw(Vote::Pass));
         assert!(!doubt.saw(Vote::Fail));
         assert!(doubt.saw(Vote::Pass));

@@ -44,12 +44,6 @@ impl Lateness {
             .then(|| noted.max(load.behind_since + config.late_long))
     }
 
-    /// Another has left a check to this node, and so fares no better. Where all are late nothing is
-    /// gained by handing checks round.
-    pub(super) fn inherits(&mut self, now: Time, config: &OwnershipConfig) {
-        self.lasting_at = self.lasting_at.map(|_| now + config.late_long);
-    }
-
     /// A late node gives up little at a time: its lateness excuses the probes
     /// that it hit.
     pub(super) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {

@@ -467,7 +467,7 @@ impl Ownership {
         }
         let known = up.iter().filter_map(|&id| self.checks.ix(id));
         let timeout = known.map(|ix| self.checks[ix].meta.timeout).max();
-        let expires = ctx.now + ctx.config.blind_retry + excess(timeout.unwrap_or_default());
+        let expires = ctx.now + ctx.config.self_test_period() + excess(timeout.unwrap_or_default());
         self.opinions.rechecks(up.len(), expires);
         for check in up {
             let ask = self.answering.ask_self(check, expires);

@@ -79,8 +79,6 @@ pub(super) struct Candidates {
     settled_at: Time,
     /// When a member last changed what it configures.
     changed_at: Option<Time>,
-    /// How many have come since all was last settled.
-    came: usize,
     /// Nobody is left who could probe and does not drain.
     all_drain: bool,
     /// See [`Candidates::is_trouble_common`].
@@ -110,7 +108,6 @@ impl Candidates {
             due: Time::NEVER,
             settled_at: Time::ZERO,
             changed_at: None,
-            came: 0,
             all_drain: true,
             common_until: Time::ZERO,
         }
@@ -186,11 +183,6 @@ impl Candidates {
         now < self.common_until
     }
 
-    /// So many have come that what moves to them takes a while to be told.
-    pub(super) const fn many_came(&self) -> bool {
-        self.came > 1 + self.living / 16
-    }
-
     pub(super) const fn due(&self) -> Time {
         self.due
     }
@@ -264,7 +256,7 @@ impl Candidates {
                 self.changed_at = Some(now);
             }
             if weight > 0 && weighed == 0 {
-                self.note_coming(now, config.settle);
+                self.settled_at = now + config.settle;
             }
         }
         if changes.draining_counts {
@@ -314,14 +306,5 @@ impl Candidates {
             self.suspects.remove(&node);
         }
         before
-    }
-
-    /// One more comes, or another becomes able to probe.
-    fn note_coming(&mut self, now: Time, settle: Duration) {
-        if self.settled_at + settle * 8 < now {
-            self.came = 0;
-        }
-        self.came += 1;
-        self.settled_at = now + settle;
     }
 }

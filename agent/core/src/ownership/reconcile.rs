@@ -9,7 +9,7 @@ use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 use super::assignments::{Assignments, Release};
 use super::brake::{Brake, Clearance, Survey, failing, family_of};
 use super::case::Case;
-use super::check::{Backoff, Basis, Measured, Unmeasurable};
+use super::check::{Backoff, Basis, Measured, Role, Unmeasurable};
 use super::checks::Checks;
 use super::context::Ctx;
 use super::decide::{RoleChange, decide};
@@ -22,7 +22,7 @@ use super::timers::Timers;
 use super::windows::excess;
 use super::write::{self, Stamp, WriteFacts, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
-use crate::limits::{LATE, QUICK_DECLINES};
+use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -108,9 +108,6 @@ impl Reconciler<'_, '_> {
                 }
                 if reason.reason().is_some_and(Reason::is_answer) {
                     self.brake.controls[family].record_response(now - took);
-                }
-                if verdict == Verdict::Unknown && probing.measured.is_none() && self.ctx.load.late {
-                    probing.silent_until = Some(now + self.ctx.config.undecided_silence);
                 }
                 probing.take_outcome(Measured {
                     verdict,
@@ -211,9 +208,9 @@ impl Reconciler<'_, '_> {
             let standing = self.standing(ix);
             let facts = self.case(ix, &standing).facts(self.ready, self.assignments);
             let check = &mut self.checks[ix];
-            match decide(&facts, &check.role(), self.ctx.config) {
+            match decide(&facts, &check.role, self.ctx.config) {
                 RoleChange::Rest { standby, until } => {
-                    check.set_standby(standby);
+                    check.role = Role::Standby(standby);
                     self.timers.set(self.ctx.now, ix, until);
                     return standing.winner;
                 }
@@ -243,12 +240,6 @@ impl Reconciler<'_, '_> {
     fn start(&mut self, ix: CheckIx, standing: &Standing, basis: Basis, overlap: bool) {
         let case = self.case(ix, standing);
         let (beginning, deserted) = (case.beginning(basis, overlap), case.was_deserted());
-        if standing
-            .winner
-            .is_some_and(|it| it.slot.hold == Hold::Declined && it.actor.node != self.ctx.me())
-        {
-            self.lateness.inherits(self.ctx.now, self.ctx.config);
-        }
         let counters = &mut self.ctx.counters;
         counters.starts += 1;
         match basis {
@@ -275,13 +266,12 @@ impl Reconciler<'_, '_> {
     /// Writes if there is something to say. Asks for the next outcome if there is none to
     /// say it by.
     fn write(&mut self, ix: CheckIx, standing: &Standing) {
-        let (now, me) = (self.ctx.now, self.ctx.store.me());
+        let me = self.ctx.store.me();
         let check = &mut self.checks[ix];
         let (id, carried) = (check.id, check.rare().carried);
         let Some(probing) = check.probing_mut() else {
             return;
         };
-        probing.silent_until = probing.silent_until.filter(|&until| until > now);
         let held_since = probing.held_since.take();
         probing.waits_until = None;
         let Some(measured) = probing.measured else {
@@ -290,7 +280,6 @@ impl Reconciler<'_, '_> {
         let store = &self.ctx.store;
         let own = store.slot_of(me, id);
         let known = WriteFacts {
-            now,
             stood: standing.verdict(),
             // Over a dead one's slot too, though that counts for nothing now: it would
             // again once this node is dead.
@@ -300,12 +289,12 @@ impl Reconciler<'_, '_> {
             own: own.map(|slot| AuthoredSlot { actor: me, slot }),
             fresh: probing.fresh || self.ctx.config.mutations.on(Mutation::WriteOnPull),
         };
-        let votes = match writing(probing, &measured, &known) {
+        let votes = match writing(&measured, &known) {
             Writing::Nothing => return,
             Writing::Muddled => return self.begin_anew(ix),
             Writing::Later => return Assignments::attend(self.ctx, check),
             Writing::Verdict => (0, 0),
-            Writing::Down => match self.confirmed(ix, standing, held_since) {
+            Writing::Down => match self.confirmed(ix, held_since) {
                 Some(votes) => votes,
                 None => return,
             },
@@ -314,7 +303,6 @@ impl Reconciler<'_, '_> {
         self.put(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
-            probing.silent_until = None;
             // Another Down is another question.
             probing.confirmed = None;
         }
@@ -323,21 +311,8 @@ impl Reconciler<'_, '_> {
 
     /// With how many who agree and dissent the POP may be told that an origin is Down, if it
     /// may: this node must not be late, the brake not hold, and others have looked.
-    fn confirmed(
-        &mut self,
-        ix: CheckIx,
-        standing: &Standing,
-        held_since: Option<Time>,
-    ) -> Option<(u8, u8)> {
-        if self.holds_back(ix, held_since) {
-            return None;
-        }
-        if self.is_braked(ix) {
-            // Others must know that somebody is at it.
-            let stood = standing.verdict();
-            if standing.evidence.is_none() && stood != Verdict::Unknown {
-                self.put_weak(ix, standing, stood, Unmeasured::Blind.cause());
-            }
+    fn confirmed(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
+        if self.holds_back(ix, held_since) || self.is_braked(ix) {
             return None;
         }
         let confirmed = self.checks[ix].probing()?.confirmed;
@@ -368,7 +343,7 @@ impl Reconciler<'_, '_> {
         }
         let late_since = since.unwrap_or(self.ctx.load.late_since);
         probing.held_since = Some(late_since);
-        let holds = self.ctx.now.since(late_since) < self.ctx.config.late_hold;
+        let holds = self.ctx.now.since(late_since) < LATE_HOLD;
         self.ctx.counters.downs_held += u64::from(holds && since.is_none());
         holds
     }
@@ -542,9 +517,7 @@ impl Reconciler<'_, '_> {
         let me = self.ctx.me();
         let standing = self.standing(ix);
         let elsewhere = standing.measured_by_other(me);
-        let is_quick =
-            is_new_here && (elsewhere || self.case(ix, &standing).tried_before() < QUICK_DECLINES);
-        if (is_quick || in_a_row >= config.unmeasured_limit)
+        if (is_new_here || in_a_row >= config.unmeasured_limit)
             && (elsewhere || self.case(ix, &standing).has_alternative())
             && (self.lateness).may_give_up(now, self.ctx.load.late, config)
         {

@@ -135,7 +135,9 @@ impl Roster {
         // Nor need this node be the first of all: those above it may not
         // configure a check that nobody is known to be at.
         if changes.goes {
-            affected.extend(waiting(checks, |standby| standby.lost_at.is_some()));
+            affected.extend(waiting(checks, |standby| {
+                matches!(standby, Standby::LostAt(_))
+            }));
         }
         affected.sort_unstable();
         affected.dedup();
@@ -219,7 +221,9 @@ impl Roster {
     pub(super) fn take_moved(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
         if self.holdings.take_alike_again() {
-            moved.extend(waiting(checks, |standby| standby.first_since.is_some()));
+            moved.extend(waiting(checks, |standby| {
+                matches!(standby, Standby::FirstSince(_))
+            }));
         }
         match self.holdings.take_moved() {
             Some(ids) => moved.extend(ids.into_iter().filter_map(|id| checks.ix(id))),
@@ -249,7 +253,7 @@ impl Roster {
         let in_time = learnt_at + config.news_grace;
         // What was here before the strain began stays known.
         if from < in_time && until > now {
-            learnt_at + config.news_grace_strained
+            learnt_at + config.strained_grace()
         } else {
             in_time
         }
@@ -310,6 +314,6 @@ impl Roster {
 /// The checks that this node does not probe, and of which it remembers this.
 fn waiting(checks: &Checks, what: impl Fn(&Standby) -> bool) -> impl Iterator<Item = CheckIx> {
     let waits = move |role: &Role| matches!(role, Role::Standby(standby) if what(standby));
-    let waiting = checks.iter().filter(move |check| waits(&check.role()));
+    let waiting = checks.iter().filter(move |check| waits(&check.role));
     waiting.map(|check| check.ix)
 }

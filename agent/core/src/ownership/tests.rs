@@ -2,6 +2,7 @@
 
 mod long_timeouts;
 mod overload;
+mod rules;
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -16,6 +17,16 @@ use crate::mutations::Mutations;
 use crate::replica::Store;
 
 const TIMEOUT: Duration = Duration::from_millis(500);
+
+const META: CheckMeta = CheckMeta {
+    interval: Duration::from_secs(1),
+    timeout: TIMEOUT,
+    carried: None,
+    network: 0,
+    reference: false,
+    able: true,
+    unresolved: false,
+};
 
 struct Bench {
     ownership: Ownership,
@@ -60,6 +71,14 @@ impl Bench {
 
     /// The same, when it begins so long after it heard of the others.
     fn ready_after(wait: Duration, nodes: u64, checks: u32) -> Self {
+        let mut bench = Self::joining(nodes, checks);
+        bench.pass(wait);
+        bench.act(Ownership::set_ready);
+        bench
+    }
+
+    /// Returns node 1 of `nodes` before it has started to probe.
+    fn joining(nodes: u64, checks: u32) -> Self {
         let mut bench = Self {
             ownership: Ownership::new(actor(1)),
             config: OwnershipConfig::default(),
@@ -69,16 +88,7 @@ impl Bench {
             now: Time::from_millis(10_000),
             late_since: None,
         };
-        let meta = CheckMeta {
-            interval: Duration::from_secs(1),
-            timeout: TIMEOUT,
-            carried: None,
-            network: 0,
-            reference: false,
-            able: true,
-            unresolved: false,
-        };
-        let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
+        let all: Vec<_> = (0..checks).map(|n| (check(n), META)).collect();
         bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
         let told = bench.ownership.holdings_mut().to_tell(bench.now);
         for node in 1..=nodes {
@@ -86,8 +96,6 @@ impl Bench {
                 ownership.set_member(ctx, NodeId(node), Some(view(node, told)))
             });
         }
-        bench.pass(wait);
-        bench.act(Ownership::set_ready);
         bench
     }
 

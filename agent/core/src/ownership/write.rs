@@ -2,9 +2,9 @@
 //! what. Pure functions of what is known.
 
 use watchfire_wire::message::replica::{Hold, Value};
-use watchfire_wire::{Cause, NodeId, Reason, Time, Verdict};
+use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 
-use super::check::{Measured, Probing};
+use super::check::Measured;
 use super::standing::{Standing, is_weak};
 use crate::io::Carried;
 use crate::replica::AuthoredSlot;
@@ -12,7 +12,6 @@ use crate::replica::AuthoredSlot;
 /// What is known of a check when there may be something to write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteFacts {
-    pub(super) now: Time,
     /// What the POP holds of it.
     pub(super) stood: Verdict,
     /// This node's own slot is the winner; by its term, whatever became of others.
@@ -48,7 +47,7 @@ pub(super) enum Writing {
 /// Writes if there is something to say: no live slot of this node's, one
 /// that could not be measured, another verdict, that it is degraded or is so
 /// no more, or another's winner.
-pub(super) fn writing(probing: &Probing, measured: &Measured, known: &WriteFacts) -> Writing {
+pub(super) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
@@ -59,10 +58,6 @@ pub(super) fn writing(probing: &Probing, measured: &Measured, known: &WriteFacts
         return Writing::Nothing;
     }
     let changes = known.stood != measured.verdict;
-    let silent = probing.silent_until.is_some_and(|until| until > known.now);
-    if silent && !changes {
-        return Writing::Nothing;
-    }
     let overturns = known.stood != Verdict::Unknown || measured.verdict == Verdict::Down;
     if measured.contrary > 0 && changes && overturns {
         // The last outcome contradicts this prober's own verdict: it was
@@ -155,9 +150,6 @@ mod tests {
     use watchfire_wire::{Actor, CheckId};
 
     use super::*;
-    use crate::ownership::check::Basis;
-
-    const NOW: Time = Time::from_millis(10_000);
 
     fn own(verdict: Verdict) -> AuthoredSlot {
         let me = NodeId(1);
@@ -203,7 +195,6 @@ mod tests {
             (Down, 1, Unknown, None, Writing::Muddled),
         ];
         for (verdict, contrary, stood, said, expected) in rows {
-            let mut probing = Probing::new(Basis::Shadow, Time::ZERO, Time::NEVER);
             let measured = Measured {
                 verdict,
                 reason: Cause::PASSED,
@@ -211,33 +202,20 @@ mod tests {
                 latency_us: 1,
             };
             let known = WriteFacts {
-                now: NOW,
                 stood,
                 own_wins: said.is_some(),
                 own: said.map(own),
                 fresh: true,
             };
             let what = format!("{measured:?}, {stood:?}, {said:?}");
-            assert_eq!(writing(&probing, &measured, &known), expected, "{what}");
+            assert_eq!(writing(&measured, &known), expected, "{what}");
             let used = WriteFacts {
                 fresh: false,
                 ..known
             };
             let waits = matches!(expected, Writing::Verdict | Writing::Down);
             let later = if waits { Writing::Later } else { expected };
-            assert_eq!(writing(&probing, &measured, &used), later, "{what}, used");
-            // A shadow is silent as long as it finds what is known.
-            probing.silent_until = Some(NOW + core::time::Duration::from_millis(1));
-            let silent = if stood == verdict {
-                Writing::Nothing
-            } else {
-                expected
-            };
-            assert_eq!(
-                writing(&probing, &measured, &known),
-                silent,
-                "{what}, silent"
-            );
+            assert_eq!(writing(&measured, &used), later, "{what}, used");
         }
     }
 }

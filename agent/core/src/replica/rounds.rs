@@ -130,6 +130,13 @@ mod tests {
     }
 
     #[test]
+    fn no_round_is_scheduled_without_peers() {
+        let mut rounds = PullRounds::new();
+        rounds.note_mass(Time::ZERO, 0);
+        assert_eq!(rounds.next_timeout(), Time::NEVER);
+    }
+
+    #[test]
     fn all_have_everything_after_log2_rounds_and_each_is_asked_once_in_each() {
         for members in [2, 3, 4, 5, 16, 17, 168] {
             for first in 1..=8 {

@@ -133,7 +133,9 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
     }
     let far_apart =
         |failure_share: &FailureShare| failure_share.networks.count_ones() >= config.networks;
-    let alone = far_apart(own) && checks(own) >= config.alone && fails(own, config.share_of_few);
+    let alone = far_apart(own)
+        && checks(own) >= config.min_clear_sample()
+        && fails(own, config.share_of_few);
     // Members that see nothing give no second opinion, so a dead reference still shows as Up.
     let is_dark = fails(&pooled, config.share_of_few);
     let wait = evidence.reference_wait + evidence.unconfirmed_wait * u32::from(is_dark);
@@ -154,7 +156,7 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
     } else if !far_apart(&pooled) {
         false
     } else if checks(&pooled) >= config.many {
-        alone || fails(&pooled, config.share)
+        fails(&pooled, config.share)
     } else {
         checks(&pooled) >= config.few && fails(&pooled, config.share_of_few)
     };
@@ -168,7 +170,12 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
 /// Returns whether `sample` is large enough to rule out an uplink failure or to show one.
 pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool {
     let few_fail = !fails(sample, config.share_to_let_go);
-    checks(sample) >= if few_fail { config.alone } else { config.many }
+    checks(sample)
+        >= if few_fail {
+            config.min_clear_sample()
+        } else {
+            config.many
+        }
 }
 
 /// Whole checks that were probed.

@@ -59,18 +59,6 @@ struct Seen<'a> {
     path: &'a PathState,
 }
 
-/// The first failures in a window.
-#[derive(Clone, Copy, Debug, Default)]
-struct Failures {
-    /// When the first of them began, and of which family it is.
-    oldest: Option<(Time, usize)>,
-    /// How long all of them took to show.
-    took: Duration,
-    /// By how much the slowest of them extends the window.
-    extension: Duration,
-    of_family: Families<u32>,
-}
-
 /// The checks that fail by timing out. A check with a longer timeout shows the same fault later;
 /// until then its probe is in flight, and must not count as a pass.
 #[derive(Clone, Copy, Debug)]
@@ -177,40 +165,19 @@ impl<'a> Survey<'a> {
     /// reported, what was probed is reckoned: a check is probed once in its
     /// interval, which overload stretches.
     pub(super) fn own(&self, span: SurveyWindow) -> Families<FailureShare> {
-        let held = matches!(span, SurveyWindow::Held(_));
-        let failures = self.failures(span);
-        let all = failures.of_family[0] + failures.of_family[1];
-        let since_oldest = (failures.oldest).map_or(Duration::ZERO, |(at, _)| self.now.since(at));
         let lasts = match span {
             SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
-            SurveyWindow::Lately(heard) => {
-                let longest = since_oldest.max(heard);
-                longest.clamp(self.config.telling, self.config.window + failures.extension)
-            }
+            SurveyWindow::Lately(heard) => self.recent_window(span, heard),
         };
-        // Probes that began later may still be under way.
-        let late = if all > 0 && !held {
-            failures.took / all
-        } else {
-            Duration::ZERO
-        };
-        let window = lasts.saturating_sub(late).max(self.config.telling / 2);
-        let networks = self.networks(span, window);
-        let mut sums = [0, 1].map(|family| Network::sum(&networks, family));
-        // The window begins with a failure: that one is there by construction.
-        if let Some((_, family)) = failures.oldest.filter(|_| !held && all > 1)
-            && since_oldest + Duration::from_millis(1) >= lasts
-        {
-            let sum = &mut sums[family];
-            sum.failed -= 1_000;
-            sum.networks_failed -= sum.networks_failed / failures.of_family[family];
-        }
-        sums.map(|sum| FailureShare {
-            window_ms: u32::try_from(lasts.as_millis()).unwrap_or(u32::MAX),
-            failed: sum.failed.min(sum.probed),
-            networks_failed: sum.networks_failed.min(sum.networks_probed),
-            ..sum
-        })
+        let networks = self.networks(span, lasts.max(self.config.telling / 2));
+        [0, 1]
+            .map(|family| Network::sum(&networks, family))
+            .map(|sum| FailureShare {
+                window_ms: u32::try_from(lasts.as_millis()).unwrap_or(u32::MAX),
+                failed: sum.failed.min(sum.probed),
+                networks_failed: sum.networks_failed.min(sum.networks_probed),
+                ..sum
+            })
     }
 
     /// When a check first failed, if that lies within the span.
@@ -249,20 +216,17 @@ impl<'a> Survey<'a> {
         bits.count_ones() >= self.config.networks
     }
 
-    fn failures(&self, span: SurveyWindow) -> Failures {
-        let mut failures = Failures::default();
+    /// Returns a window that covers this node's first failures in `span` and is at least `least`
+    /// long, within the configured limits.
+    fn recent_window(&self, span: SurveyWindow, least: Duration) -> Duration {
+        let (mut longest, mut extension) = (least, Duration::ZERO);
         for seen in self.checks.own().filter_map(counts) {
             if let Some(at) = self.first_failure(span, &seen) {
-                let this = (at, seen.family());
-                let oldest = failures.oldest.map_or(this, |oldest| oldest.min(this));
-                failures.oldest = Some(oldest);
-                failures.took += seen.path.took;
-                let extension = excess(seen.took()) + seen.extension();
-                failures.extension = failures.extension.max(extension);
-                failures.of_family[seen.family()] += 1;
+                longest = longest.max(self.now.since(at));
+                extension = extension.max(excess(seen.took()) + seen.extension());
             }
         }
-        failures
+        longest.clamp(self.config.telling, self.config.window + extension)
     }
 
     fn networks(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
@@ -299,7 +263,7 @@ impl<'a> Survey<'a> {
             let timeout = check.meta.timeout;
             4 * timeout_period(self.checks.interval(check), timeout) + timeout
         });
-        fails.max().unwrap_or_default() + self.config.reference_spread
+        fails.max().unwrap_or_default() + self.config.review_period()
     }
 
     /// Returns how much longer a reference takes to turn Down if no peer can confirm it.

@@ -318,7 +318,7 @@ fn each_family_is_held_and_let_go_alone() {
     assert!(!brake.hold(now + config.telling, now, 0, &config));
     assert_eq!(brake.held_since(), Some(now));
     assert!(!brake.reviews(now, &config));
-    assert!(brake.reviews(now + config.review, &config));
+    assert!(brake.reviews(now + config.review_period(), &config));
     assert!(!brake.let_go(1) && brake.is_held() == [true, false]);
     assert!(brake.let_go(0), "the last");
     assert_eq!(brake.next_timeout(), Time::NEVER);

@@ -45,25 +45,19 @@ const SUSPECT: Evidence = Evidence::Other {
 };
 
 fn standby() -> Role {
-    Role::Standby(Standby::default())
+    Role::Standby(Standby::Idle)
 }
 
 fn lost(at: Time) -> Role {
-    Role::Standby(Standby {
-        lost_at: Some(at),
-        first_since: None,
-    })
+    Role::Standby(Standby::LostAt(at))
 }
 
 fn first(at: Time) -> Role {
-    Role::Standby(Standby {
-        lost_at: None,
-        first_since: Some(at),
-    })
+    Role::Standby(Standby::FirstSince(at))
 }
 
 fn probing(basis: Basis, paid_until: Time) -> Role {
-    Role::Probing(Probing::new(basis, paid_until, Time::NEVER))
+    Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
 }
 
 /// What a decision comes to, for the table.
@@ -95,10 +89,7 @@ fn is(decision: RoleChange) -> Is {
 #[test]
 fn the_rules_row_by_row() {
     use Basis::{Backup, Owner, Shadow};
-    let config = OwnershipConfig {
-        shadow_after: Duration::from_millis(200),
-        ..OwnershipConfig::default()
-    };
+    let config = OwnershipConfig::default();
     let ago = |ms: u64| Time::from_millis(100_000 - ms);
     let soon = |ms: u64| Time::from_millis(100_000 + ms);
     let none = |place| Facts {
@@ -121,13 +112,6 @@ fn the_rules_row_by_row() {
         place,
         follows: follows.then_some(0),
         ..facts()
-    };
-    let suspect_since = |at| Facts {
-        evidence: Evidence::Other {
-            above: true,
-            suspected: Some(at),
-        },
-        ..suspect(1, true)
     };
     let first_of = |evidence| Facts {
         evidence,
@@ -204,13 +188,22 @@ fn the_rules_row_by_row() {
             "not if it is late",
             late(none(1)),
             lost(ago(800)),
-            Is::RestUntil(soon(200)),
+            Is::RestUntil(soon(1_000)),
         ),
         (
             "not if it cannot afford it",
             poor(none(1)),
             lost(ago(800)),
             Is::RestUntil(soon(400)),
+        ),
+        (
+            "a backup without income checks its budget again",
+            Facts {
+                start_afforded_at: Time::NEVER,
+                ..none(1)
+            },
+            lost(ago(800)),
+            Is::RestUntil(soon(1_000)),
         ),
         ("the fourth never starts", none(3), lost(LONG_AGO), Is::Rest),
         (
@@ -281,16 +274,23 @@ fn the_rules_row_by_row() {
             Is::Start(Shadow),
         ),
         (
-            "after a while",
-            suspect_since(ago(150)),
+            "a second shadow waits for the first",
+            Facts {
+                evidence: Evidence::Other {
+                    above: true,
+                    suspected: Some(ago(150)),
+                },
+                follows: Some(1),
+                ..suspect(2, true)
+            },
             standby(),
-            Is::RestUntil(soon(50)),
+            Is::RestUntil(soon(650)),
         ),
         (
             "not if it is late",
             late(suspect(1, true)),
             standby(),
-            Is::RestUntil(soon(200)),
+            Is::RestUntil(soon(1_000)),
         ),
         (
             "not if it cannot afford it",
@@ -444,12 +444,15 @@ fn since_when_is_remembered_and_forgotten() {
         evidence: Evidence::None,
         ..facts()
     };
-    assert_eq!(remembered(&facts, &standby()).lost_at, Some(NOW));
-    assert_eq!(remembered(&facts, &lost(LONG_AGO)).lost_at, Some(LONG_AGO));
+    assert_eq!(remembered(&facts, &standby()), Standby::LostAt(NOW));
+    assert_eq!(
+        remembered(&facts, &lost(LONG_AGO)),
+        Standby::LostAt(LONG_AGO)
+    );
     facts.evidence = OTHER;
-    assert_eq!(remembered(&facts, &lost(LONG_AGO)), Standby::default());
+    assert_eq!(remembered(&facts, &lost(LONG_AGO)), Standby::Idle);
     facts.place = 0;
-    assert_eq!(remembered(&facts, &standby()).first_since, Some(NOW));
+    assert_eq!(remembered(&facts, &standby()), Standby::FirstSince(NOW));
     facts.place = 1;
-    assert_eq!(remembered(&facts, &first(NOW)), Standby::default());
+    assert_eq!(remembered(&facts, &first(NOW)), Standby::Idle);
 }

@@ -8,13 +8,8 @@ const LONG: Duration = Duration::from_secs(10);
 /// owns and has found Up, and the number of one for which another node ranks first.
 fn with_two_checks() -> (Bench, u32, u32) {
     let meta = CheckMeta {
-        interval: Duration::from_secs(1),
         timeout: LONG,
-        carried: None,
-        network: 0,
-        reference: false,
-        able: true,
-        unresolved: false,
+        ..META
     };
     let ranked = Bench::new(3, 40);
     let is_first = |n: &u32| ranked.ownership.checks().is_probed(check(*n));
@@ -40,6 +35,7 @@ fn a_backup_on_a_small_budget_finishes_its_first_probe() {
         bench.pass(Duration::from_millis(100));
     }
     bench.pass(LONG / 2);
+    bench.act(|ownership, ctx| ownership.changed(ctx, &[check(other)]));
     assert_eq!(bench.counters.stops, 0);
     bench.measured(other, Verdict::Up);
     assert_eq!(bench.authored(other), Some((Verdict::Up, Hold::Live)));

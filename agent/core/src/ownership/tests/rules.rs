@@ -1,0 +1,253 @@
+//! Rules of timing that no oracle of the simulator observes.
+
+use watchfire_wire::First;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Bench {
+    /// Applies a snapshot in which member 2 has one slot for each of `checks`.
+    fn replicate(&mut self, checks: &[CheckId], hold: Hold, successor: u64) {
+        let value = Value {
+            verdict: Verdict::Up,
+            reason: Cause::PASSED,
+            contrary: 0,
+            agreed: 0,
+            dissented: 0,
+            latency_us: 1,
+            since_ms: 0,
+            confirmed_by: NodeId(successor),
+        };
+        let (term, priority) = (1, 1);
+        let slots = checks.iter().zip(1..).map(|(&check, seq)| Slot {
+            check,
+            seq,
+            term,
+            priority,
+            hold,
+            value,
+        });
+        let _ = self.store.apply(&Delta {
+            actor: actor(2),
+            lo: 0,
+            hi: checks.len() as u64,
+            trim: 0,
+            snapshot: true,
+            slots: slots.collect(),
+        });
+        self.act(|ownership, ctx| ownership.changed(ctx, checks));
+    }
+
+    fn set_view(&mut self, view: Candidacy) {
+        self.act(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
+    }
+
+    /// Reports a pass for each owned check below `checks`, and returns the other checks.
+    fn measure_own(&mut self, checks: u32) -> Vec<CheckId> {
+        let is_own = |&n: &u32| self.ownership.checks().is_probed(check(n));
+        let (own, others): (Vec<u32>, Vec<u32>) = (0..checks).partition(is_own);
+        own.into_iter().for_each(|n| self.measured(n, Verdict::Up));
+        others.into_iter().map(check).collect()
+    }
+
+    /// Removes all outputs, and returns the time of the first probe of each started check.
+    fn take_first_probes(&mut self) -> Vec<First> {
+        let first = |output| match output {
+            Output::Start { first, .. } => Some(first),
+            _ => None,
+        };
+        self.out.drain(..).filter_map(first).collect()
+    }
+
+    /// Returns the delays of the started checks' first probes, in ascending order.
+    fn take_first_delays(&mut self) -> Vec<Duration> {
+        let (now, firsts) = (self.now, self.take_first_probes());
+        let delay = |first| match first {
+            First::At(at) => at.since(now),
+            other => panic!("{other:?}"),
+        };
+        let mut delays: Vec<_> = firsts.into_iter().map(delay).collect();
+        delays.sort();
+        delays
+    }
+
+    /// Lets time pass until `is_done` holds, and returns the whole seconds that have passed.
+    fn seconds_until(&mut self, is_done: impl Fn(&Self) -> bool) -> u64 {
+        let started = self.now;
+        while !is_done(self) {
+            assert!(self.now.since(started) < 60 * SECOND);
+            self.pass(SECOND / 100);
+        }
+        self.now.since(started).as_secs()
+    }
+
+    /// Reports a timeout that leaves check `n` Up.
+    fn fail_once(&mut self, n: u32) {
+        let (verdict, reason) = (Verdict::Up, Reason::ConnectTimeout.cause());
+        let (contrary, latency_us) = (1, 1);
+        self.tell(
+            n,
+            ReportKind::Measured {
+                verdict,
+                reason,
+                contrary,
+                latency_us,
+            },
+        );
+    }
+
+    fn is_down(&self, n: u32) -> bool {
+        self.authored(n) == Some((Verdict::Down, Hold::Live))
+    }
+}
+
+/// Returns a ready node 1 of 2 whose 60 checks are all probed by member 2, and their digest.
+fn newcomer() -> (Bench, u64) {
+    let mut bench = Bench::joining(2, 60);
+    bench.replicate(&(0..60).map(check).collect::<Vec<_>>(), Hold::Live, 2);
+    bench.act(Ownership::set_ready);
+    let digest = bench.ownership.holdings_mut().to_tell(bench.now);
+    (bench, digest)
+}
+
+#[test]
+fn a_handover_waits_for_joins_and_probes_before_the_phase() {
+    let (mut bench, digest) = newcomer();
+    for node in 3..8 {
+        bench.set_view(view(node, digest));
+        bench.pass(SECOND);
+    }
+    assert_eq!(bench.counters.starts, 0);
+    assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 0);
+    assert_eq!(
+        bench.take_first_probes()[0],
+        First::Phase { ahead: SECOND / 10 }
+    );
+}
+
+#[test]
+fn a_handover_waits_for_a_rollout() {
+    let (mut bench, digest) = newcomer();
+    bench.set_view(view(2, digest ^ 1));
+    assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 10);
+}
+
+#[test]
+fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
+    let mut bench = Bench::joining(1, 1);
+    bench.set_view(view(2, 0));
+    assert_eq!(
+        bench.seconds_until(|it| it.ownership.members().count() == 2),
+        5
+    );
+}
+
+#[test]
+fn first_probes_of_new_checks_are_spread() {
+    let start = |checks, carried| {
+        let (mut bench, interval) = (Bench::new(1, 0), 60 * SECOND);
+        let meta = CheckMeta {
+            interval,
+            carried,
+            ..META
+        };
+        let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
+        bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+        bench
+    };
+    for (checks, last_s) in [(100, 4), (1_000, 19)] {
+        let delays = start(checks, None).take_first_delays();
+        assert_eq!(delays.last().map(Duration::as_secs), Some(last_s));
+    }
+    let (verdict, since_ms) = (Verdict::Up, 0);
+    let mut redefined = start(1, Some(Carried { verdict, since_ms }));
+    assert_eq!(redefined.take_first_probes(), [First::PHASE]);
+}
+
+#[test]
+fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
+    let mut bench = Bench::new(2, 400);
+    let others = bench.measure_own(400);
+    bench.replicate(&others, Hold::Live, 2);
+    bench.out.clear();
+    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), None));
+    bench.act(Ownership::take_members);
+    let delays = bench.take_first_delays();
+    assert_eq!(delays.len(), others.len());
+    assert!(delays[others.len() / 2] > SECOND / 10);
+    assert!(delays.last() <= Some(&(SECOND / 2)));
+}
+
+#[test]
+fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
+    let wait_s = |prepare: fn(&mut Bench, &[CheckId])| {
+        let mut bench = Bench::new(3, 40);
+        let others = bench.measure_own(40);
+        prepare(&mut bench, &others);
+        bench.seconds_until(|it| it.counters.backups > 0)
+    };
+    assert_eq!(wait_s(|_, _| {}), 1);
+    assert_eq!(
+        wait_s(|bench, others| bench.replicate(others, Hold::Released, 3)),
+        5
+    );
+    let stretch: fn(&mut Bench, &[CheckId]) = |bench, _| {
+        let stretch = Stretch::from_delay(3 * SECOND, 4 * SECOND);
+        bench.ownership.set_probe_load(stretch, None);
+    };
+    assert_eq!(wait_s(stretch), 4);
+    let strain: fn(&mut Bench, &[CheckId]) = |bench, _| {
+        bench.late_since = Some(bench.now);
+        bench.act(Ownership::tick);
+        bench.late_since = None;
+    };
+    assert_eq!(wait_s(strain), 11);
+}
+
+#[test]
+fn an_unanswered_request_for_a_vote_is_repeated() {
+    let mut bench = Bench::new(3, 40);
+    let others = bench.measure_own(40);
+    let own = (0..40).find(|&n| !others.contains(&check(n))).unwrap();
+    bench.measured(own, Verdict::Down);
+    assert_eq!(bench.ownership.take_questions().len(), 2);
+    bench.pass(SECOND / 10);
+    assert_eq!(bench.ownership.take_questions().len(), 2);
+}
+
+#[test]
+fn packet_loss_delays_a_down_by_four_seconds() {
+    for (transient_failures, wait_s) in [(1, 0), (2, 4)] {
+        let mut bench = Bench::new(1, 20);
+        bench.measure_own(20);
+        for n in 1..=transient_failures {
+            bench.fail_once(n);
+            bench.measured(n, Verdict::Up);
+        }
+        bench.measured(0, Verdict::Down);
+        assert_eq!(bench.seconds_until(|it| it.is_down(0)), wait_s);
+    }
+}
+
+#[test]
+fn failures_from_while_the_references_were_down_are_discarded() {
+    let mut bench = Bench::new(1, 0);
+    let meta = |n: u32| CheckMeta {
+        network: n.into(),
+        reference: n == 0,
+        ..META
+    };
+    let all: Vec<_> = (0..30).map(|n| (check(n), meta(n))).collect();
+    bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+    bench.measure_own(30);
+    (0..30).for_each(|n| bench.fail_once(n));
+    bench.pass(2 * SECOND);
+    (0..30).for_each(|n| bench.measured(n, Verdict::Down));
+    bench.pass(30 * SECOND);
+    assert!(bench.is_down(0));
+    bench.measured(0, Verdict::Up);
+    bench.pass(SECOND);
+    assert_eq!(bench.ownership.brake().is_held(), [false; 2]);
+    assert!(!(0..30).any(|n| bench.is_down(n)));
+}
