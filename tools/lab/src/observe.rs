@@ -188,6 +188,16 @@ impl Board {
         self.wrong.fill(None);
     }
 
+    /// Records that exactly the origins in `configured` are configured. An origin that stays
+    /// configured keeps its expected verdict, so a false Down during a reload is still detected.
+    pub(crate) fn set_configured(&mut self, configured: std::ops::Range<usize>) {
+        for (origin, truth) in self.truth.iter_mut().enumerate() {
+            truth.settled &= truth.configured && configured.contains(&origin);
+            truth.configured = configured.contains(&origin);
+        }
+        self.wrong.fill(None);
+    }
+
     /// Says which agents run, and so which tables count.
     pub(crate) fn set_running(&mut self, running: &[usize]) {
         for (table, skip) in self.skip.iter_mut().enumerate() {

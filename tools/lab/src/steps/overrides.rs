@@ -34,7 +34,7 @@ pub(super) fn give(
         ends.push((begun, told));
         let shown = all_show(lab, within)?;
         if lab.voids(span(begun)) {
-            lab.voided += 1;
+            // `voids` has counted the discarded sample.
         } else if !shown {
             missed += 1;
         } else {

@@ -14,7 +14,6 @@ use crate::clock::{self, SECOND};
 use crate::faults::Busy;
 use crate::faults::relay::{Relay, RelayMode};
 use crate::lab::Lab;
-use crate::observe::Truth;
 use crate::sampler;
 use crate::words::{Length, Pick};
 
@@ -144,15 +143,8 @@ pub(super) fn configure(
     let to = if changed { first + checks } else { first };
     lab.journal.record().changed = on_all.then_some(first..to);
     if on_all {
-        let truth = |configured| Truth {
-            configured,
-            good: true,
-            settled: false,
-        };
         let to = (first + checks).min(all);
-        let mut board = lab.observer.board();
-        board.set_truth((0..first).chain(to..all), truth(false));
-        board.set_truth(first..to, truth(true));
+        lab.observer.board().set_configured(first..to);
     }
     lab.log(format!(
         "{} agents are given checks {first} to {}",
