@@ -1,12 +1,11 @@
-//! What one node may send, in every state and whatever its size of POP: one
-//! bucket of datagrams and one of bulk bytes.
+//! The send budget: token buckets that limit a node's datagrams and bulk bytes, regardless of the
+//! node's state and the POP's size.
 //!
-//! Every datagram has a [`Class`]. The bucket is full in the calm; as it runs
-//! low the classes give way one after the other, the least needed first, and
-//! what is vital goes on until it is empty. Acks may overdraw it, for whoever
-//! does not answer is suspected, and each suspicion costs the POP more than the
-//! ack would have. Nothing here is kept for later: whoever asks in vain asks
-//! again when it has more to say, in fewer datagrams.
+//! Every datagram has a [`Class`]. The datagram bucket is full in steady state. As it empties,
+//! classes are withheld in order of increasing priority, and vital traffic continues until the
+//! bucket is empty. Acks may overdraw the bucket, because a node that does not answer is suspected,
+//! which costs the POP more traffic than the ack. Withheld datagrams are not queued. Their sender
+//! retries later and can then batch more data into fewer datagrams.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -18,36 +17,36 @@ use crate::limits::{
     DATAGRAM_BURST, DATAGRAM_COST_BYTES, DATAGRAMS_PER_SECOND, SMALL_POP_TENTHS, TREE_HEADS,
 };
 
-/// What a datagram is for, in the order in which they give way.
+/// The traffic class of a datagram. Variants are ordered from the lowest priority to the highest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// News told again, against loss: digests find
-    /// what it would have carried.
+    /// Notifications that are repeated in case of loss. A later digest comparison finds any update
+    /// that they would have carried.
     Echo,
-    /// Repair of claims that differ: whatever differs still differs later.
+    /// Comparisons that repair differences in replicated state. The repair can safely happen later.
     Repair,
-    /// News of members and of logs: it rides on pings, or digests find it.
+    /// Pushed membership rumors and replication notifications. If they are withheld, the updates
+    /// still spread by piggybacking and digest comparison.
     News,
-    /// Pings that are repeated, or sent by others or for others.
+    /// Repeated pings, indirect pings and roll calls.
     Retry,
-    /// Pulls and their answers.
+    /// Replication requests (pulls) and their replies.
     Pull,
-    /// Questions and answers for second opinions: before slots can be pulled
-    /// there must be some, and whoever gets no answer waits to write one.
+    /// Second-opinion requests and votes. They outrank pulls, because an owner waits for the votes
+    /// before it writes the verdict that others would pull.
     Opinion,
-    /// Views of who is there, and the parts of them that differ, a few a
-    /// second: who does not know the members gives each check to the wrong one,
-    /// and every pull for those checks is in vain.
+    /// Comparisons of member lists, at a few datagrams per second. A node with a wrong member list
+    /// assigns checks to the wrong owners, and its pulls for those checks are wasted.
     View,
-    /// The first ping of a round, joins and what answers them, goodbyes.
+    /// The first ping of a round, join messages and their replies, and leave announcements.
     Vital,
-    /// Answers to pings.
+    /// Replies to pings.
     Ack,
 }
 
 impl Class {
-    /// All of them, the first to give way first.
+    /// All traffic classes, from the lowest priority to the highest.
     pub const ALL: [Self; 9] = [
         Self::Echo,
         Self::Repair,
@@ -60,7 +59,7 @@ impl Class {
         Self::Ack,
     ];
 
-    /// The name for metrics.
+    /// Returns the name of this class for use as a metric label.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -76,9 +75,9 @@ impl Class {
         }
     }
 
-    /// The counter of those that were withheld.
+    /// Returns the name of the counter for withheld datagrams of this class.
     #[must_use]
-    pub const fn counter(self) -> &'static str {
+    pub const fn withheld_counter_name(self) -> &'static str {
         match self {
             Self::Echo => "datagrams_withheld_echo",
             Self::Repair => "datagrams_withheld_repair",
@@ -92,10 +91,10 @@ impl Class {
         }
     }
 
-    /// What must be left in the bucket for those that give way later,
-    /// thousandths of a datagram.
-    const fn reserve_milli(self) -> i64 {
-        let burst = milli(DATAGRAM_BURST);
+    /// Returns the bucket level that this class must leave for higher priorities, in thousandths of
+    /// a datagram. The level is negative for acks, which may overdraw the bucket.
+    const fn reserved_milli_tokens(self) -> i64 {
+        let burst = to_milli_tokens(DATAGRAM_BURST);
         match self {
             Self::Echo => burst / 20 * 14,
             Self::Repair => burst / 20 * 12,
@@ -105,67 +104,73 @@ impl Class {
             Self::Opinion => burst / 40 * 4,
             Self::View => burst / 40 * 3,
             Self::Vital => 0,
-            Self::Ack => -milli(ACK_DEBT),
+            Self::Ack => -to_milli_tokens(ACK_DEBT),
         }
     }
 }
 
-/// How much of the bucket is in hand at one moment. The parts of a node spend
-/// from a copy while they decide; the node keeps the books.
+/// A snapshot of the datagram bucket's level. Protocol components spend from a copy while they
+/// decide what to send, and the node charges the actual datagrams to its [`Budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spare {
-    milli: i64,
+pub struct Allowance {
+    milli_tokens: i64,
 }
 
-impl Spare {
-    /// As much as there can be.
+#[deprecated(note = "renamed to `Allowance`")]
+#[doc(hidden)]
+pub type Spare = Allowance;
+
+impl Allowance {
+    /// The allowance of a full bucket.
     pub const FULL: Self = Self {
-        milli: milli(DATAGRAM_BURST),
+        milli_tokens: to_milli_tokens(DATAGRAM_BURST),
     };
 
-    /// A datagram of this class may go out.
+    /// Returns `true` if a datagram of `class` may be sent.
     #[must_use]
-    pub const fn has(self, class: Class) -> bool {
-        self.milli > class.reserve_milli()
+    pub const fn allows(self, class: Class) -> bool {
+        self.milli_tokens > class.reserved_milli_tokens()
     }
 
-    /// Little was sent of late: a datagram more against loss takes nothing from any class.
+    /// Returns `true` if the bucket is at least 85% full, so that an extra datagram against packet
+    /// loss deprives no class.
     #[must_use]
     pub(crate) const fn is_ample(self) -> bool {
-        self.milli >= milli(DATAGRAM_BURST) / 20 * 17
+        self.milli_tokens >= to_milli_tokens(DATAGRAM_BURST) / 20 * 17
     }
 
-    /// Takes leave to send one datagram of this class.
+    /// Deducts one datagram if `class` may send one. Returns `true` if the datagram may be sent.
     #[must_use]
-    pub const fn take(&mut self, class: Class) -> bool {
-        let granted = self.has(class);
+    pub const fn try_spend(&mut self, class: Class) -> bool {
+        let granted = self.allows(class);
         if granted {
-            self.milli -= milli(1);
+            self.milli_tokens -= to_milli_tokens(1);
         }
         granted
     }
 
-    /// One datagram goes out, whatever is left.
-    pub const fn spend(&mut self) {
-        self.milli -= milli(1);
+    /// Deducts one datagram, regardless of the remaining allowance.
+    pub const fn force_spend(&mut self) {
+        self.milli_tokens -= to_milli_tokens(1);
     }
 
-    /// How many datagrams of this class may go out now.
+    /// Returns the number of datagrams of `class` that may be sent now.
     #[must_use]
-    pub fn count(self, class: Class) -> usize {
-        let above = (self.milli - class.reserve_milli()).max(0);
-        usize::try_from(above / milli(1)).unwrap_or(0)
+    pub fn available_datagrams(self, class: Class) -> usize {
+        let above = (self.milli_tokens - class.reserved_milli_tokens()).max(0);
+        usize::try_from(above / to_milli_tokens(1)).unwrap_or(0)
     }
 
-    /// How full the bucket is, in tenths: 10 in the calm.
+    /// Returns the bucket's fill level in tenths, from 0 (empty) to 10 (full).
     #[must_use]
-    pub fn tenths(self) -> u32 {
-        let tenths = self.milli.max(0) * 10 / milli(DATAGRAM_BURST);
+    pub fn fill_tenths(self) -> u32 {
+        let tenths = self.milli_tokens.max(0) * 10 / to_milli_tokens(DATAGRAM_BURST);
         u32::try_from(tenths).unwrap_or(10)
     }
 
-    /// The same for the pace of replication among so many peers. The bucket is sized for the
-    /// largest POP; a small one may spend more of it on a burst of verdicts before it slows down.
+    /// Returns the fill level in tenths that paces replication in a POP with `peers` other members.
+    /// The bucket is sized for the largest POP, so a small POP may spend more of it on a burst of
+    /// verdicts before it slows down.
     #[must_use]
     pub(crate) fn tenths_among(self, peers: usize) -> u32 {
         let unneeded = if peers < TREE_HEADS {
@@ -173,17 +178,17 @@ impl Spare {
         } else {
             0
         };
-        (self.tenths() * 10 / (10 - unneeded)).min(10)
+        (self.fill_tenths() * 10 / (10 - unneeded)).min(10)
     }
 }
 
-/// The books of what one node sends.
+/// The token buckets that limit one node's datagrams, acks per peer and bulk bytes.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    milli: i64,
-    bulk: i64,
-    /// Up to when both were filled.
-    filled: Time,
+    milli_tokens: i64,
+    bulk_bytes: i64,
+    /// The time at which the datagram bucket and the bulk bucket were last refilled.
+    refilled_at: Time,
     acks: BTreeMap<SocketAddr, AckBucket>,
     withheld: [u64; Class::ALL.len()],
     bulk_deferred: u64,
@@ -191,141 +196,147 @@ pub struct Budget {
 
 #[derive(Clone, Copy, Debug)]
 struct AckBucket {
-    milli: i64,
-    filled: Time,
+    milli_tokens: i64,
+    refilled_at: Time,
 }
 
 impl Budget {
-    /// Full buckets.
+    /// Creates a budget whose buckets are full at `now`.
     #[must_use]
     pub const fn new(now: Time) -> Self {
         Self {
-            milli: milli(DATAGRAM_BURST),
-            bulk: BULK_BURST as i64,
-            filled: now,
+            milli_tokens: to_milli_tokens(DATAGRAM_BURST),
+            bulk_bytes: BULK_BURST as i64,
+            refilled_at: now,
             acks: BTreeMap::new(),
             withheld: [0; Class::ALL.len()],
             bulk_deferred: 0,
         }
     }
 
-    /// What is in hand.
-    pub fn spare(&mut self, now: Time) -> Spare {
-        self.fill(now);
-        Spare { milli: self.milli }
+    /// Refills the buckets, and returns the datagram allowance at `now`.
+    pub fn allowance(&mut self, now: Time) -> Allowance {
+        self.refill(now);
+        Allowance {
+            milli_tokens: self.milli_tokens,
+        }
     }
 
-    /// A datagram of so many bytes went out.
-    pub fn spend(&mut self, now: Time, bytes: usize) {
-        self.fill(now);
-        self.milli -= cost_milli(bytes);
+    /// Charges a sent datagram of size `bytes` to the datagram bucket.
+    pub fn charge_datagram(&mut self, now: Time, bytes: usize) {
+        self.refill(now);
+        self.milli_tokens -= datagram_cost_milli(bytes);
     }
 
-    /// An ack to this address may go out: each has a share of its own, so that
-    /// one that asks without end does not use up the others'.
-    pub fn may_ack(&mut self, now: Time, to: SocketAddr) -> bool {
-        let full = milli(ACK_BURST_PER_PEER);
+    /// Takes a token from the ack bucket of `to`, and returns `true` if the ack may be sent. Each
+    /// address has its own bucket, so that a peer that floods this node with pings cannot use up
+    /// the acks of other peers.
+    pub fn try_grant_ack(&mut self, now: Time, to: SocketAddr) -> bool {
+        let full = to_milli_tokens(ACK_BURST_PER_PEER);
         if self.acks.len() >= crate::limits::ACK_BUCKETS && !self.acks.contains_key(&to) {
-            // A full bucket is the same as none.
-            self.acks.retain(|_, bucket| bucket.at(now) < full);
+            // A full bucket is equivalent to a missing one, so it can be dropped.
+            self.acks.retain(|_, bucket| bucket.balance_at(now) < full);
             if self.acks.len() >= crate::limits::ACK_BUCKETS {
-                self.withhold(Class::Ack);
+                self.record_withheld(Class::Ack);
                 return false;
             }
         }
         let bucket = self.acks.entry(to).or_insert(AckBucket {
-            milli: full,
-            filled: now,
+            milli_tokens: full,
+            refilled_at: now,
         });
-        bucket.milli = bucket.at(now);
-        bucket.filled = now;
-        if bucket.milli < milli(1) {
-            self.withhold(Class::Ack);
+        bucket.milli_tokens = bucket.balance_at(now);
+        bucket.refilled_at = now;
+        if bucket.milli_tokens < to_milli_tokens(1) {
+            self.record_withheld(Class::Ack);
             return false;
         }
-        bucket.milli -= milli(1);
+        bucket.milli_tokens -= to_milli_tokens(1);
         true
     }
 
-    /// A frame may go out on a bulk stream now. A single one may overdraw the
-    /// bucket; the next then waits.
-    pub fn grant_bulk(&mut self, now: Time) -> bool {
-        self.fill(now);
-        if self.bulk <= 0 {
+    /// Returns `true` if a frame may be sent on a bulk stream at `now`, and counts a deferral
+    /// otherwise. One frame may overdraw the bucket, in which case the next frame waits.
+    pub fn try_grant_bulk_frame(&mut self, now: Time) -> bool {
+        self.refill(now);
+        if self.bulk_bytes <= 0 {
             self.bulk_deferred += 1;
         }
-        self.bulk > 0
+        self.bulk_bytes > 0
     }
 
-    /// A frame of so many bytes went out on a bulk stream.
-    pub fn spend_bulk(&mut self, now: Time, bytes: usize) {
-        self.fill(now);
-        self.bulk -= i64::try_from(bytes).unwrap_or(i64::MAX);
+    /// Charges a sent bulk frame of size `bytes` to the bulk bucket.
+    pub fn charge_bulk_frame(&mut self, now: Time, bytes: usize) {
+        self.refill(now);
+        self.bulk_bytes -= i64::try_from(bytes).unwrap_or(i64::MAX);
     }
 
-    /// When the next bulk frame may go out.
+    /// Returns the earliest time at which the next bulk frame may be sent.
     #[must_use]
-    pub fn bulk_at(&self) -> Time {
-        if self.bulk > 0 {
+    pub fn next_bulk_send_time(&self) -> Time {
+        if self.bulk_bytes > 0 {
             return Time::ZERO;
         }
-        let missing = u64::try_from(1 - self.bulk).unwrap_or(0);
+        let missing = u64::try_from(1 - self.bulk_bytes).unwrap_or(0);
         let wait_us = missing * 1_000_000 / BULK_BYTES_PER_SECOND + 1;
-        Time(self.filled.0.saturating_add(wait_us))
+        Time(self.refilled_at.0.saturating_add(wait_us))
     }
 
-    /// Counts what was not even built because there was no room for it.
-    pub const fn withhold(&mut self, class: Class) {
+    /// Counts a datagram of `class` that was not sent because the budget did not allow it.
+    pub const fn record_withheld(&mut self, class: Class) {
         self.withheld[class as usize] += 1;
     }
 
-    /// Datagrams given up, by class.
+    /// Returns the number of withheld datagrams for each class, in the order of [`Class::ALL`].
     #[must_use]
-    pub const fn withheld(&self) -> &[u64; Class::ALL.len()] {
+    pub const fn withheld_counts(&self) -> &[u64; Class::ALL.len()] {
         &self.withheld
     }
 
-    /// Bulk frames that had to wait.
+    /// Returns how many times a bulk frame had to wait for the bulk bucket.
     #[must_use]
-    pub const fn bulk_deferred(&self) -> u64 {
+    pub const fn bulk_deferred_count(&self) -> u64 {
         self.bulk_deferred
     }
 
-    fn fill(&mut self, now: Time) {
-        let passed_us = i64::try_from(now.since(self.filled).as_micros()).unwrap_or(i64::MAX);
-        if passed_us == 0 {
+    fn refill(&mut self, now: Time) {
+        let elapsed_us = i64::try_from(now.since(self.refilled_at).as_micros()).unwrap_or(i64::MAX);
+        if elapsed_us == 0 {
             return;
         }
-        // Longer than it takes to fill both from their deepest.
-        let passed_us = passed_us.min(FILL_US);
-        self.filled = now;
-        self.milli = (self.milli + passed_us * DATAGRAMS_PER_SECOND as i64 / 1_000)
-            .min(milli(DATAGRAM_BURST));
-        let bulk = passed_us * BULK_BYTES_PER_SECOND as i64 / 1_000_000;
-        self.bulk = (self.bulk + bulk).min(BULK_BURST as i64);
+        // The cap prevents overflow, and is still long enough to refill both buckets completely.
+        let elapsed_us = elapsed_us.min(REFILL_MAX_US);
+        self.refilled_at = now;
+        self.milli_tokens = (self.milli_tokens + elapsed_us * DATAGRAMS_PER_SECOND as i64 / 1_000)
+            .min(to_milli_tokens(DATAGRAM_BURST));
+        let bulk_bytes = elapsed_us * BULK_BYTES_PER_SECOND as i64 / 1_000_000;
+        self.bulk_bytes = (self.bulk_bytes + bulk_bytes).min(BULK_BURST as i64);
     }
 }
 
 impl AckBucket {
-    fn at(self, now: Time) -> i64 {
-        let passed_us = i64::try_from(now.since(self.filled).as_micros()).unwrap_or(FILL_US);
-        let earned = passed_us.min(FILL_US) * ACKS_PER_PEER_PER_SECOND as i64 / 1_000;
-        (self.milli + earned).min(milli(ACK_BURST_PER_PEER))
+    fn balance_at(self, now: Time) -> i64 {
+        let elapsed_us =
+            i64::try_from(now.since(self.refilled_at).as_micros()).unwrap_or(REFILL_MAX_US);
+        let earned = elapsed_us.min(REFILL_MAX_US) * ACKS_PER_PEER_PER_SECOND as i64 / 1_000;
+        (self.milli_tokens + earned).min(to_milli_tokens(ACK_BURST_PER_PEER))
     }
 }
 
-/// After so long every bucket is full, however deep it was, microseconds.
-const FILL_US: i64 = 3_600_000_000;
+/// The time after which every bucket is full regardless of its previous level, in microseconds.
+const REFILL_MAX_US: i64 = 3_600_000_000;
 
-const fn milli(datagrams: u64) -> i64 {
+const fn to_milli_tokens(datagrams: u64) -> i64 {
     datagrams as i64 * 1_000
 }
 
-/// What a datagram costs: one, or more if it is larger than what one second's
-/// bytes leave for each of its datagrams.
-fn cost_milli(bytes: usize) -> i64 {
+/// Returns the cost of a datagram of size `bytes`, in thousandths of a datagram. A datagram larger
+/// than [`DATAGRAM_COST_BYTES`] costs proportionally more than one.
+fn datagram_cost_milli(bytes: usize) -> i64 {
     let by_bytes = bytes as u64 * 1_000 / DATAGRAM_COST_BYTES;
-    i64::try_from(by_bytes).unwrap_or(i64::MAX).max(milli(1))
+    i64::try_from(by_bytes)
+        .unwrap_or(i64::MAX)
+        .max(to_milli_tokens(1))
 }
 
 #[cfg(test)]
@@ -336,27 +347,27 @@ mod tests {
 
     use super::*;
 
-    fn grant(budget: &mut Budget, now: Time, class: Class, bytes: usize) -> bool {
-        let granted = budget.spare(now).has(class);
+    fn try_send(budget: &mut Budget, now: Time, class: Class, bytes: usize) -> bool {
+        let granted = budget.allowance(now).allows(class);
         if granted {
-            budget.spend(now, bytes);
+            budget.charge_datagram(now, bytes);
         }
         granted
     }
 
-    fn member(n: u64) -> SocketAddr {
+    fn peer_addr(n: u64) -> SocketAddr {
         let port = u16::try_from(n % 60_000).expect("below 2^16") + 1;
         ([127, 0, 0, u8::try_from(n / 60_000).expect("small")], port).into()
     }
 
     #[test]
-    fn classes_give_way_in_their_order_and_acks_last() {
+    fn classes_are_withheld_in_priority_order() {
         let now = Time::from_millis(1);
         let mut budget = Budget::new(now);
         let mut counts = Vec::new();
         for class in Class::ALL {
             let mut sent = 0;
-            while grant(&mut budget, now, class, 100) {
+            while try_send(&mut budget, now, class, 100) {
                 sent += 1;
             }
             counts.push(sent);
@@ -364,9 +375,9 @@ mod tests {
         let total: u64 = counts.iter().sum();
         assert_eq!(total, DATAGRAM_BURST + ACK_DEBT);
         assert!(counts.iter().all(|&sent| sent > 0), "{counts:?}");
-        let spare = budget.spare(now);
-        assert!(Class::ALL.iter().all(|&class| !spare.has(class)));
-        assert_eq!(spare.tenths(), 0);
+        let allowance = budget.allowance(now);
+        assert!(Class::ALL.iter().all(|&class| !allowance.allows(class)));
+        assert_eq!(allowance.fill_tenths(), 0);
     }
 
     #[test]
@@ -374,54 +385,57 @@ mod tests {
         let now = Time::from_millis(1);
         let mut budget = Budget::new(now);
         let granted = (0..1_000)
-            .filter(|_| budget.may_ack(now, member(1)))
+            .filter(|_| budget.try_grant_ack(now, peer_addr(1)))
             .count();
         assert_eq!(granted as u64, ACK_BURST_PER_PEER);
-        assert!(budget.may_ack(now, member(2)));
+        assert!(budget.try_grant_ack(now, peer_addr(2)));
         let later = now + Duration::from_secs(1);
         let granted = (0..1_000)
-            .filter(|_| budget.may_ack(later, member(1)))
+            .filter(|_| budget.try_grant_ack(later, peer_addr(1)))
             .count();
         assert_eq!(granted as u64, ACKS_PER_PEER_PER_SECOND);
     }
 
     #[test]
-    fn the_buckets_of_acks_are_bounded() {
+    fn the_number_of_ack_buckets_is_bounded() {
         let now = Time::from_millis(1);
         let mut budget = Budget::new(now);
         let many = crate::limits::ACK_BUCKETS as u64 + 10;
         let granted = (0..many)
-            .filter(|&n| budget.may_ack(now, member(n)))
+            .filter(|&n| budget.try_grant_ack(now, peer_addr(n)))
             .count();
         assert_eq!(granted, crate::limits::ACK_BUCKETS);
-        assert!(budget.may_ack(now + Duration::from_secs(60), member(many)));
+        assert!(budget.try_grant_ack(now + Duration::from_secs(60), peer_addr(many)));
     }
 
     #[test]
-    fn a_bulk_frame_waits_for_the_last_one_to_be_paid() {
+    fn a_bulk_frame_waits_while_the_bucket_is_overdrawn() {
         let now = Time::from_millis(1);
         let mut budget = Budget::new(now);
-        assert!(budget.grant_bulk(now));
-        budget.spend_bulk(now, BULK_BURST as usize + 1_000);
-        assert!(!budget.grant_bulk(now));
-        let at = budget.bulk_at();
+        assert!(budget.try_grant_bulk_frame(now));
+        budget.charge_bulk_frame(now, BULK_BURST as usize + 1_000);
+        assert!(!budget.try_grant_bulk_frame(now));
+        let at = budget.next_bulk_send_time();
         assert!(at > now && at < now + Duration::from_millis(50));
-        assert!(budget.grant_bulk(at));
+        assert!(budget.try_grant_bulk_frame(at));
     }
 
     proptest! {
-        /// The law that everything else leans on: whatever is asked for, in
-        /// whatever order, no window sees more than burst, debt and its rate.
+        /// For any sequence of requests, the traffic in any time window is at most the burst size
+        /// plus the ack overdraft plus the refill during that window.
         #[test]
-        fn no_window_holds_more_than_its_bound(
-            asks in prop::collection::vec((0_u64..40_000, 0_usize..Class::ALL.len(), 40_usize..9_000), 1..600)
+        fn no_time_window_exceeds_the_send_budget(
+            requests in prop::collection::vec(
+                (0_u64..40_000, 0_usize..Class::ALL.len(), 40_usize..9_000),
+                1..600,
+            )
         ) {
             let mut now = Time::from_millis(5);
             let mut budget = Budget::new(now);
             let mut sent: Vec<(Time, usize)> = Vec::new();
-            for (wait_us, class, bytes) in asks {
+            for (wait_us, class, bytes) in requests {
                 now += Duration::from_micros(wait_us);
-                if grant(&mut budget, now, Class::ALL[class], bytes) {
+                if try_send(&mut budget, now, Class::ALL[class], bytes) {
                     sent.push((now, bytes));
                 }
             }
@@ -432,10 +446,10 @@ mod tests {
                     datagrams += 1;
                     bytes_sent += bytes as u64;
                     let seconds = at.since(sent[first].0).as_secs_f64();
-                    let most = (DATAGRAM_BURST + ACK_DEBT) as f64
+                    let limit = (DATAGRAM_BURST + ACK_DEBT) as f64
                         + seconds * DATAGRAMS_PER_SECOND as f64 + 8.0;
-                    prop_assert!(f64::from(datagrams) <= most);
-                    prop_assert!(bytes_sent as f64 <= most * DATAGRAM_COST_BYTES as f64 * 1.01);
+                    prop_assert!(f64::from(datagrams) <= limit);
+                    prop_assert!(bytes_sent as f64 <= limit * DATAGRAM_COST_BYTES as f64 * 1.01);
                 }
             }
         }

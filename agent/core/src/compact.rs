@@ -44,18 +44,20 @@ impl CheckIndex {
     /// Returns the row of `id`.
     #[inline]
     pub fn get(&self, id: CheckId, id_of: impl Fn(u32) -> CheckId) -> Option<u32> {
-        self.0.find(hash(id), |&row| id_of(row) == id).copied()
+        self.0
+            .find(hash_check_id(id), |&row| id_of(row) == id)
+            .copied()
     }
 
     /// Adds `row`, whose ID must not be in the index yet.
     pub fn insert(&mut self, row: u32, id_of: impl Fn(u32) -> CheckId) {
-        let hash_of = |row: &u32| hash(id_of(*row));
+        let hash_of = |row: &u32| hash_check_id(id_of(*row));
         self.0.insert_unique(hash_of(&row), row, hash_of);
     }
 
     /// Removes `row`, which has the ID `id`.
     pub fn remove(&mut self, id: CheckId, row: u32) {
-        if let Ok(entry) = self.0.find_entry(hash(id), |&other| other == row) {
+        if let Ok(entry) = self.0.find_entry(hash_check_id(id), |&other| other == row) {
             entry.remove();
         }
     }
@@ -66,9 +68,9 @@ impl CheckIndex {
     }
 }
 
-/// Hashes the whole ID, because a tenant can choose its first bits by trial.
+/// Hashes the whole ID, because a tenant can choose the first bits of an ID by brute force.
 #[inline]
-fn hash(id: CheckId) -> u64 {
+fn hash_check_id(id: CheckId) -> u64 {
     xxh3_64(&id.0)
 }
 

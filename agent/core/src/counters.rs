@@ -1,33 +1,32 @@
-//! Counters that cannot be forgotten: what a group counts is named and explained for
-//! metrics by its definition alone.
+//! Counter groups whose definition also provides the metric names and help texts, so that every
+//! counter is exported.
 
-/// One counter, as metrics and `status --json` show it.
+/// The name, description and value of one counter, for metrics and `status --json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counter {
-    /// Its stable name, without the program's and without `_total`.
+    /// The stable name, without the `watchfire_` prefix and the `_total` suffix.
     pub name: &'static str,
-    /// What it counts, in one sentence.
+    /// The metric's help text, which describes what is counted.
     pub help: &'static str,
-    /// The count since the start.
+    /// The count since the agent started.
     pub count: u64,
-    /// For one of several that count the same by a label: the family's name, the
-    /// label and its value.
+    /// The labelled metric that this counter is part of, or `None` for a standalone counter.
     pub family: Option<MetricFamily>,
 }
 
-/// Where a counter stands among those that count the same.
+/// Identifies one counter within a labelled metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetricFamily {
-    /// The name of all of them.
+    /// The metric name that all counters of the family share.
     pub name: &'static str,
-    /// What tells them apart.
+    /// The name of the label that distinguishes the counters.
     pub label: &'static str,
-    /// This one's.
+    /// The label value of this counter.
     pub value: &'static str,
 }
 
 impl Counter {
-    /// A counter by itself.
+    /// Creates a counter without a label.
     #[must_use]
     pub const fn new(name: &'static str, help: &'static str, count: u64) -> Self {
         Self {
@@ -39,9 +38,9 @@ impl Counter {
     }
 }
 
-/// Defines a group of counters: a struct of numbers, whose comments are the
-/// metrics' help, and [`Counter`]s of all of them. A field is named by itself
-/// behind the group's prefix, unless it says otherwise.
+/// Defines a struct of `u64` counters and a method that returns them as [`Counter`]s. A field's doc
+/// comment becomes the metric's help text. The metric's name is the group's prefix followed by the
+/// field name, unless the field specifies one with `as "name"`.
 macro_rules! counters {
     (
         $(#[doc = $about:literal])*
@@ -56,14 +55,20 @@ macro_rules! counters {
         }
 
         impl $group {
-            /// Every one of them.
-            pub fn each(&self) -> impl Iterator<Item = $crate::counters::Counter> {
+            /// Returns every counter of this group, with its metric name and help text.
+            pub fn iter_counters(&self) -> impl Iterator<Item = $crate::counters::Counter> {
                 [$( $crate::counters::Counter::new(
                     $crate::counters::counters!(@name $prefix $field $($name)?),
                     concat!($($help),+),
                     self.$field,
                 ) ),*]
                 .into_iter()
+            }
+
+            #[deprecated(note = "renamed to `iter_counters`")]
+            #[doc(hidden)]
+            pub fn each(&self) -> impl Iterator<Item = $crate::counters::Counter> {
+                self.iter_counters()
             }
         }
     };

@@ -1,9 +1,7 @@
-//! The gate: what goes out is sealed here, what comes in is believed from here
-//! on.
+//! Seals (encrypts and authenticates) outgoing gossip frames, and verifies incoming ones.
 //!
-//! Bytes that do not authenticate change nothing but a counter: they cost no
-//! allocation and draw no reply. The gate knows keys and frames; it does not
-//! know who may say what.
+//! A frame that fails authentication affects only counters. It causes no allocation and no reply.
+//! The gate handles keys and frames only; it does not decide which sender may send which message.
 
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
@@ -15,39 +13,42 @@ use watchfire_wire::message::{
     self, ArchivedPacket, DecodeError, EncodeError, PROTOCOL, PROTOCOL_MIN, Packet,
 };
 
-use crate::replay::{self, Lane, Numbers, ReplayFilter};
+use crate::replay::{self, NonceGenerator, ReplayFilter, SenderId};
 use crate::rng::Rng;
 
-/// Unknown key ids that are told apart; one more takes the place of the one
-/// that came least often.
+/// The maximum number of unknown key IDs that are tracked. At the limit, a new ID replaces the
+/// least frequent one.
 pub const UNKNOWN_KEYS: usize = 8;
 
-/// Frames of one unknown key id beyond what may have been others' before it is
-/// named: a member sends as many in a second, and whoever guesses ids does not.
+/// The number of frames that must certainly have used one unknown key ID before the ID is reported.
+/// A real member sends that many within a second, but a sender of random IDs does not.
 const UNKNOWN_FRAMES: u32 = 4;
 
-/// Frames of one unknown key id (Metwally and others' space-saving count).
+/// The approximate frame count of one unknown key ID (the Space-Saving algorithm by Metwally et
+/// al.).
 #[derive(Clone, Copy, Debug)]
-struct Unknown {
+struct UnknownKeyCount {
     id: KeyId,
     count: u32,
-    /// So many of them may have been of ids that had the place before.
+    /// The maximum overestimate in `count`, which was inherited from the ID that this entry
+    /// replaced.
     error: u32,
-    named: bool,
+    is_reported: bool,
 }
 
-/// How a POP seals its frames.
+/// The method by which a POP protects its gossip frames.
 #[derive(Clone, Debug)]
 pub enum Sealing {
-    /// By a shared key: only holders of one are heard.
+    /// Frames are encrypted and authenticated. Only frames from holders of a shared key are
+    /// accepted.
     Sealed(KeyRing),
-    /// By a checksum: everybody is believed. For loopback, and for those who
-    /// write out that they want it.
+    /// Frames carry only a checksum, so frames from any sender are accepted. This mode is for
+    /// loopback addresses and for operators who explicitly enable it.
     Insecure,
 }
 
 impl Sealing {
-    fn seal(&self) -> Seal<'_> {
+    fn primary_seal(&self) -> Seal<'_> {
         match self {
             Self::Sealed(ring) => {
                 let (id, key) = ring.primary();
@@ -57,9 +58,10 @@ impl Sealing {
         }
     }
 
-    /// The ids of those that open, the one that seals first; none without keys.
+    /// Returns the IDs of all accepted keys, starting with the primary key that seals outgoing
+    /// frames. The list is empty in insecure mode.
     #[must_use]
-    pub fn ids(&self) -> Vec<u32> {
+    pub fn key_ids(&self) -> Vec<u32> {
         match self {
             Self::Sealed(ring) => ring.ids().map(KeyId::get).collect(),
             Self::Insecure => Vec::new(),
@@ -67,50 +69,50 @@ impl Sealing {
     }
 }
 
-/// Why a frame was refused. Nothing changed but a counter.
+/// The reason why a received frame was rejected. A rejected frame is counted and not processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameRefused {
-    /// Shorter than any frame.
+    /// The data is shorter than the smallest valid frame.
     #[error("the frame is too short")]
     Short,
-    /// Not a frame of this protocol.
+    /// The data is not a Watchfire frame.
     #[error("the data is not a Watchfire frame")]
     NotOurs,
-    /// A protocol version that this build does not understand.
+    /// The frame uses a protocol version that this build does not support.
     #[error("protocol version {0} is not supported; upgrade the older of the two agents")]
     Protocol(u8),
-    /// A key that this node does not hold.
+    /// The frame uses a key that this node does not have.
     #[error(
         "the frame uses key {id}, which is not in this agent's key file; this agent may have missed a key rotation"
     )]
     UnknownKey {
-        /// Its id.
+        /// The ID of the unknown key.
         id: KeyId,
-        /// So many frames came that somebody means it, and it was not named
-        /// yet; see [`Gate::name_key`].
+        /// Whether the key should be reported now, because enough frames have used it and it has
+        /// not been reported yet. See [`Gate::mark_key_reported`].
         due: bool,
     },
-    /// A frame that came before, or one of before many that came since.
+    /// The frame was already received, or is older than the replay window.
     #[error("the frame is a replay, or too old to rule out a replay")]
     Replayed,
-    /// A frame without a key at a gate that wants one.
+    /// The frame is not encrypted, but this node requires encryption.
     #[error("the frame is not encrypted; its sender runs without gossip keys")]
     Unsealed,
-    /// Altered, cut, or sealed by another key of the same id.
+    /// The frame was altered, truncated or sealed with a different key that has the same ID.
     #[error(
         "the frame failed authentication; either it was altered in transit, or two agents have different keys with the same id"
     )]
     Forged,
-    /// Authentic, and no packet.
+    /// The frame passed authentication but does not contain a valid packet.
     #[error("the frame is authentic but contains no valid packet; this is a bug in the sender")]
     Malformed,
-    /// The shell read it into a buffer that is not aligned.
+    /// The caller read the frame into a buffer that is not aligned.
     #[error("the receive buffer is not aligned; this is a bug in this agent")]
     Unaligned,
 }
 
 crate::counters::counters! {
-    /// What came to the gate and what became of it.
+    /// Counts of sealed, accepted and rejected gossip frames.
     pub struct GateCounters as "frames_" {
         /// Gossip frames that were encoded for sending.
         pub sealed: u64,
@@ -142,9 +144,9 @@ crate::counters::counters! {
 }
 
 impl GateCounters {
-    /// All that was refused, whatever the reason.
+    /// Returns the total number of rejected frames, for all reasons.
     #[must_use]
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_total(&self) -> u64 {
         self.short
             + self.not_ours
             + self.protocol
@@ -157,45 +159,49 @@ impl GateCounters {
     }
 }
 
-/// Seals and opens.
+/// Seals outgoing gossip frames, and authenticates and decodes incoming ones.
 #[derive(Clone, Debug)]
 pub struct Gate {
     keys: Sealing,
     protocol: u8,
     counters: GateCounters,
-    unknown: Vec<Unknown>,
-    numbers: Numbers,
-    seen: ReplayFilter,
-    /// Of the last frame that was opened.
-    lane: Lane,
+    unknown_keys: Vec<UnknownKeyCount>,
+    nonces: NonceGenerator,
+    replay_filter: ReplayFilter,
+    /// The sender ID in the nonce of the last authenticated datagram.
+    last_sender: SenderId,
     frame: FrameBuf,
 }
 
 impl Gate {
-    /// A gate with these keys. The generator gives what tells its nonces from
-    /// those of all other gates.
+    /// Creates a gate that uses `keys`. `rng` provides the random prefix that distinguishes this
+    /// gate's nonces from those of all other gates.
     #[must_use]
     pub fn new(keys: Sealing, mut rng: Rng) -> Self {
-        let lane = rng.bytes();
+        let sender = rng.random_bytes();
         Self {
             keys,
-            numbers: Numbers::new(lane),
-            seen: ReplayFilter::default(),
-            lane,
+            nonces: NonceGenerator::new(sender),
+            replay_filter: ReplayFilter::default(),
+            last_sender: sender,
             protocol: PROTOCOL,
             counters: GateCounters::default(),
-            unknown: Vec::with_capacity(UNKNOWN_KEYS),
+            unknown_keys: Vec::with_capacity(UNKNOWN_KEYS),
             frame: FrameBuf::new(),
         }
     }
 
-    /// Encodes and seals a packet by the primary key.
+    /// Encodes `packet` and seals it with the primary key.
     ///
     /// # Errors
-    /// The frame would be larger than `max_bytes`. Nothing changed.
+    /// Fails if the frame would be larger than `max_bytes`. No nonce is consumed in that case.
     pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
         let body = message::encode(packet, max_bytes, &mut self.frame)?;
-        let frame = body.seal(self.protocol, self.keys.seal(), &self.numbers.next());
+        let frame = body.seal(
+            self.protocol,
+            self.keys.primary_seal(),
+            &self.nonces.next_nonce(),
+        );
         self.counters.sealed += 1;
         Ok(frame.to_vec())
     }
@@ -207,34 +213,39 @@ impl Gate {
         max_bytes: usize,
     ) -> Result<Vec<u8>, EncodeError> {
         let body = packet.encode(max_bytes, &mut self.frame)?;
-        let frame = body.seal(PROTOCOL_REPORTS, self.keys.seal(), &self.numbers.next());
+        let frame = body.seal(
+            PROTOCOL_REPORTS,
+            self.keys.primary_seal(),
+            &self.nonces.next_nonce(),
+        );
         self.counters.sealed += 1;
         Ok(frame.to_vec())
     }
 
-    /// Opens a datagram, as [`open`](Self::open) does, unless it came before.
+    /// Opens a datagram from the address `from` like [`open`](Self::open), and also rejects
+    /// replays.
     ///
     /// # Errors
-    /// As of `open`, or [`FrameRefused::Replayed`]. It was counted.
-    pub fn open_from<'a>(
+    /// Returns the errors of `open` or [`FrameRefused::Replayed`], and counts the rejection.
+    pub fn open_datagram<'a>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
     ) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.open_once(from, bytes, PROTOCOL_MIN..=PROTOCOL, message::access)
+        self.open_unless_replayed(from, bytes, PROTOCOL_MIN..=PROTOCOL, message::access)
     }
 
-    /// Opens a datagram with failure reports, like [`open_from`](Self::open_from).
+    /// Opens a datagram with failure reports, like [`open_datagram`](Self::open_datagram).
     pub(crate) fn open_report_from<'a>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
     ) -> Result<&'a ArchivedReportPacket, FrameRefused> {
         let versions = PROTOCOL_REPORTS..=PROTOCOL_REPORTS;
-        self.open_once(from, bytes, versions, ReportPacket::access)
+        self.open_unless_replayed(from, bytes, versions, ReportPacket::access)
     }
 
-    fn open_once<'a, T>(
+    fn open_unless_replayed<'a, T>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
@@ -242,40 +253,42 @@ impl Gate {
         access: fn(&[u8]) -> Result<&T, DecodeError>,
     ) -> Result<&'a T, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
-            return self.count(Self::try_open(&self.keys, bytes, versions, access));
+            return self.count_open_result(Self::try_open(&self.keys, bytes, versions, access));
         };
-        let (lane, number) = replay::split(&nonce);
-        if !self.seen.is_new(&lane, number, from) {
+        let (sender, number) = replay::split_nonce(&nonce);
+        if !self.replay_filter.is_unseen(&sender, number, from) {
             self.counters.replayed += 1;
             return Err(FrameRefused::Replayed);
         }
-        let opened = self.count(Self::try_open(&self.keys, bytes, versions, access));
+        let opened = self.count_open_result(Self::try_open(&self.keys, bytes, versions, access));
         if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
-            self.lane = lane;
-            self.seen.note(&lane, number, from);
+            self.last_sender = sender;
+            self.replay_filter.mark_seen(&sender, number, from);
         }
         opened
     }
 
-    /// The sender of the datagram that was opened last is at home there.
-    pub fn at_home(&mut self, from: SocketAddr) {
-        let lane = self.lane;
-        self.seen.set_home(&lane, from);
+    /// Records `from` as the known address of the sender of the last opened datagram. That sender's
+    /// frames from other addresses use a separate replay window.
+    pub fn confirm_sender_addr(&mut self, from: SocketAddr) {
+        let sender = self.last_sender;
+        self.replay_filter.set_known_addr(&sender, from);
     }
 
-    /// Opens a frame in place and gives the packet in it. The start of `bytes`
-    /// is aligned to [`BUFFER_ALIGN`](watchfire_wire::limits::BUFFER_ALIGN).
+    /// Authenticates and decrypts a frame in place, and returns its packet. This method does not
+    /// detect replays. `bytes` must be aligned to
+    /// [`BUFFER_ALIGN`](watchfire_wire::limits::BUFFER_ALIGN).
     ///
     /// # Errors
-    /// It is not to be believed, or not a packet. It was counted.
+    /// Fails if the frame is not authentic or contains no valid packet, and counts the rejection.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
         let versions = PROTOCOL_MIN..=PROTOCOL;
-        self.count(Self::try_open(&self.keys, bytes, versions, message::access))
+        self.count_open_result(Self::try_open(&self.keys, bytes, versions, message::access))
     }
 
-    fn count<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
+    fn count_open_result<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
         let opened = opened.map_err(|refused| match refused {
-            FrameRefused::UnknownKey { id, .. } => self.unknown_key(id),
+            FrameRefused::UnknownKey { id, .. } => self.track_unknown_key(id),
             other => other,
         });
         let counter = match &opened {
@@ -294,25 +307,26 @@ impl Gate {
         opened
     }
 
-    /// Other keys from now on, as after the key file was read again.
+    /// Replaces the keys, for example after the key file was reloaded, and forgets the unknown key
+    /// IDs.
     pub fn set_keys(&mut self, keys: Sealing) {
         self.keys = keys;
-        self.unknown.clear();
+        self.unknown_keys.clear();
     }
 
-    /// Speaks this protocol version from now on: the lowest that any member
-    /// advertises. It is kept within what this build understands.
+    /// Sets the protocol version of outgoing frames, which should be the newest one that all
+    /// members support. The version is clamped to the range that this build supports.
     pub fn set_protocol(&mut self, protocol: u8) {
         self.protocol = protocol.clamp(PROTOCOL_MIN, PROTOCOL);
     }
 
-    /// The keys that it seals and opens with.
+    /// Returns the keys with which frames are sealed and opened.
     #[must_use]
     pub const fn keys(&self) -> &Sealing {
         &self.keys
     }
 
-    /// What came to the gate so far.
+    /// Returns the counts of sealed, accepted and rejected frames.
     #[must_use]
     pub const fn counters(&self) -> &GateCounters {
         &self.counters
@@ -344,30 +358,31 @@ impl Gate {
         })
     }
 
-    /// An unknown key id was named: it is not due again until the keys change.
-    pub fn name_key(&mut self, id: KeyId) {
-        if let Some(known) = self.unknown.iter_mut().find(|known| known.id == id) {
-            known.named = true;
+    /// Records that the unknown key `id` was reported. While the ID stays tracked, it is not due
+    /// for another report until the keys change.
+    pub fn mark_key_reported(&mut self, id: KeyId) {
+        if let Some(known) = self.unknown_keys.iter_mut().find(|known| known.id == id) {
+            known.is_reported = true;
         }
     }
 
-    fn unknown_key(&mut self, id: KeyId) -> FrameRefused {
-        let mut new = Unknown {
+    fn track_unknown_key(&mut self, id: KeyId) -> FrameRefused {
+        let mut new = UnknownKeyCount {
             id,
             count: 0,
             error: 0,
-            named: false,
+            is_reported: false,
         };
-        let known = match self.unknown.iter().position(|known| known.id == id) {
-            Some(at) => &mut self.unknown[at],
-            None if self.unknown.len() < UNKNOWN_KEYS => {
-                self.unknown.push(new);
-                let last = self.unknown.len() - 1;
-                &mut self.unknown[last]
+        let known = match self.unknown_keys.iter().position(|known| known.id == id) {
+            Some(at) => &mut self.unknown_keys[at],
+            None if self.unknown_keys.len() < UNKNOWN_KEYS => {
+                self.unknown_keys.push(new);
+                let last = self.unknown_keys.len() - 1;
+                &mut self.unknown_keys[last]
             }
             None => {
-                let least = self.unknown.iter_mut().min_by_key(|known| known.count);
-                let least = least.expect("there are some");
+                let least = self.unknown_keys.iter_mut().min_by_key(|known| known.count);
+                let least = least.expect("the table is full");
                 (new.count, new.error) = (least.count, least.count);
                 *least = new;
                 least
@@ -376,7 +391,7 @@ impl Gate {
         known.count = known.count.saturating_add(1);
         FrameRefused::UnknownKey {
             id,
-            due: !known.named && known.count - known.error >= UNKNOWN_FRAMES,
+            due: !known.is_reported && known.count - known.error >= UNKNOWN_FRAMES,
         }
     }
 }
@@ -392,190 +407,4 @@ impl From<FrameError> for FrameRefused {
 }
 
 #[cfg(test)]
-mod tests {
-    use watchfire_wire::keys::{Key, RingError};
-    use watchfire_wire::limits::DATAGRAM_BYTES;
-    use watchfire_wire::message::Body;
-    use watchfire_wire::message::swim::Swim;
-    use watchfire_wire::{Actor, NodeId};
-
-    use super::*;
-
-    fn key_id(id: u32) -> KeyId {
-        KeyId::new(id).expect("not 0")
-    }
-
-    fn ring(id: u32, byte: u8) -> KeyRing {
-        KeyRing::of(key_id(id), Key::from_bytes(&[byte; 32]))
-    }
-
-    fn gate(keys: Sealing) -> Gate {
-        Gate::new(keys, Rng::from_seed([3; 32]))
-    }
-
-    fn packet() -> Packet {
-        Packet {
-            from: Actor {
-                node: NodeId(1),
-                epoch: 2,
-                boot: 3,
-            },
-            body: Body::Swim(Swim::Nack { seq: 4 }),
-            rumors: Vec::new(),
-        }
-    }
-
-    fn sealed_by(gate: &mut Gate) -> FrameBuf {
-        FrameBuf::copied(&gate.seal(&packet(), DATAGRAM_BYTES).expect("small"))
-    }
-
-    #[test]
-    fn every_kind_of_refusal_has_its_own_counter() {
-        let mut ours = gate(Sealing::Sealed(ring(1, 1)));
-        let good = sealed_by(&mut ours);
-        let open = |gate: &mut Gate, mut frame: FrameBuf| {
-            gate.open(frame.as_mut_slice())
-                .map(|packet| Actor::from(&packet.from))
-        };
-        let copy = || FrameBuf::copied(good.as_slice());
-        let altered = |at: usize| {
-            let mut frame = copy();
-            frame.as_mut_slice()[at] ^= 1;
-            frame
-        };
-
-        assert_eq!(open(&mut ours, copy()), Ok(packet().from));
-        let short = FrameBuf::copied(&good.as_slice()[..20]);
-        assert_eq!(open(&mut ours, short), Err(FrameRefused::Short));
-        assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
-        assert_eq!(
-            open(&mut ours, altered(2)),
-            Err(FrameRefused::Protocol(PROTOCOL ^ 1))
-        );
-        let cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() - 1]);
-        assert_eq!(open(&mut ours, cut), Err(FrameRefused::Forged));
-        let foreign = sealed_by(&mut gate(Sealing::Sealed(ring(1, 2))));
-        assert_eq!(open(&mut ours, foreign), Err(FrameRefused::Forged));
-        let unsealed = sealed_by(&mut gate(Sealing::Insecure));
-        assert_eq!(open(&mut ours, unsealed), Err(FrameRefused::Unsealed));
-        for due in [false, false, false, true] {
-            let newer = sealed_by(&mut gate(Sealing::Sealed(ring(7, 1))));
-            let id = key_id(7);
-            assert_eq!(
-                open(&mut ours, newer),
-                Err(FrameRefused::UnknownKey { id, due })
-            );
-        }
-        let expected = GateCounters {
-            sealed: 1,
-            opened: 1,
-            short: 1,
-            not_ours: 1,
-            protocol: 1,
-            unknown_key: 4,
-            unsealed: 1,
-            forged: 2,
-            malformed: 0,
-            unaligned: 0,
-            replayed: 0,
-        };
-        assert_eq!(*ours.counters(), expected);
-        assert_eq!(ours.counters().refused(), 10);
-    }
-
-    #[test]
-    fn a_datagram_is_opened_once() {
-        let (mut one, mut two) = (
-            gate(Sealing::Sealed(ring(1, 1))),
-            Gate::new(Sealing::Sealed(ring(1, 1)), Rng::from_seed([4; 32])),
-        );
-        let (home, elsewhere) = (([192, 0, 2, 1], 1).into(), ([192, 0, 2, 2], 1).into());
-        let frames: Vec<_> = (0..3).map(|_| sealed_by(&mut one)).collect();
-        let open = |two: &mut Gate, at: usize, from| {
-            let mut copy = FrameBuf::copied(frames[at].as_slice());
-            two.open_from(from, copy.as_mut_slice()).map(drop)
-        };
-        assert_eq!(open(&mut two, 1, home), Ok(()));
-        two.at_home(home);
-        assert_eq!(open(&mut two, 0, home), Ok(()), "it was overtaken");
-        assert_eq!(open(&mut two, 2, elsewhere), Ok(()));
-        assert_eq!(open(&mut two, 2, home), Ok(()));
-        assert_eq!(open(&mut two, 0, elsewhere), Ok(()), "once from elsewhere");
-        for at in 0..3 {
-            for from in [home, elsewhere] {
-                assert_eq!(open(&mut two, at, from), Err(FrameRefused::Replayed));
-            }
-        }
-        // A forged number of a known lane pushes nobody out.
-        let mut forged = FrameBuf::copied(frames[0].as_slice());
-        forged.as_mut_slice()[24..32].fill(0xff);
-        let refused = two.open_from(home, forged.as_mut_slice()).map(drop);
-        assert_eq!(refused, Err(FrameRefused::Forged));
-        let mut next = sealed_by(&mut one);
-        assert!(two.open_from(home, next.as_mut_slice()).is_ok());
-        assert_eq!(two.counters().replayed, 6);
-    }
-
-    /// Ids that somebody makes up do not keep a member's from being named.
-    #[test]
-    fn a_members_key_is_named_whatever_else_comes() {
-        let mut ours = gate(Sealing::Sealed(ring(1, 1)));
-        let mut named = Vec::new();
-        for n in 0..1_000_u32 {
-            for id in [100 + n % 500, if n % 4 == 0 { 77 } else { 5_000 + n }] {
-                let mut frame = sealed_by(&mut gate(Sealing::Sealed(ring(id, 1))));
-                if let Err(FrameRefused::UnknownKey { id, due: true }) =
-                    ours.open(frame.as_mut_slice())
-                {
-                    ours.name_key(id);
-                    named.push(id.get());
-                }
-            }
-        }
-        assert_eq!(named, [77]);
-    }
-
-    #[test]
-    fn an_authentic_body_that_is_no_packet_is_malformed() {
-        let mut ours = gate(Sealing::Insecure);
-        let mut bytes = sealed_by(&mut ours).as_slice().to_vec();
-        // An enum's tag out of range: the checksum is right, the body is not.
-        let end = bytes.len() - frame::TAG_BYTES;
-        bytes[frame::HEADER_BYTES..end].fill(0xff);
-        let tag = xxhash_rust::xxh3::xxh3_128(&bytes[..end]).to_le_bytes();
-        bytes[end..].copy_from_slice(&tag);
-        let mut frame = FrameBuf::copied(&bytes);
-        let refused = ours.open(frame.as_mut_slice()).err();
-        assert_eq!(refused, Some(FrameRefused::Malformed));
-    }
-
-    #[test]
-    fn a_rotation_in_three_steps_never_shuts_a_node_out() {
-        let (mut one, mut two) = (
-            gate(Sealing::Sealed(ring(1, 1))),
-            gate(Sealing::Sealed(ring(1, 1))),
-        );
-        let talk = |one: &mut Gate, two: &mut Gate| {
-            let mut there = sealed_by(one);
-            assert!(two.open(there.as_mut_slice()).is_ok());
-            let mut back = sealed_by(two);
-            assert!(one.open(back.as_mut_slice()).is_ok());
-        };
-        let (old, new) = (key_id(1), key_id(2));
-        type Step<'a> = &'a dyn Fn(&mut KeyRing) -> Result<(), RingError>;
-        let steps: [Step<'_>; 3] = [
-            &|ring| ring.add(new, Key::from_bytes(&[2; 32])),
-            &|ring| ring.use_key(new),
-            &|ring| ring.remove(old),
-        ];
-        let mut keys = ring(1, 1);
-        for step in steps {
-            step(&mut keys).expect("the step applies");
-            one.set_keys(Sealing::Sealed(keys.clone()));
-            talk(&mut one, &mut two);
-            two.set_keys(Sealing::Sealed(keys.clone()));
-            talk(&mut one, &mut two);
-        }
-        assert_eq!(one.counters().refused() + two.counters().refused(), 0);
-    }
-}
+mod tests;

@@ -1,11 +1,11 @@
-//! Hashing for maps by checks.
+//! The hasher for maps that are keyed by check ID.
 
 use core::hash::Hasher;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Spreads check ids, which tenants can choose by trying: the whole id is
-/// hashed, not its first bits.
+/// Hashes a whole check ID. The first bits alone are not enough, because a tenant can choose them
+/// by brute force.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckHasher(u64);
 
@@ -19,6 +19,6 @@ impl Hasher for CheckHasher {
         self.0 = xxh3_64(bytes);
     }
 
-    // The length that precedes an array tells nothing: all ids are as long.
+    // Ignore the length prefix of the array, because all IDs have the same length.
     fn write_usize(&mut self, _length: usize) {}
 }

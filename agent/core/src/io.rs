@@ -1,5 +1,5 @@
-//! What goes into a [node](crate) and what comes out of it: the whole
-//! boundary between the POP core and the shell that runs it.
+//! The inputs and outputs of a [node](crate). They form the whole boundary between the sans-IO core
+//! and its *driver*, which is the agent's gossip thread or the simulator.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -11,107 +11,108 @@ use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 use crate::gate::Sealing;
 use crate::overrides::clock::Wall;
 use crate::overrides::decision::{Decision, KeptOverrides};
-use crate::query::Said;
+use crate::query::QueryResults;
 
-/// What the shell tells the node.
+/// An event or command that the driver (the agent or the simulator) passes to a node.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A datagram arrived. It is opened in place: the start of the buffer is
-    /// aligned to [`BUFFER_ALIGN`](watchfire_wire::limits::BUFFER_ALIGN), and
-    /// what remains in it afterwards means nothing.
+    /// A datagram was received. The node decrypts it in place, so the buffer must be aligned to
+    /// [`BUFFER_ALIGN`](watchfire_wire::limits::BUFFER_ALIGN), and its content is unspecified
+    /// afterwards.
     Datagram {
-        /// Where it came from.
+        /// The source address.
         from: SocketAddr,
-        /// All of it.
+        /// The complete datagram.
         bytes: &'a mut [u8],
-        /// How long it waited in the socket before it was read.
+        /// The time for which the datagram waited in the socket before it was read.
         age: Duration,
     },
-    /// The shell was late by so much with something of its own: a turn, a
-    /// timer, probes.
+    /// The driver ran a loop iteration, a timer or probes late by the given delay, which indicates
+    /// overload.
     Late(Duration),
-    /// Something happened on a bulk stream.
+    /// An event occurred on a bulk (TCP) stream.
     Bulk {
-        /// Which one: chosen by the node for those that it asked for, by the
-        /// shell (with [`ConnId::ACCEPTED`] set) for those that it accepted.
+        /// The stream's ID. The node chooses the IDs of outgoing streams. The driver chooses the
+        /// IDs of accepted streams, and sets [`ConnId::ACCEPTED`] in them.
         conn: ConnId,
-        /// What.
+        /// The received frame, or the end of the stream.
         event: BulkEvent<'a>,
     },
     /// The set of configured checks changed.
     Checks {
-        /// New ones, and those whose metadata changed.
+        /// The checks that were added or whose metadata changed.
         add: &'a [(CheckId, CheckMeta)],
-        /// Those that no origin names any more.
+        /// The checks that no origin uses any more.
         remove: &'a [CheckId],
-        /// This is not yet all of the change: others are told what this node configures
-        /// when it is.
+        /// Whether more batches of the same change follow. The node announces its set of checks to
+        /// the other members after the last batch.
         more: bool,
     },
-    /// A probe thread speaks.
+    /// A probe thread reported a result.
     Report(Report),
     /// The local proxy has reported failed requests to the origins of these checks.
     Failures(&'a [CheckId]),
-    /// The probe threads as a whole can measure, or cannot.
+    /// Sets whether this agent's probe threads, taken together, are able to measure origins.
     ProberHealthy(bool),
     /// The configured weight in rendezvous hashing changed.
     Capacity(u16),
     /// These addresses replace the seeds through which the node joins the POP.
     Seeds(Vec<SocketAddr>),
-    /// Other keys from now on.
+    /// Replaces the gossip keys.
     Keys(Sealing),
-    /// Hand over all checks and take no new ones, or take part again.
+    /// If `true`, the node hands over all its checks and accepts no new ones. If `false`, it owns
+    /// checks again.
     Drain(bool),
-    /// Hand over, say goodbye, and end with [`Output::Left`].
+    /// Starts a graceful shutdown. The node hands over its checks, announces its departure and then
+    /// emits [`Output::Left`].
     Leave,
-    /// What this server's wall clock shows, and whether something keeps it
-    /// right.
+    /// Reports this server's wall-clock time, and whether the clock is synchronized.
     Wall(Wall),
-    /// The time that [`next_timeout`](crate) named has come, or anything else
-    /// woke the shell.
+    /// Runs the timers that are due. The driver sends this input at
+    /// [`next_timeout`](crate::node::Node::next_timeout), and may send it after any other wakeup.
     Tick,
 }
 
-/// Names a bulk stream between a node and its shell.
+/// The ID by which a node and its driver refer to a bulk (TCP) stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConnId(pub u64);
 
 impl ConnId {
-    /// Set in the ids that the shell chooses for accepted streams.
+    /// The flag that the driver sets in the IDs of accepted (incoming) streams.
     pub const ACCEPTED: u64 = 1 << 63;
 }
 
-/// What can happen on a bulk stream.
+/// An event on a bulk (TCP) stream.
 #[derive(Debug)]
 pub enum BulkEvent<'a> {
-    /// One whole sealed frame arrived (the shell strips the length). Aligned
-    /// and opened in place like a datagram.
+    /// One complete sealed frame was received, without its length prefix. Like a datagram, it must
+    /// be aligned and is decrypted in place.
     Frame(&'a mut [u8]),
-    /// The peer closed, or the connection failed, or it took too long.
+    /// The peer closed the stream, or the connection failed or timed out.
     Closed,
 }
 
-/// What the core needs to know of a check.
+/// The properties of a check that ownership and replication need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckMeta {
-    /// From one scheduled probe to the next.
+    /// The time between two scheduled probes.
     pub interval: Duration,
-    /// A probe that takes longer has failed.
+    /// The time after which a probe counts as failed.
     pub timeout: Duration,
-    /// Its origin carries a verdict from before, by this check or an earlier
-    /// one: it keeps its phase, and need not be probed soon.
+    /// The verdict that the origin already shows, from this check or from an earlier definition. A
+    /// check with such a verdict keeps its schedule and needs no early first probe.
     pub carried: Option<Carried>,
-    /// A number for the network that it lies in: those of one network are
-    /// likely to fail together. The highest bit says that it is one of IPv6.
+    /// An identifier of the origin's network, because origins in one network tend to fail together.
+    /// The highest bit is set for an IPv6 network.
     pub network: u64,
-    /// It says whether the POP reaches the world, see
+    /// Whether the check probes a reference address, which tests the POP's uplink. See
     /// [`BrakeConfig`](crate::ownership::BrakeConfig).
     pub reference: bool,
-    /// This node can probe it. Otherwise it only shows what others find: to the
-    /// POP it is one that does not configure the check.
+    /// Whether this node can probe the check. If it cannot, it only publishes the verdicts of other
+    /// members, which treat it as if it did not have the check.
     pub able: bool,
-    /// This node has not resolved the check's name. It keeps its rank, and emits
-    /// [`Output::Resolve`] where it would start probing.
+    /// Whether this node still has to resolve the check's host name. The node keeps its rank, and
+    /// emits [`Output::Resolve`] instead of starting to probe.
     pub unresolved: bool,
 }
 
@@ -119,306 +120,318 @@ pub struct CheckMeta {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Proximity {
-    /// It is among the first three ranks.
+    /// This node is among the three highest-ranked members for the check.
     Ranked,
-    /// It ranks lower, but the better ranks cannot probe the check.
+    /// This node ranks lower, but the higher-ranked members cannot probe the check.
     Fallback,
-    /// Enough better ranks can probe the check.
+    /// Enough higher-ranked members can probe the check.
     Distant,
 }
 
-/// A verdict from before a start or another definition.
+/// A verdict that was carried over from before a restart or from a check's previous definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Carried {
-    /// Up or Down.
+    /// The previous verdict, which is Up or Down.
     pub verdict: Verdict,
-    /// Since when, milliseconds since 1970. Where the check comes to the same verdict, it
-    /// has been so since then.
+    /// The time of the transition to `verdict`, in milliseconds since the Unix epoch. If the check
+    /// reaches the same verdict, it keeps this transition time.
     pub since_ms: u64,
 }
 
-/// What a probe thread says. `generation` is the one of the [`Output::Start`]
-/// that set it going; reports of an older one are dropped.
+/// A result from a probe thread. The node drops reports whose `generation` is older than that of
+/// the check's latest [`Output::Start`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Of which check.
+    /// The check that was probed.
     pub check: CheckId,
-    /// Of which start.
+    /// The generation of the [`Output::Start`] that started the probing.
     pub generation: u32,
-    /// What happened.
+    /// The result of the probe.
     pub kind: ReportKind,
 }
 
-/// What a report says.
+/// The content of a probe thread's [`Report`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportKind {
-    /// A probe was measured: sent for the first one after a start or an
-    /// [`Output::Attend`], and for every one that changed the verdict or
-    /// whether the last outcome contradicts it.
+    /// A probe passed or failed. This report is sent for the first such probe after an
+    /// [`Output::Start`] or [`Output::Attend`]. It is also sent when the verdict changes, and when
+    /// outcomes start or stop contradicting the verdict.
     Measured {
-        /// After rise and fall.
+        /// The verdict after the `rise` and `fall` thresholds were applied.
         verdict: Verdict,
-        /// Code of the last outcome's [`watchfire_wire::Reason`].
+        /// The code of the last outcome's [`watchfire_wire::Reason`].
         reason: Cause,
-        /// Outcomes contrary to the verdict, in a row.
+        /// The number of consecutive outcomes that contradict the verdict.
         contrary: u8,
-        /// What the last probe took, microseconds.
+        /// The duration of the last probe, in microseconds.
         latency_us: u32,
     },
-    /// So many probes in a row measured nothing.
+    /// One or more consecutive probes could not test the origin because of a local problem.
     Unmeasured {
-        /// Code of the last [`watchfire_wire::Unmeasured`].
+        /// The code of the last probe's [`watchfire_wire::Unmeasured`] reason.
         reason: Cause,
-        /// How many in a row.
+        /// The number of consecutive probes that were not measured.
         in_a_row: u32,
     },
-    /// The answer to [`Output::Ask`].
+    /// The result of a second-opinion probe that [`Output::Ask`] requested.
     Opinion {
-        /// The question's.
+        /// The request ID from [`Output::Ask`].
         ask: u64,
-        /// What the probe found.
+        /// The result of the probe, as a vote.
         answer: Vote,
     },
-    /// The same for a question with [`QUERY`](crate::query::QUERY) in its number.
+    /// The detailed result of an [`Output::Ask`] whose request ID has
+    /// [`QUERY_FLAG`](crate::query::QUERY_FLAG) set.
     Summary {
-        /// The question's.
+        /// The request ID from [`Output::Ask`].
         ask: u64,
-        /// What the probe found.
+        /// The detailed result of the probe.
         summary: ProbeSummary,
     },
 }
 
-/// What the node wants done, in order.
+/// An action that a node requests from its driver. The driver must perform outputs in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Send this datagram. Losing it is allowed.
+    /// Send a datagram. The protocols tolerate its loss.
     Datagram {
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
-        /// A sealed frame.
+        /// The sealed frame to send.
         bytes: Vec<u8>,
     },
-    /// Connect by TCP and send this frame first.
+    /// Open a bulk stream over TCP, and send `hello` as its first frame.
     BulkConnect {
-        /// The name of the stream from now on.
+        /// The ID by which later inputs and outputs refer to the stream.
         conn: ConnId,
-        /// Where to.
+        /// The address to connect to.
         to: SocketAddr,
-        /// A sealed frame.
+        /// The sealed frame to send first.
         hello: Vec<u8>,
     },
-    /// Send this frame on a stream.
+    /// Send a frame on a bulk stream.
     BulkSend {
-        /// Which.
+        /// The ID of the stream.
         conn: ConnId,
-        /// A sealed frame.
+        /// The sealed frame to send.
         bytes: Vec<u8>,
     },
-    /// Close a stream once all that was sent is out.
+    /// Close a bulk stream after all its queued frames have been sent.
     BulkClose {
-        /// Which.
+        /// The ID of the stream.
         conn: ConnId,
     },
-    /// Probe this check from now on. It is not being probed: a prober that is to
-    /// begin anew was stopped before.
+    /// Start probing a check. The check is never already being probed, because the node emits
+    /// [`Output::Stop`] before a restart.
     Start {
-        /// Which.
+        /// The check to probe.
         check: CheckId,
-        /// Names this start in reports.
+        /// A number that identifies this start. Each [`Report`] for the check must repeat it.
         generation: u32,
-        /// What the predecessor knew.
+        /// The state that the previous owner left, from which probing continues.
         inherit: Option<Inherit>,
-        /// When to probe first.
+        /// The timing of the first probe.
         first: First,
     },
     /// Resolve this check's name. Probing starts once [`CheckMeta::unresolved`] is cleared.
     Resolve {
-        /// The check.
+        /// The check whose host name must be resolved.
         check: CheckId,
     },
-    /// Stop probing it.
+    /// Stop probing a check.
     Stop {
-        /// Which.
+        /// The check to stop probing.
         check: CheckId,
     },
-    /// Report the next measured outcome of it even if nothing changed.
+    /// Report the next measured outcome of a check, even if nothing has changed.
+    #[doc(alias = "ReportNextOutcome")]
     Attend {
-        /// Which.
+        /// The check whose next outcome must be reported.
         check: CheckId,
     },
     /// Start the next probe of a check now, and report its outcome. The prober ignores this if a
     /// limit would prevent or delay the probe.
     Expedite {
-        /// The check.
+        /// The check to probe early.
         check: CheckId,
     },
-    /// Every member has looked at a check, or is not waited for any longer; see
+    /// A POP-wide probe query has finished, because all members have answered or it timed out. See
     /// [`Node::query`](crate::node::Node::query).
     Queried {
-        /// Which query.
+        /// The ID of the query.
         query: u64,
-        /// What each said.
-        said: Said,
+        /// The probe result of each member.
+        #[doc(alias = "results")]
+        said: QueryResults,
     },
-    /// Probe it once, now, beside any schedule, and answer with
-    /// [`ReportKind::Opinion`].
+    /// Probe a check once, immediately and outside of its schedule. Reply with
+    /// [`ReportKind::Opinion`], or with [`ReportKind::Summary`] for a POP-wide query.
+    #[doc(alias = "ProbeOnce")]
     Ask {
-        /// Which.
+        /// The check to probe.
         check: CheckId,
-        /// Names the question.
+        /// The request ID, which the reply must repeat.
         ask: u64,
     },
-    /// Look at what is in doubt at the fast interval, as ever, or do not: while
-    /// everything fails that would be twice the load for everybody.
+    /// Enable or disable the fast probe interval for checks whose verdict is about to change. The
+    /// node disables it while the brake is engaged, because it would double the probe load when all
+    /// origins fail.
+    #[doc(alias = "SetFastInterval")]
     Hurry(bool),
-    /// What the POP holds of this check changed: tell the table.
+    /// The POP's verdict for a check has changed, and the table must be updated.
     Publish {
-        /// Which.
+        /// The check whose verdict changed.
         check: CheckId,
-        /// What; nothing if the POP holds nothing any more.
+        /// The new verdict, or `None` if the POP no longer has one.
         what: Option<Published>,
     },
-    /// Write this epoch to disk before it matters.
+    /// Persist this epoch, so that the next start uses a higher one.
     PersistEpoch(u64),
-    /// What an operator's decisions make of a name changed: tell the table. An
-    /// empty name is the POP, which is frozen or is not.
+    /// The override for an origin has changed, and the table must be updated. An empty name refers
+    /// to the POP-wide freeze.
     Override {
-        /// Which; it need not be configured here.
+        /// The name of the origin, which need not be configured on this agent.
         name: Arc<str>,
-        /// The decision in force; nothing if what the probes find counts.
+        /// The active override, or `None` if probe results apply again.
         what: Option<Arc<Decision>>,
     },
-    /// All that is in force was told. Until then what a table shows of an
-    /// earlier life's decisions stands.
+    /// All active overrides have been emitted. Until this output, the table keeps the overrides
+    /// that the previous agent instance wrote.
     OverridesSettled,
-    /// Write these to disk, whole, before any operator who waits is answered;
-    /// hand them to the next start in
-    /// [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
+    /// Persist this complete set of overrides before replying to any pending operator request. Pass
+    /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
+    #[doc(alias = "PersistOverrides")]
     KeepOverrides(Arc<KeptOverrides>),
-    /// The goodbye is out; the shell may end.
+    /// The node has announced its departure, and the driver may exit.
     Left,
-    /// Another live process bears this name; the shell ends with this error.
+    /// Another running process has this node's name, and the driver must exit with an error.
     Conflict {
-        /// Where the other one is.
+        /// The address of the other process.
         addr: SocketAddr,
-        /// Who it is.
+        /// The agent instance of the other process.
         actor: Actor,
     },
-    /// Something that a log, a metric or a test may care about.
+    /// An informational event for logs, metrics and tests.
     Event(Event),
 }
 
-/// What a taker knows before its first probe.
+/// The state that a check's new owner inherits before its first probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inherit {
-    /// The POP's verdict.
+    /// The POP's current verdict for the check.
     pub verdict: Verdict,
-    /// Outcomes contrary to it, by a graceful handover only.
+    /// The number of consecutive outcomes that contradicted the verdict. Only a graceful handover
+    /// passes this count on.
     pub contrary: u8,
 }
 
-/// What the POP holds of a check.
+/// The POP's current verdict for a check, with the details that the table shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// After rise and fall, and a second opinion.
+    /// The verdict after the `rise` and `fall` thresholds and any second opinion.
     pub verdict: Verdict,
-    /// Code of a [`watchfire_wire::Reason`] or [`watchfire_wire::Unmeasured`].
+    /// The code of a [`watchfire_wire::Reason`] or a [`watchfire_wire::Unmeasured`] reason.
     pub reason: Cause,
-    /// Since when, milliseconds since 1970 on the owner's clock.
+    /// The time of the last transition on the owner's clock, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Latency as of the last write, microseconds.
+    /// The probe latency when the verdict was last written, in microseconds.
     pub latency_us: u32,
-    /// Who said so.
+    /// The member that wrote the verdict.
     pub owner: NodeId,
-    /// The owner has frozen its verdicts: its own path is in doubt.
+    /// Whether the owner has frozen its verdicts because its own uplink may have failed.
     pub frozen: bool,
 }
 
 impl Published {
-    /// Whether it was measured, and not often enough for a verdict.
+    /// Returns `true` if the check has been measured, but not often enough to reach a verdict.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self.verdict, Verdict::Unknown) && self.reason.reason().is_some()
     }
 }
 
-/// What is wrong with a log that is left out.
+/// The reason why a member's replication log was rejected as implausible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Implausible {
-    /// A term far ahead of POP time.
+    /// A record's logical timestamp (term) is too far ahead of POP time.
     Term,
-    /// More slots on checks that nobody configures here than a name's share.
+    /// The log exceeds the member's quota of records for checks that this agent does not have.
     Foreign,
 }
 
-/// Why a node holds no Downs back any more.
+/// The reason why the brake stopped suspending new Down verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Released {
-    /// Little fails any more.
+pub enum BrakeReleaseReason {
+    /// Few checks are still failing.
     Passing,
-    /// The references answer: it is the origins that fail.
+    /// The reference addresses answer, so the uplink works and the origins have really failed.
     References,
-    /// It was held for as long as it may be.
+    /// The brake has reached its maximum duration.
     Bound,
-    /// The others see them: this node is blind.
+    /// Other members can reach the origins, so the fault is in this node's own connectivity.
     Blind,
 }
 
-/// Things that happened, for logs, metrics and tests. Never needed for
-/// correctness.
+#[deprecated(note = "renamed to `BrakeReleaseReason`")]
+#[doc(hidden)]
+pub type Released = BrakeReleaseReason;
+
+/// An informational event for logs, metrics and tests. Correctness never depends on events.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A member became known, or came back.
+    /// A new member has joined, or a dead member has returned.
     Joined(Actor, SocketAddr),
-    /// A member is suspected.
+    /// A member is suspected of having failed.
     Suspected(Actor),
-    /// A suspicion was refuted.
+    /// A suspected member has proved that it is running.
     Refuted(Actor),
-    /// A member is dead.
+    /// A member was declared dead.
     Died(Actor),
-    /// A member left by its own word.
+    /// A member announced its own shutdown.
     Left(Actor),
-    /// This node took a greater epoch.
+    /// This node switched to the given higher epoch.
     EpochTaken(u64),
-    /// The state of a peer with equal claims differed; a repair was pulled.
+    /// A peer's replicated state differed although its version vector was equal, so this node
+    /// requested a repair.
     Repaired(Actor),
-    /// A member's log has what no honest writer can have come to. It is left out,
-    /// and asked for again later.
+    /// A member's replication log contains data that a correct agent cannot produce. This node
+    /// rejects the log and requests it again later.
     Implausible(Actor, Implausible),
-    /// A check changed its verdict by this node's own write.
+    /// This node wrote a record that changed a check's verdict from the first value to the second.
     Transition(CheckId, Verdict, Verdict),
-    /// Second opinions disagreed with a Down.
+    /// Second opinions contradicted a Down verdict for the check.
     Dissent(CheckId),
-    /// A round of second opinions about a Down is over: who was asked, and what
-    /// they said, if anything.
+    /// A round of second opinions on a Down verdict has ended. The list contains each member that
+    /// was asked, with its vote if it returned one.
     Opinions(CheckId, Vec<(NodeId, Option<Vote>)>),
-    /// This node thinks that its own path to the origins is dead.
+    /// This node became blind (`true`), which means that it cannot reach origins that other members
+    /// reach, or it recovered (`false`).
     Blind(bool),
-    /// This node holds new Downs back: so many checks of so many networks, of
-    /// those that it probes, fail at once.
+    /// The brake has engaged and suspends new Down verdicts, because many of this node's checks in
+    /// several networks fail at once.
     Braked {
-        /// Checks that fail and were not Down before.
+        /// The number of failing checks that were not Down before.
         held: usize,
-        /// The networks that they lie in.
+        /// The number of networks that contain the failing checks.
         networks: usize,
     },
-    /// It holds none any more.
-    Released(Released),
-    /// An operator decided, here or elsewhere, about these names.
+    /// The brake has released, so this node writes new Down verdicts again.
+    Released(BrakeReleaseReason),
+    /// An operator submitted an override on this agent or on another member.
     Decided {
-        /// What.
+        /// The submitted override.
         decision: Arc<Decision>,
-        /// Of which names; an empty one is the POP.
+        /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
-    /// A decision has lasted for as long as it was meant to.
+    /// An override has expired.
     DecisionEnded {
-        /// Which.
+        /// The expired override.
         decision: Arc<Decision>,
-        /// Of which names; an empty one is the POP.
+        /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
-    /// Frames came with a key id that this node does not know: somebody
-    /// rotated the keys while it was down.
+    /// Frames arrived with a key ID that this node does not have. The node has probably missed a
+    /// key rotation.
     UnknownKey(u32),
 }

@@ -28,8 +28,8 @@
 //! let mut nodes = [start(0), start(1)];
 //!
 //! while nodes.iter().any(|node| node.living() < 2) {
-//!     now = nodes.iter().map(Node::next_timeout).min().expect("two").max(now);
-//!     assert!(now < Time::ZERO + Duration::from_secs(5), "they never met");
+//!     now = nodes.iter().map(Node::next_timeout).min().expect("two nodes").max(now);
+//!     assert!(now < Time::ZERO + Duration::from_secs(5), "discovery timed out");
 //!     let mut network = Vec::new();
 //!     for (host, node) in nodes.iter_mut().enumerate() {
 //!         node.handle(now, Input::Tick);
@@ -40,7 +40,7 @@
 //!         }
 //!     }
 //!     for (from, to, bytes) in network {
-//!         // A node opens a frame where it lies, and that must be aligned.
+//! // A node decrypts a frame in place, so the buffer must be aligned.
 //!         let mut frame = FrameBuf::copied(&bytes);
 //!         let (bytes, age) = (frame.as_mut_slice(), Duration::ZERO);
 //!         let to = usize::from(to == addr(1));
@@ -71,6 +71,7 @@
 pub mod budget;
 pub mod compact;
 pub mod counters;
+mod deprecated;
 pub mod gate;
 mod hasher;
 pub mod holdings;

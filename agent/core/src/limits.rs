@@ -107,37 +107,39 @@ pub const DELTA_BYTES: usize = size_of::<ArchivedDelta>();
 pub const PACKET_BYTES: usize =
     message::PACKET_BYTES + size_of::<ArchivedReplica>() + 2 * BUFFER_ALIGN;
 
-/// Returns how many claims fit in a pull of `datagram_bytes`.
+/// Returns how many version vector entries (claims) fit in a replication request of
+/// `datagram_bytes`.
 #[must_use]
 pub const fn claims_per_pull(datagram_bytes: usize) -> usize {
     let floors = FLOORS_PER_PULL * size_of::<ArchivedFloor>();
-    fit(
+    items_per_datagram(
         datagram_bytes.saturating_sub(floors),
         size_of::<ArchivedClaim>(),
     )
 }
 
-/// Returns how many slots of one delta fit in a reply datagram of `datagram_bytes`.
+/// Returns how many verdict records (slots) of one log fit in a replication reply datagram of
+/// `datagram_bytes`.
 #[must_use]
 pub const fn slots_per_part(datagram_bytes: usize) -> usize {
-    fit(datagram_bytes.saturating_sub(DELTA_BYTES), SLOT_BYTES)
+    items_per_datagram(datagram_bytes.saturating_sub(DELTA_BYTES), SLOT_BYTES)
 }
 
-/// Returns how many heads fit in a notification of `datagram_bytes`.
+/// Returns how many log heads (latest sequence numbers) fit in a notification of `datagram_bytes`.
 #[must_use]
 pub const fn heads_per_notify(datagram_bytes: usize) -> usize {
-    fit(datagram_bytes, size_of::<ArchivedHead>())
+    items_per_datagram(datagram_bytes, size_of::<ArchivedHead>())
 }
 
 /// Returns how many second-opinion requests or votes fit in a datagram of `datagram_bytes`.
 #[must_use]
 pub const fn questions_per_datagram(datagram_bytes: usize) -> usize {
-    fit(datagram_bytes, size_of::<ArchivedQuestion>())
+    items_per_datagram(datagram_bytes, size_of::<ArchivedQuestion>())
 }
 
-const fn fit(datagram_bytes: usize, each_bytes: usize) -> usize {
-    let fit = datagram_bytes.saturating_sub(PACKET_BYTES) / each_bytes;
-    if fit == 0 { 1 } else { fit }
+const fn items_per_datagram(datagram_bytes: usize, each_bytes: usize) -> usize {
+    let count = datagram_bytes.saturating_sub(PACKET_BYTES) / each_bytes;
+    if count == 0 { 1 } else { count }
 }
 
 /// Maximum number of verdict records in one frame of a TCP replication stream. Further records go
@@ -230,7 +232,7 @@ pub const SET_ANSWERS_BURST: u32 = 100;
 /// Returns how many check id prefixes fit in a reply datagram of `datagram_bytes`.
 #[must_use]
 pub const fn prefixes_per_part(datagram_bytes: usize) -> usize {
-    fit(datagram_bytes, size_of::<u64>())
+    items_per_datagram(datagram_bytes, size_of::<u64>())
 }
 
 /// Maximum number of top-ranked members that may probe a check while no member is known to probe

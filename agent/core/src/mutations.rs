@@ -1,85 +1,87 @@
-//! Planted bugs: rules taken out one at a time, so that the simulator can prove
-//! that it would notice.
+//! Seeded bugs (mutations). Each one breaks a single protocol rule, so that tests can prove that
+//! the simulator detects the resulting failure.
 //!
-//! Without the feature `mutations` nothing can switch one on and every hook
-//! compiles to nothing.
+//! Without the `mutations` feature, no mutation can be enabled outside of this crate's tests, and
+//! every hook compiles to nothing.
 
-/// One planted bug.
+/// A deliberate bug that tests can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Mutation {
-    /// One record per check, overwritten by whoever saw it, concurrent ones by
-    /// priority: not associative.
+    /// Replication keeps a single record per check. A write replaces the records that its author
+    /// has seen, and priority resolves concurrent writes. This merge is not associative.
     TalkMerge,
-    /// The parts of a reply are applied as they come.
+    /// The datagrams of a replication reply are applied as they arrive, instead of all together.
     MergePerChunk,
-    /// The claim is raised by the first part of a reply.
+    /// The first datagram of a replication reply already advances the receiver's version vector.
     ClaimPerChunk,
-    /// Concurrent slots are judged by the reader's view of priorities, not by
-    /// the stored ones.
+    /// Concurrent verdict records are ranked by priorities from the reader's own view, instead of
+    /// the stored priorities.
     ViewPriority,
-    /// A release is written one term higher and so beats what came after.
+    /// The record that releases a check gets a higher term, so it overrides the next owner's
+    /// records.
     ReleaseWinsTerm,
-    /// A slot of an earlier life or of a dead member counts as evidence.
+    /// A record from a former agent instance or a dead member counts as evidence that a check is
+    /// being probed.
     StaleSlotIsEvidence,
-    /// Released slots are collected without telling anybody.
+    /// Released records are garbage-collected without notifying the other members.
     CollectWithoutTrim,
-    /// A node that meets a floor or epoch above its own goes on as it was.
+    /// A node keeps its epoch even if the POP remembers a higher epoch or floor for its name.
     EpochBelowFloorIgnored,
-    /// A suspect never refutes.
+    /// A node never refutes a rumor that it is suspect or dead.
     NoRefutation,
-    /// The nack goes out after the asker's window has closed.
+    /// A relay sends its nack after the requester's round has ended.
     LateNack,
-    /// Suspicions that ran out while this node itself was stalled fire.
+    /// Suspicions that time out while this node is stalled still declare the suspect dead.
     SuspicionAfterStall,
-    /// A prober goes on although evidence ranks above it.
+    /// A member keeps probing a check although a higher-ranked member is known to probe it.
     TakeoverNeverStops,
-    /// A pull that meets a winner of another writes over it.
+    /// A prober overwrites another author's winning record on receipt, without probing again first.
     WriteOnPull,
-    /// Without evidence every rank starts once its patience has passed.
+    /// If no member is known to probe a check, members of every rank start after their delay,
+    /// instead of only the top ranks.
     EveryRankProbesWithoutEvidence,
-    /// Backups and shadows probe as often as they like.
+    /// Backup and shadow probes are not rate-limited.
     BackupWithoutBudget,
-    /// Who has not said that it configures a check counts as not configuring
-    /// it.
+    /// A member that has not yet confirmed that it has a check is treated as not having it.
     SilenceIsANo,
-    /// A slot that says that nobody can measure lets every rank start.
+    /// A record which reports that a check cannot be measured lets members of every rank start
+    /// probing.
     WeakSlotOpensTheDoor,
-    /// Nothing bounds the datagrams that a node sends.
+    /// The send budget does not limit a node's datagrams.
     UnboundedDatagrams,
-    /// A pull is given up after 25 ms, and its answer is thrown away when it
-    /// comes later.
+    /// A replication request times out after 25 ms, and a later reply is discarded.
     LateAnswersDropped,
-    /// A turn works off whatever lies in the sockets before it looks at timers,
-    /// and bulk before acks. It is the shell's bug: only the simulator's turn
-    /// can have it.
+    /// The event loop drains its sockets before it runs timers, and handles bulk data before acks.
+    /// This bug is in the driver, so only the simulator's loop implements it.
     SocketsFirst,
-    /// Once new Downs are held back they are for ever.
+    /// Once the brake has engaged, it never releases the suspended Down verdicts.
     BrakeNeverLetsGo,
-    /// The brake holds where a third of the origins really dies.
+    /// The brake's threshold is so low that it hides a real failure of a third of the origins.
     BrakeHidesAThird,
-    /// Downs are held by nobody, however much fails.
+    /// The brake never engages, regardless of how many checks fail.
     NoBrake,
-    /// A node that starts again knows nothing of operators' decisions.
+    /// A restarted node loses its persisted overrides.
     OverrideLostAtRestart,
-    /// Decisions that ended are forgotten.
+    /// Ended overrides are deleted without a tombstone, so an older override can return.
     OverrideResurrected,
-    /// Of two decisions at once each node goes by the one that it heard first.
+    /// Each node keeps whichever of two concurrent overrides it received first.
     OverridesDiverge,
-    /// A name may have any number of slots on checks that nobody configures.
+    /// A member may store any number of records for checks that are not configured on the receiver.
     ForeignWithoutShare,
-    /// Terms are believed however far ahead of POP time they are.
+    /// A record's term is accepted regardless of how far it is ahead of POP time.
     AnyTerm,
-    /// The slot of the dead counts before the measurement of the living.
+    /// A dead member's winning record takes precedence over a living member's measurement.
     DeadOutrankTheLiving,
-    /// Epochs are believed however far ahead of POP time they are.
+    /// An epoch is accepted regardless of how far it is ahead of POP time.
     AnyEpoch,
-    /// Who was put out of the POP goes on being heard.
+    /// Messages from an evicted member are still accepted.
     EvictedIsHeard,
-    /// The address of a name is part of what a check is. Like the next one it is the
-    /// shell's bug: only the simulator's can have it.
+    /// A check's identity includes the resolved address of its host name. This bug is in the
+    /// driver, so only the simulator implements it.
     NewAddressIsNewCheck,
-    /// A resolver that does not answer says that a name has no address.
+    /// A DNS timeout is treated as an answer that the name has no address. Only the simulator
+    /// implements this bug.
     DeadResolverIsNoAddress,
     /// Every failure report is forwarded and triggers a probe.
     ReportsNotDeduplicated,
@@ -90,7 +92,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// All of them.
+    /// All mutations. The simulator tests only the ones in this list.
     pub const ALL: &'static [Self] = &[
         Self::TalkMerge,
         Self::MergePerChunk,
@@ -130,7 +132,7 @@ impl Mutation {
         Self::ReportsBiasTheBrake,
     ];
 
-    /// The name for reports.
+    /// Returns the name of this mutation, as used in the simulator's options and reports.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -174,8 +176,8 @@ impl Mutation {
     }
 }
 
-/// The planted bugs of one node: none, unless the feature is compiled in and
-/// somebody asked.
+/// The set of seeded bugs that are enabled on one node. The set is always empty in production
+/// builds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mutations {
     #[cfg(any(test, feature = "mutations"))]
@@ -183,13 +185,13 @@ pub struct Mutations {
 }
 
 impl Mutations {
-    /// No bug.
+    /// The empty set, in which no bug is enabled.
     pub const NONE: Self = Self {
         #[cfg(any(test, feature = "mutations"))]
         bits: 0,
     };
 
-    /// Exactly this bug.
+    /// Returns a set in which only `mutation` is enabled.
     #[cfg(any(test, feature = "mutations"))]
     #[must_use]
     pub const fn only(mutation: Mutation) -> Self {
@@ -198,14 +200,14 @@ impl Mutations {
         }
     }
 
-    /// Is this bug switched on?
+    /// Returns `true` if `mutation` is enabled.
     #[cfg(any(test, feature = "mutations"))]
     #[must_use]
     pub const fn on(self, mutation: Mutation) -> bool {
         self.bits & (1 << mutation as u8) != 0
     }
 
-    /// Is this bug switched on? Never, in a build without the feature.
+    /// Always returns `false`, because this build does not have the `mutations` feature.
     #[cfg(not(any(test, feature = "mutations")))]
     #[inline(always)]
     #[must_use]

@@ -1,16 +1,17 @@
-//! A map by node, in the order of ids.
+//! A sorted map that is keyed by node ID and optimized for cold caches.
 //!
-//! An agent sleeps most of the time and wakes with cold caches, so a lookup costs the cache
-//! lines that it touches. Ids are hashes: their first byte leaves one or two to look at, where
-//! a tree reads a dozen lines. Ids that were chosen to lie together cost a binary search.
+//! An agent is mostly idle, so the cost of a lookup is the number of cache lines that it touches.
+//! Node IDs are hashes, so indexing by their first byte leaves one or two candidates, whereas a
+//! tree reads about a dozen cache lines. If IDs were chosen to share their first byte, a lookup
+//! falls back to a binary search.
 
 use watchfire_wire::NodeId;
 
-/// Values by node. To put one in or take one out moves those behind it.
+/// A map from node IDs to values, stored in sorted vectors. Insertion and removal take linear time.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeMap<V> {
-    /// How many ids have a first byte below each, and how many there are.
-    below: Box<[u32; 257]>,
+    /// For each byte value, the number of IDs with a lower first byte. The last entry is the total.
+    bucket_starts: Box<[u32; 257]>,
     ids: Vec<NodeId>,
     values: Vec<V>,
 }
@@ -24,7 +25,7 @@ impl<V> Default for NodeMap<V> {
 impl<V> NodeMap<V> {
     pub(crate) fn new() -> Self {
         Self {
-            below: Box::new([0; 257]),
+            bucket_starts: Box::new([0; 257]),
             ids: Vec::new(),
             values: Vec::new(),
         }
@@ -38,12 +39,13 @@ impl<V> NodeMap<V> {
         Some(&self.values[self.position(node).ok()?])
     }
 
-    /// Gives what was there before.
+    /// Inserts `value` for `node`, and returns the previous value if there was one.
     pub(crate) fn insert(&mut self, node: NodeId, value: V) -> Option<V> {
         match self.position(node) {
             Ok(at) => Some(core::mem::replace(&mut self.values[at], value)),
             Err(at) => {
-                self.counts_above(node).for_each(|count| *count += 1);
+                self.later_bucket_starts_mut(node)
+                    .for_each(|count| *count += 1);
                 self.ids.insert(at, node);
                 self.values.insert(at, value);
                 None
@@ -53,13 +55,14 @@ impl<V> NodeMap<V> {
 
     pub(crate) fn remove(&mut self, node: NodeId) -> Option<V> {
         let at = self.position(node).ok()?;
-        self.counts_above(node).for_each(|count| *count -= 1);
+        self.later_bucket_starts_mut(node)
+            .for_each(|count| *count -= 1);
         self.ids.remove(at);
         Some(self.values.remove(at))
     }
 
-    pub(crate) fn retain(&mut self, keeps: impl Fn(NodeId) -> bool) {
-        let gone = self.ids.iter().copied().filter(|&id| !keeps(id));
+    pub(crate) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        let gone = self.ids.iter().copied().filter(|&id| !keep(id));
         for id in gone.collect::<Vec<_>>() {
             self.remove(id);
         }
@@ -77,16 +80,19 @@ impl<V> NodeMap<V> {
         self.ids.iter().copied().zip(&self.values)
     }
 
-    /// Where a node is among [the ids](Self::ids), or where it would be.
+    /// Returns the index of `node` in [`ids`](Self::ids), or its insertion index as the error.
     pub(crate) fn position(&self, node: NodeId) -> Result<usize, usize> {
         let byte = first_byte(node);
-        let (from, to) = (self.below[byte] as usize, self.below[byte + 1] as usize);
+        let (from, to) = (
+            self.bucket_starts[byte] as usize,
+            self.bucket_starts[byte + 1] as usize,
+        );
         let found = self.ids[from..to].binary_search(&node);
         found.map(|at| from + at).map_err(|at| from + at)
     }
 
-    fn counts_above(&mut self, node: NodeId) -> impl Iterator<Item = &mut u32> {
-        self.below[first_byte(node) + 1..].iter_mut()
+    fn later_bucket_starts_mut(&mut self, node: NodeId) -> impl Iterator<Item = &mut u32> {
+        self.bucket_starts[first_byte(node) + 1..].iter_mut()
     }
 }
 
@@ -104,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_tree_holds_however_ids_lie(
+        fn matches_a_btree_map_for_any_id_distribution(
             shift in prop_oneof![Just(0_u32), Just(56)],
             steps in prop::collection::vec((any::<u8>(), any::<Option<u8>>()), 0..400),
         ) {

@@ -1,17 +1,17 @@
-//! Asking for memory before it is needed.
+//! Software prefetching, which loads memory into the CPU cache before it is needed.
 //!
-//! To take in one slot reads a dozen places, each found by the one before, and in an agent
-//! that has slept none of them is in a cache. A processor waits for many reads side by side
-//! if they follow each other closely and do not depend on each other: so where a batch is to
-//! be worked off, each step is first read for all of it. No result depends on this.
+//! Applying one replicated slot takes about a dozen dependent memory reads, and all of them miss
+//! the cache after the agent has been idle. A CPU overlaps cache misses only if the reads are close
+//! together and independent. Batch operations therefore first perform each read step for the whole
+//! batch. Prefetching never affects results.
 
-/// So many things at a time: what they touch stays in the nearest caches.
+/// The number of items to prefetch at a time. A batch of this size fits in the innermost caches.
 pub const BATCH: usize = 64;
 
-/// Reads something of each, and forgets it.
+/// Calls `read` on each of `items` and discards the results, in order to warm the CPU cache.
 #[inline]
-pub fn prefetch<T, R>(all: impl IntoIterator<Item = T>, read: impl Fn(T) -> R) {
-    for one in all {
-        core::hint::black_box(read(one));
+pub fn prefetch<T, R>(items: impl IntoIterator<Item = T>, read: impl Fn(T) -> R) {
+    for item in items {
+        core::hint::black_box(read(item));
     }
 }

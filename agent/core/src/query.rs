@@ -1,5 +1,5 @@
-//! A query about a check to every living member, because a person asks: each probes
-//! it once and says all that it found. It decides nothing.
+//! POP-wide probe queries. At an operator's request, every living member probes a check once and
+//! returns the detailed result. A query never changes a verdict.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,53 +12,63 @@ use crate::limits::{
 };
 use crate::rate::Rate;
 
-/// Set in the numbers of [`Output::Ask`](crate::io::Output::Ask) that are answered
-/// by [`ReportKind::Summary`](crate::io::ReportKind::Summary).
-pub const QUERY: u64 = 1 << 63;
+/// The flag in the request ID of an [`Output::Ask`](crate::io::Output::Ask) that requests a
+/// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
+pub const QUERY_FLAG: u64 = 1 << 63;
 
-/// Why nobody is asked.
+/// The error that is returned if a POP-wide probe query cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooManyQueries {
-    /// At the limit.
+    /// This node is already running the maximum number of concurrent queries.
     #[error(
         "{QUERIES} POP-wide probe queries are already running, which is the limit; retry when one has finished"
     )]
     AtOnce,
 }
 
-/// What every member said, by its id; nothing of one that said nothing.
-pub type Said = Vec<(NodeId, Option<ProbeSummary>)>;
+/// The probe result of each queried member. The result is `None` if the member did not answer.
+pub type QueryResults = Vec<(NodeId, Option<ProbeSummary>)>;
 
-/// Queries that this node's operators asked for, and those that it takes part in.
+#[deprecated(note = "renamed to `QueryResults`")]
+#[doc(hidden)]
+pub type Said = QueryResults;
+
+#[deprecated(note = "renamed to `QUERY_FLAG`")]
+#[doc(hidden)]
+pub const QUERY: u64 = QUERY_FLAG;
+
+/// The POP-wide probe queries that this node has started, and the requests that it serves for other
+/// members.
 #[derive(Clone, Debug)]
 pub(crate) struct PopQueries {
-    rounds: BTreeMap<u64, Round>,
+    running: BTreeMap<u64, RunningQuery>,
     next: u64,
-    /// Questions, with their answers once there are any: a datagram may be lost,
-    /// and then the question comes again. The oldest first.
-    taken: VecDeque<Taken>,
+    /// The accepted probe requests, oldest first. Their results are cached, because a request is
+    /// repeated if the reply is lost.
+    accepted: VecDeque<AcceptedRequest>,
     rate: Rate,
-    /// Answers to be sent.
+    /// The replies that wait to be sent, as (requester, query ID, check, result).
     answers: Vec<(Actor, u64, CheckId, ProbeSummary)>,
     send_at: Time,
 }
 
 #[derive(Clone, Debug)]
-struct Round {
+struct RunningQuery {
     check: CheckId,
-    ends: Time,
-    said: Said,
-    /// Whom to ask next; round and round while answers are missing.
-    turn: usize,
-    /// When this time round began, and nobody is asked before that.
-    turns_at: Time,
+    deadline: Time,
+    results: QueryResults,
+    /// The index in `results` of the next member to query. It wraps around while results are
+    /// missing.
+    next_member: usize,
+    /// The earliest time at which the current pass over the members may send requests.
+    next_pass_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct AcceptedRequest {
     number: u64,
-    /// Who asks, by which number; this node itself where nobody.
-    asker: Option<Actor>,
+    /// The member that requested the probe, or `None` if this node started the query.
+    requester: Option<Actor>,
     query: u64,
     check: CheckId,
     expires: Time,
@@ -66,19 +76,21 @@ struct Taken {
 }
 
 impl PopQueries {
-    /// Queries are numbered from here on, which no other life of any node does.
+    /// Creates an empty set of queries whose IDs follow `first`. No other agent instance may use
+    /// the same IDs.
     pub(crate) const fn numbered_from(first: u64) -> Self {
         Self {
-            rounds: BTreeMap::new(),
+            running: BTreeMap::new(),
             next: first,
-            taken: VecDeque::new(),
+            accepted: VecDeque::new(),
             rate: Rate::new(QUERIES_PER_S, QUERIES_BURST),
             answers: Vec::new(),
             send_at: Time::ZERO,
         }
     }
 
-    /// Everybody is to look. The number of the query, and of this node's own probe.
+    /// Starts a query in which `me` and `others` each probe `check`. Returns the query ID and the
+    /// request ID for this node's own probe.
     pub(crate) fn begin(
         &mut self,
         now: Time,
@@ -87,30 +99,34 @@ impl PopQueries {
         me: NodeId,
         others: impl Iterator<Item = NodeId>,
     ) -> Result<(u64, u64), TooManyQueries> {
-        if self.rounds.len() >= QUERIES {
+        if self.running.len() >= QUERIES {
             return Err(TooManyQueries::AtOnce);
         }
         self.next += 1;
         let query = self.next;
-        let mut said: Said = vec![(me, None)];
-        said.extend(others.map(|node| (node, None)));
-        // Each is asked in its turn, twice, before the first one's time is up.
-        let round_trip = QUERY_GAP * u32::try_from(said.len()).unwrap_or(u32::MAX);
-        let ends = now + timeout * 2 + QUERY_PATIENCE + round_trip * 2;
-        let round = Round {
+        let mut results: QueryResults = vec![(me, None)];
+        results.extend(others.map(|node| (node, None)));
+        // The deadline leaves time for two paced passes over all members.
+        let pass_duration = QUERY_GAP * u32::try_from(results.len()).unwrap_or(u32::MAX);
+        let deadline = now + timeout * 2 + QUERY_PATIENCE + pass_duration * 2;
+        let round = RunningQuery {
             check,
-            ends,
-            said,
-            turn: 1,
-            turns_at: now,
+            deadline,
+            results,
+            next_member: 1,
+            next_pass_at: now,
         };
-        self.rounds.insert(query, round);
+        self.running.insert(query, round);
         self.send_at = now;
-        Ok((query, self.take(now, None, query, check, ends)))
+        Ok((
+            query,
+            self.accept_request(now, None, query, check, deadline),
+        ))
     }
 
-    /// A living member asks; `able` says whether this node could probe the check.
-    /// The number of the probe, if there is to be one.
+    /// Handles a probe request from the living member `from`. `able` is whether this node can probe
+    /// the check. Returns a request ID if a probe must be started, and `None` if the request is a
+    /// duplicate or is refused.
     pub(crate) fn asked(
         &mut self,
         now: Time,
@@ -123,11 +139,11 @@ impl PopQueries {
             check,
             wait_ms,
         } = question;
-        self.forget(now);
+        self.remove_expired_requests(now);
         let known = self
-            .taken
+            .accepted
             .iter()
-            .find(|it| it.asker == Some(from) && it.query == query);
+            .find(|it| it.requester == Some(from) && it.query == query);
         if let Some(known) = known {
             if let Some(summary) = known.summary {
                 self.answers.push((from, query, check, summary));
@@ -136,7 +152,7 @@ impl PopQueries {
         }
         let refused = if !able {
             Some(Unmeasured::NotYet)
-        } else if self.taken.len() >= QUERIES_ANSWERED || !self.rate.take(now) {
+        } else if self.accepted.len() >= QUERIES_ANSWERED || !self.rate.take(now) {
             Some(Unmeasured::RateCapped)
         } else {
             None
@@ -147,28 +163,29 @@ impl PopQueries {
             return None;
         }
         let wait = Duration::from_millis(u64::from(wait_ms)).min(QUERY_PATIENCE * 10);
-        Some(self.take(now, Some(from), query, check, now + wait))
+        Some(self.accept_request(now, Some(from), query, check, now + wait))
     }
 
-    /// A probe thread answers.
+    /// Records the result of the local probe with the request ID `number`, and queues the reply if
+    /// another member requested the probe.
     pub(crate) fn probed(&mut self, number: u64, summary: ProbeSummary) {
-        let Some(taken) = self.taken.iter_mut().find(|it| it.number == number) else {
+        let Some(accepted) = self.accepted.iter_mut().find(|it| it.number == number) else {
             return;
         };
-        taken.summary = Some(summary);
-        let Taken {
-            asker,
+        accepted.summary = Some(summary);
+        let AcceptedRequest {
+            requester,
             query,
             check,
             ..
-        } = *taken;
-        match asker {
-            Some(asker) => self.answers.push((asker, query, check, summary)),
+        } = *accepted;
+        match requester {
+            Some(requester) => self.answers.push((requester, query, check, summary)),
             None => {
                 if let Some(first) = self
-                    .rounds
+                    .running
                     .get_mut(&query)
-                    .and_then(|it| it.said.first_mut())
+                    .and_then(|it| it.results.first_mut())
                 {
                     first.1 = Some(summary);
                 }
@@ -176,51 +193,51 @@ impl PopQueries {
         }
     }
 
-    /// A member says what it saw.
+    /// Records the result that the member `from` returned for `query`.
     pub(crate) fn seen(&mut self, from: NodeId, query: u64, check: CheckId, summary: ProbeSummary) {
-        let round = self.rounds.get_mut(&query);
+        let round = self.running.get_mut(&query);
         if let Some(round) = round.filter(|round| round.check == check)
-            && let Some((_, said)) = round.said.iter_mut().skip(1).find(|it| it.0 == from)
+            && let Some((_, result)) = round.results.iter_mut().skip(1).find(|it| it.0 == from)
         {
-            said.get_or_insert(summary);
+            result.get_or_insert(summary);
         }
     }
 
-    /// The looks that are over, because all have answered or none is waited for
-    /// any longer.
-    pub(crate) fn take_over(&mut self, now: Time) -> Vec<(u64, Said)> {
-        if self.rounds.is_empty() {
+    /// Removes and returns the queries that are fully answered or have timed out.
+    pub(crate) fn take_over(&mut self, now: Time) -> Vec<(u64, QueryResults)> {
+        if self.running.is_empty() {
             return Vec::new();
         }
-        let over = self.rounds.iter().filter(|(_, round)| {
-            round.ends <= now || round.said.iter().all(|(_, summary)| summary.is_some())
+        let finished_ids = self.running.iter().filter(|(_, round)| {
+            round.deadline <= now || round.results.iter().all(|(_, summary)| summary.is_some())
         });
-        let over: Vec<u64> = over.map(|(&query, _)| query).collect();
-        let taken = over.into_iter().filter_map(|query| {
-            let round = self.rounds.remove(&query)?;
-            Some((query, round.said))
+        let finished_ids: Vec<u64> = finished_ids.map(|(&query, _)| query).collect();
+        let finished = finished_ids.into_iter().filter_map(|query| {
+            let round = self.running.remove(&query)?;
+            Some((query, round.results))
         });
-        taken.collect()
+        finished.collect()
     }
 
-    /// One question and all answers that are to be sent now.
+    /// Returns the next probe request and its recipient, if one is due. Requests are at least
+    /// [`QUERY_GAP`] apart.
     pub(crate) fn take_question(&mut self, now: Time) -> Option<(NodeId, Question)> {
         if now < self.send_at {
             return None;
         }
         self.send_at = now + QUERY_GAP;
-        for (&query, round) in &mut self.rounds {
-            while round.turns_at <= now {
-                let at = round.turn % round.said.len();
-                round.turn = at + 1;
+        for (&query, round) in &mut self.running {
+            while round.next_pass_at <= now {
+                let at = round.next_member % round.results.len();
+                round.next_member = at + 1;
                 if at == 0 {
-                    // This node itself, who is not asked: once round.
-                    round.turns_at = now.max(round.turns_at + QUERY_AGAIN);
+                    // Index 0 is this node, which needs no request. It marks the end of a pass.
+                    round.next_pass_at = now.max(round.next_pass_at + QUERY_AGAIN);
                     continue;
                 }
-                let (node, summary) = round.said[at];
+                let (node, summary) = round.results[at];
                 if summary.is_none() {
-                    let wait = u32::try_from(round.ends.since(now).as_millis());
+                    let wait = u32::try_from(round.deadline.since(now).as_millis());
                     let question = Question {
                         ask: query,
                         check: round.check,
@@ -238,25 +255,25 @@ impl PopQueries {
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
-        let rounds = self.rounds.values();
-        let next = rounds.map(|round| round.ends.min(round.turns_at.max(self.send_at)));
+        let running = self.running.values();
+        let next = running.map(|round| round.deadline.min(round.next_pass_at.max(self.send_at)));
         next.min().unwrap_or(Time::NEVER)
     }
 
-    fn take(
+    fn accept_request(
         &mut self,
         now: Time,
-        asker: Option<Actor>,
+        requester: Option<Actor>,
         query: u64,
         check: CheckId,
         expires: Time,
     ) -> u64 {
-        self.forget(now);
+        self.remove_expired_requests(now);
         self.next += 1;
-        let number = self.next | QUERY;
-        self.taken.push_back(Taken {
+        let number = self.next | QUERY_FLAG;
+        self.accepted.push_back(AcceptedRequest {
             number,
-            asker,
+            requester,
             query,
             check,
             expires,
@@ -265,8 +282,8 @@ impl PopQueries {
         number
     }
 
-    fn forget(&mut self, now: Time) {
-        self.taken.retain(|it| it.expires > now);
+    fn remove_expired_requests(&mut self, now: Time) {
+        self.accepted.retain(|it| it.expires > now);
     }
 }
 
@@ -277,7 +294,7 @@ mod tests {
 
     const CHECK: CheckId = CheckId([7; 16]);
 
-    fn actor(node: u64) -> Actor {
+    fn make_actor(node: u64) -> Actor {
         Actor {
             node: NodeId(node),
             epoch: 1,
@@ -285,31 +302,31 @@ mod tests {
         }
     }
 
-    fn at(ms: u64) -> Time {
+    fn time_from_ms(ms: u64) -> Time {
         Time::from_millis(ms)
     }
 
-    fn begin(queries: &mut PopQueries) -> (u64, u64) {
+    fn start_test_query(queries: &mut PopQueries) -> (u64, u64) {
         let others = [NodeId(2), NodeId(3)].into_iter();
         let second = Duration::from_secs(1);
         queries
-            .begin(at(0), CHECK, second, NodeId(1), others)
+            .begin(time_from_ms(0), CHECK, second, NodeId(1), others)
             .unwrap()
     }
 
     #[test]
-    fn all_are_asked_until_they_answer_and_those_that_do_not_are_named() {
+    fn requests_are_retried_and_silent_members_have_no_result() {
         let mut queries = PopQueries::numbered_from(0);
-        let (query, own) = begin(&mut queries);
-        assert_ne!(own & QUERY, 0);
+        let (query, own) = start_test_query(&mut queries);
+        assert_ne!(own & QUERY_FLAG, 0);
         let mut asked = Vec::new();
-        let mut now = at(0);
+        let mut now = time_from_ms(0);
         while asked.len() < 4 {
             now = now.max(queries.next_timeout());
             asked.extend(queries.take_question(now).map(|(node, _)| node.0));
         }
-        assert_eq!(asked, [2, 3, 2, 3], "again, for datagrams get lost");
-        assert!(now >= at(500), "and not all the time: {now:?}");
+        assert_eq!(asked, [2, 3, 2, 3], "requests are retried");
+        assert!(now >= time_from_ms(500), "retries are paced: {now:?}");
         queries.probed(own, ProbeSummary::of(Cause::from_code(0)));
         queries.seen(
             NodeId(3),
@@ -330,35 +347,45 @@ mod tests {
             ProbeSummary::of(Cause::from_code(5)),
         );
         assert_eq!(queries.take_over(now), []);
-        let ends = at(60_000);
-        let said = vec![
+        let deadline = time_from_ms(60_000);
+        let results = vec![
             (NodeId(1), Some(ProbeSummary::of(Cause::from_code(0)))),
             (NodeId(2), None),
             (NodeId(3), Some(ProbeSummary::of(Cause::from_code(5)))),
         ];
-        assert_eq!(queries.take_over(ends), [(query, said)]);
-        assert_eq!(queries.next_timeout(), Time::NEVER, "nothing stays behind");
+        assert_eq!(queries.take_over(deadline), [(query, results)]);
+        assert_eq!(queries.next_timeout(), Time::NEVER, "no timer remains");
     }
 
     #[test]
-    fn a_question_that_comes_again_is_answered_again_and_probed_once() {
+    fn a_repeated_request_is_answered_again_but_probed_once() {
         let mut queries = PopQueries::numbered_from(0);
         let question = Question {
             ask: 5,
             check: CHECK,
             wait_ms: 3_000,
         };
-        let number = queries.asked(at(0), actor(2), question, true).unwrap();
-        assert_eq!(queries.asked(at(1), actor(2), question, true), None);
+        let number = queries
+            .asked(time_from_ms(0), make_actor(2), question, true)
+            .unwrap();
+        assert_eq!(
+            queries.asked(time_from_ms(1), make_actor(2), question, true),
+            None
+        );
         assert_eq!(queries.take_answers(), []);
         queries.probed(number, ProbeSummary::of(Cause::from_code(0)));
-        queries.asked(at(2), actor(2), question, true);
-        let answer = (actor(2), 5, CHECK, ProbeSummary::of(Cause::from_code(0)));
+        queries.asked(time_from_ms(2), make_actor(2), question, true);
+        let answer = (
+            make_actor(2),
+            5,
+            CHECK,
+            ProbeSummary::of(Cause::from_code(0)),
+        );
         assert_eq!(queries.take_answers(), [answer, answer]);
     }
 
     #[test]
-    fn how_much_is_probed_and_remembered_is_bounded() {
+    fn probes_and_stored_queries_are_bounded() {
         let mut queries = PopQueries::numbered_from(0);
         let mut probes = 0;
         for ask in 0..10_000 {
@@ -367,19 +394,19 @@ mod tests {
                 check: CHECK,
                 wait_ms: u32::MAX,
             };
-            let now = at(ask * 10);
-            probes += usize::from(queries.asked(now, actor(2), question, true).is_some());
+            let now = time_from_ms(ask * 10);
+            probes += usize::from(queries.asked(now, make_actor(2), question, true).is_some());
             let _ = queries.take_answers();
-            assert!(queries.taken.len() <= QUERIES_ANSWERED);
+            assert!(queries.accepted.len() <= QUERIES_ANSWERED);
         }
         let most = QUERIES_BURST as usize + 100 * QUERIES_PER_S as usize;
         assert!(probes <= most, "{probes}");
         let mut queries = PopQueries::numbered_from(0);
         for _ in 0..QUERIES {
-            begin(&mut queries);
+            start_test_query(&mut queries);
         }
         let none = core::iter::empty();
-        let refused = queries.begin(at(0), CHECK, Duration::ZERO, NodeId(1), none);
+        let refused = queries.begin(time_from_ms(0), CHECK, Duration::ZERO, NodeId(1), none);
         assert_eq!(refused, Err(TooManyQueries::AtOnce));
     }
 }

@@ -1,38 +1,38 @@
-//! A plain bound on how often something may happen: a bucket that fills.
+//! A simple token bucket rate limiter.
 
 use watchfire_wire::Time;
 
-/// So many in a second, and so many at once.
+/// A token bucket that allows `per_s` events per second, with bursts of up to `burst` events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rate {
-    left: u32,
-    refilled: Time,
+    tokens: u32,
+    refilled_at: Time,
     per_s: u32,
     burst: u32,
 }
 
 impl Rate {
-    /// A full bucket.
+    /// Creates a full bucket.
     pub(crate) const fn new(per_s: u32, burst: u32) -> Self {
         Self {
-            left: burst,
-            refilled: Time::ZERO,
+            tokens: burst,
+            refilled_at: Time::ZERO,
             per_s,
             burst,
         }
     }
 
-    /// Takes leave for one more.
+    /// Refills the bucket and takes one token. Returns `false` if no token is available.
     pub(crate) fn take(&mut self, now: Time) -> bool {
         let each_us = 1_000_000 / u64::from(self.per_s.max(1));
-        let earned = now.as_micros().saturating_sub(self.refilled.as_micros()) / each_us;
+        let earned = now.as_micros().saturating_sub(self.refilled_at.as_micros()) / each_us;
         if earned > 0 {
-            let left = u64::from(self.left).saturating_add(earned);
-            self.left = u32::try_from(left).unwrap_or(u32::MAX).min(self.burst);
-            self.refilled = Time(self.refilled.as_micros() + earned * each_us);
+            let tokens = u64::from(self.tokens).saturating_add(earned);
+            self.tokens = u32::try_from(tokens).unwrap_or(u32::MAX).min(self.burst);
+            self.refilled_at = Time(self.refilled_at.as_micros() + earned * each_us);
         }
-        let granted = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let granted = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         granted
     }
 }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_and_then_the_rate() {
+    fn allows_a_burst_and_then_the_steady_rate() {
         let mut rate = Rate::new(10, 5);
         let start = Time::from_millis(50_000);
         let burst = (0..100).filter(|_| rate.take(start)).count();

@@ -1,124 +1,123 @@
-//! Frames that came before.
+//! Replay protection for gossip frames.
 //!
-//! Every frame's nonce is a lane and a number. A lane is one life of one gate,
-//! drawn at random; its frames are numbered as they are sealed, whoever they go
-//! to. A receiver remembers of each lane how far it has come and which of the
-//! last numbers it saw (RFC 6479), so that a captured frame sent again is known
-//! by its header, before it is opened: it counts once here at most, and not at
-//! all if its sender has gone on since. Reordering within the window is allowed.
+//! A frame's nonce consists of a sender ID and a frame number. Each gate draws a random sender ID
+//! at startup, and numbers its frames consecutively across all recipients. For each sender ID, a
+//! receiver keeps a sliding window of the numbers that it has seen (RFC 6479), so it detects a
+//! replay from the header before decryption. A window accepts each frame at most once, tolerates
+//! reordering, and rejects frames that are older than the window.
 //!
-//! What comes from where its sender is at home and what comes from elsewhere is
-//! remembered apart: whoever sends a copy from elsewhere, sooner than the frame
-//! itself arrives, does not keep that one out.
+//! Each sender has one window for its known address and one for all other addresses. An attacker
+//! that delivers a copy of a frame from another address first therefore cannot block the original.
 
 use core::net::SocketAddr;
 use std::collections::HashMap;
 
 use crate::limits::{REPLAY_LANES, REPLAY_WORDS};
 
-/// Bytes of a nonce.
+/// The size of a nonce in bytes.
 pub(crate) const NONCE_BYTES: usize = 24;
 
-/// The life of a gate.
-pub(crate) type Lane = [u8; 16];
+/// The random nonce prefix that identifies one gate for its whole lifetime.
+pub(crate) type SenderId = [u8; 16];
 
-/// The nonces of one life.
+/// Generates one gate's nonces, each of which is the sender ID followed by a counter.
 #[derive(Clone, Debug)]
-pub(crate) struct Numbers {
-    lane: Lane,
+pub(crate) struct NonceGenerator {
+    sender: SenderId,
     last: u64,
 }
 
-impl Numbers {
-    pub(crate) const fn new(lane: Lane) -> Self {
-        Self { lane, last: 0 }
+impl NonceGenerator {
+    pub(crate) const fn new(sender: SenderId) -> Self {
+        Self { sender, last: 0 }
     }
 
-    /// A nonce that was never used.
-    pub(crate) fn next(&mut self) -> [u8; NONCE_BYTES] {
+    /// Returns a nonce that this generator has not returned before.
+    pub(crate) fn next_nonce(&mut self) -> [u8; NONCE_BYTES] {
         self.last += 1;
         let mut nonce = [0; NONCE_BYTES];
-        nonce[..16].copy_from_slice(&self.lane);
+        nonce[..16].copy_from_slice(&self.sender);
         nonce[16..].copy_from_slice(&self.last.to_le_bytes());
         nonce
     }
 }
 
-/// The lane and the number in a nonce.
-pub(crate) fn split(nonce: &[u8; NONCE_BYTES]) -> (Lane, u64) {
-    let (mut lane, mut number) = ([0; 16], [0; 8]);
-    lane.copy_from_slice(&nonce[..16]);
+/// Splits `nonce` into its sender ID and frame number.
+pub(crate) fn split_nonce(nonce: &[u8; NONCE_BYTES]) -> (SenderId, u64) {
+    let (mut sender, mut number) = ([0; 16], [0; 8]);
+    sender.copy_from_slice(&nonce[..16]);
     number.copy_from_slice(&nonce[16..]);
-    (lane, u64::from_le_bytes(number))
+    (sender, u64::from_le_bytes(number))
 }
 
-/// What was seen of all lanes.
+/// The replay windows of all recent senders.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplayFilter {
-    /// Those heard of late, and those before them: who is heard again moves up.
-    young: HashMap<Lane, Heard>,
-    old: HashMap<Lane, Heard>,
+    /// The newer of two generations of senders. A sender moves here from `old` when it sends a
+    /// frame. When this map is full, it replaces `old`.
+    young: HashMap<SenderId, SenderWindows>,
+    old: HashMap<SenderId, SenderWindows>,
 }
 
-/// What was seen of one lane.
+/// The replay windows of one sender: one for its known address and one for all other addresses.
 #[derive(Clone, Debug, Default)]
-struct Heard {
-    home: Option<SocketAddr>,
-    at_home: Window,
-    elsewhere: Window,
+struct SenderWindows {
+    known_addr: Option<SocketAddr>,
+    from_known_addr: Window,
+    from_other_addrs: Window,
 }
 
-impl Heard {
-    fn window(&self, from: SocketAddr) -> &Window {
-        if self.home == Some(from) {
-            &self.at_home
+impl SenderWindows {
+    fn window_for_addr(&self, from: SocketAddr) -> &Window {
+        if self.known_addr == Some(from) {
+            &self.from_known_addr
         } else {
-            &self.elsewhere
+            &self.from_other_addrs
         }
     }
 }
 
 impl ReplayFilter {
-    /// Whether a frame is none that came before. Nothing changes: it may be
-    /// forged.
-    pub(crate) fn is_new(&self, lane: &Lane, number: u64, from: SocketAddr) -> bool {
-        let heard = self.young.get(lane).or_else(|| self.old.get(lane));
-        heard.is_none_or(|heard| heard.window(from).is_new(number))
+    /// Returns `true` if the frame `number` of `sender` has not been seen in the window for `from`
+    /// and is not too old. This method changes nothing, because the frame may be forged.
+    pub(crate) fn is_unseen(&self, sender: &SenderId, number: u64, from: SocketAddr) -> bool {
+        let windows = self.young.get(sender).or_else(|| self.old.get(sender));
+        windows.is_none_or(|windows| windows.window_for_addr(from).is_unseen(number))
     }
 
-    /// A frame came and is authentic.
-    pub(crate) fn note(&mut self, lane: &Lane, number: u64, from: SocketAddr) {
-        let heard = self.heard(lane);
-        if heard.home == Some(from) {
-            heard.at_home.note(number);
+    /// Records the frame `number` of `sender` as seen. The frame must have been authenticated.
+    pub(crate) fn mark_seen(&mut self, sender: &SenderId, number: u64, from: SocketAddr) {
+        let windows = self.get_or_insert_sender(sender);
+        if windows.known_addr == Some(from) {
+            windows.from_known_addr.mark_seen(number);
         } else {
-            heard.elsewhere.note(number);
+            windows.from_other_addrs.mark_seen(number);
         }
     }
 
-    /// The frames of this lane come from here, if they are their sender's own.
-    pub(crate) fn set_home(&mut self, lane: &Lane, from: SocketAddr) {
-        let heard = self.heard(lane);
-        if heard.home != Some(from) {
-            heard.home = Some(from);
-            // What was seen is not new because it is known now whose it was.
-            heard.at_home = heard.elsewhere.clone();
+    /// Sets `from` as the known address of `sender`, which has its own replay window.
+    pub(crate) fn set_known_addr(&mut self, sender: &SenderId, from: SocketAddr) {
+        let windows = self.get_or_insert_sender(sender);
+        if windows.known_addr != Some(from) {
+            windows.known_addr = Some(from);
+            // Frames that were seen before the address was known must still count as replays.
+            windows.from_known_addr = windows.from_other_addrs.clone();
         }
     }
 
-    fn heard(&mut self, lane: &Lane) -> &mut Heard {
-        if !self.young.contains_key(lane) {
-            let heard = self.old.remove(lane).unwrap_or_default();
+    fn get_or_insert_sender(&mut self, sender: &SenderId) -> &mut SenderWindows {
+        if !self.young.contains_key(sender) {
+            let windows = self.old.remove(sender).unwrap_or_default();
             if self.young.len() >= REPLAY_LANES {
                 self.old = core::mem::take(&mut self.young);
             }
-            self.young.insert(*lane, heard);
+            self.young.insert(*sender, windows);
         }
-        self.young.entry(*lane).or_default()
+        self.young.entry(*sender).or_default()
     }
 }
 
-/// The last numbers of a lane.
+/// A sliding bitmap of the most recent frame numbers that one sender has used.
 #[derive(Clone, Debug)]
 struct Window {
     greatest: u64,
@@ -134,30 +133,30 @@ impl Default for Window {
     }
 }
 
-/// Numbers that a window tells apart: one word is being cleared for those to
-/// come.
-const WIDTH: u64 = (REPLAY_WORDS as u64 - 1) * 64;
+/// The number of frame numbers that a window covers. One word of the bitmap is excluded, because it
+/// is cleared when the window advances.
+const WINDOW_WIDTH: u64 = (REPLAY_WORDS as u64 - 1) * 64;
 
 impl Window {
-    const fn is_new(&self, number: u64) -> bool {
+    const fn is_unseen(&self, number: u64) -> bool {
         if number > self.greatest {
             return true;
         }
-        if self.greatest - number >= WIDTH {
+        if self.greatest - number >= WINDOW_WIDTH {
             return false;
         }
         let word = self.seen[(number / 64) as usize % REPLAY_WORDS];
         word & (1 << (number % 64)) == 0
     }
 
-    fn note(&mut self, number: u64) {
+    fn mark_seen(&mut self, number: u64) {
         if number > self.greatest {
             let (before, now) = (self.greatest / 64, number / 64);
             for passed in (before + 1..=now).rev().take(REPLAY_WORDS) {
                 self.seen[passed as usize % REPLAY_WORDS] = 0;
             }
             self.greatest = number;
-        } else if self.greatest - number >= WIDTH {
+        } else if self.greatest - number >= WINDOW_WIDTH {
             return;
         }
         self.seen[(number / 64) as usize % REPLAY_WORDS] |= 1 << (number % 64);
@@ -170,72 +169,96 @@ mod tests {
 
     use super::*;
 
-    const LANE: Lane = [7; 16];
+    const SENDER: SenderId = [7; 16];
 
-    fn addr(n: u8) -> SocketAddr {
+    fn peer_addr(n: u8) -> SocketAddr {
         ([192, 0, 2, n], 7_946).into()
     }
 
-    fn take(seen: &mut ReplayFilter, number: u64, from: SocketAddr) -> bool {
-        let new = seen.is_new(&LANE, number, from);
+    fn accept_if_unseen(seen: &mut ReplayFilter, number: u64, from: SocketAddr) -> bool {
+        let new = seen.is_unseen(&SENDER, number, from);
         if new {
-            seen.note(&LANE, number, from);
+            seen.mark_seen(&SENDER, number, from);
         }
         new
     }
 
     #[test]
-    fn each_frame_counts_once_and_may_be_late_within_the_window() {
+    fn frames_are_accepted_once_and_may_be_reordered() {
         let mut seen = ReplayFilter::default();
         for number in [1, 2, 5, 3, 900, 500, 4] {
-            assert!(take(&mut seen, number, addr(1)), "{number}");
-            assert!(!take(&mut seen, number, addr(1)), "{number} again");
+            assert!(
+                accept_if_unseen(&mut seen, number, peer_addr(1)),
+                "{number}"
+            );
+            assert!(
+                !accept_if_unseen(&mut seen, number, peer_addr(1)),
+                "{number} again"
+            );
         }
-        assert!(take(&mut seen, 1 << 40, addr(1)));
-        for number in [6, (1 << 40) - WIDTH] {
-            assert!(!take(&mut seen, number, addr(1)), "{number} is too old");
+        assert!(accept_if_unseen(&mut seen, 1 << 40, peer_addr(1)));
+        for number in [6, (1 << 40) - WINDOW_WIDTH] {
+            assert!(
+                !accept_if_unseen(&mut seen, number, peer_addr(1)),
+                "{number} is too old"
+            );
         }
-        assert!(take(&mut seen, (1 << 40) - WIDTH + 1, addr(1)));
-        assert!(take(&mut seen, u64::MAX, addr(1)));
-        assert!(!take(&mut seen, u64::MAX, addr(1)));
+        assert!(accept_if_unseen(
+            &mut seen,
+            (1 << 40) - WINDOW_WIDTH + 1,
+            peer_addr(1)
+        ));
+        assert!(accept_if_unseen(&mut seen, u64::MAX, peer_addr(1)));
+        assert!(!accept_if_unseen(&mut seen, u64::MAX, peer_addr(1)));
     }
 
     #[test]
-    fn a_copy_from_elsewhere_does_not_keep_the_frame_itself_out() {
+    fn a_copy_from_another_address_does_not_block_the_original() {
         let mut seen = ReplayFilter::default();
-        assert!(take(&mut seen, 1, addr(1)));
-        seen.set_home(&LANE, addr(1));
-        assert!(!take(&mut seen, 1, addr(1)), "it was seen before");
-        assert!(take(&mut seen, 2, addr(66)), "a copy, sooner");
-        assert!(!take(&mut seen, 2, addr(67)), "and again");
-        assert!(take(&mut seen, 2, addr(1)), "the frame itself");
-        assert!(!take(&mut seen, 2, addr(1)));
+        assert!(accept_if_unseen(&mut seen, 1, peer_addr(1)));
+        seen.set_known_addr(&SENDER, peer_addr(1));
+        assert!(
+            !accept_if_unseen(&mut seen, 1, peer_addr(1)),
+            "already seen"
+        );
+        assert!(
+            accept_if_unseen(&mut seen, 2, peer_addr(66)),
+            "the copy arrives first"
+        );
+        assert!(
+            !accept_if_unseen(&mut seen, 2, peer_addr(67)),
+            "a second copy"
+        );
+        assert!(accept_if_unseen(&mut seen, 2, peer_addr(1)), "the original");
+        assert!(!accept_if_unseen(&mut seen, 2, peer_addr(1)));
     }
 
     #[test]
-    fn lanes_are_bounded_and_those_in_use_stay() {
+    fn tracked_senders_are_bounded_and_active_ones_are_kept() {
         let mut seen = ReplayFilter::default();
-        assert!(take(&mut seen, 5, addr(1)));
+        assert!(accept_if_unseen(&mut seen, 5, peer_addr(1)));
         for n in 0..10 * REPLAY_LANES as u128 {
-            seen.note(&n.to_le_bytes(), 1, addr(2));
+            seen.mark_seen(&n.to_le_bytes(), 1, peer_addr(2));
             if n.is_multiple_of(100) {
-                seen.note(&LANE, 6 + n as u64, addr(1));
+                seen.mark_seen(&SENDER, 6 + n as u64, peer_addr(1));
             }
         }
         assert!(seen.young.len() + seen.old.len() <= 2 * REPLAY_LANES);
-        assert!(!seen.is_new(&LANE, 5, addr(1)));
+        assert!(!seen.is_unseen(&SENDER, 5, peer_addr(1)));
     }
 
     proptest! {
         #[test]
-        fn nothing_counts_twice(numbers in proptest::collection::vec(0_u64..3_000, 1..400)) {
+        fn no_frame_number_is_accepted_twice(
+            numbers in proptest::collection::vec(0_u64..3_000, 1..400),
+        ) {
             let mut seen = ReplayFilter::default();
             let mut taken = std::collections::BTreeSet::new();
             let mut greatest = 0;
             for number in numbers {
-                let new = take(&mut seen, number, addr(1));
+                let new = accept_if_unseen(&mut seen, number, peer_addr(1));
                 let known = taken.contains(&number);
-                let young = number + WIDTH > greatest;
+                let young = number + WINDOW_WIDTH > greatest;
                 prop_assert_eq!(new, !known && young, "{}", number);
                 if new {
                     taken.insert(number);

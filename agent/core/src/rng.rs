@@ -1,62 +1,62 @@
-//! The core's own randomness: one generator, seeded by whoever runs the node.
+//! The core's random number generator, which the caller seeds.
 //!
-//! Pull ids, join tokens and nonces must not be guessed by somebody who saw
-//! earlier ones, so this is a cipher (ChaCha8) and not a fast generator. It
-//! never asks the operating system: the same seed gives the same run.
+//! Pull IDs, join tokens and nonces must be unpredictable even to an observer of earlier values, so
+//! the generator is a stream cipher (ChaCha8). It never reads entropy from the operating system, so
+//! the same seed reproduces the same run.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
-/// A stream of unpredictable numbers from one 32-byte seed.
+/// A deterministic, cryptographically strong random number generator with a 32-byte seed.
 #[derive(Clone, Debug)]
 pub struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// The stream of this seed. In production the seed comes from the
-    /// operating system, in the simulator from the run's seed.
+    /// Creates a generator from `seed`. The agent takes the seed from the operating system, and the
+    /// simulator derives it from the run's seed.
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(ChaCha8Rng::from_seed(seed))
     }
 
-    /// Another stream, independent of what this one gives from now on.
+    /// Returns a new generator whose output is independent of this generator's future output.
     #[must_use]
     pub fn split(&mut self) -> Self {
-        Self::from_seed(self.bytes())
+        Self::from_seed(self.random_bytes())
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     #[must_use]
-    pub fn u64(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// 32 random bits.
+    /// Returns 32 random bits.
     #[must_use]
-    pub fn u32(&mut self) -> u32 {
+    pub fn next_u32(&mut self) -> u32 {
         self.0.next_u32()
     }
 
-    /// `N` random bytes.
+    /// Returns `N` random bytes.
     #[must_use]
-    pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
+    pub fn random_bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.0.fill_bytes(&mut bytes);
         bytes
     }
 
-    /// A number below `n`, or 0 if `n` is 0. The bias of `n` over 2^64 is
-    /// beyond measuring.
+    /// Returns a random number in `0..n`, or 0 if `n` is 0. The bias is at most `n / 2^64`, which
+    /// is negligible.
     #[must_use]
-    pub fn below(&mut self, n: usize) -> usize {
-        let wide = u128::from(self.u64()) * n as u128;
+    pub fn random_below(&mut self, n: usize) -> usize {
+        let wide = u128::from(self.next_u64()) * n as u128;
         (wide >> 64) as usize
     }
 
-    /// Brings the items into random order (Fisher and Yates).
+    /// Shuffles `items` in place with the Fisher-Yates algorithm.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
-            let other = self.below(last + 1);
+            let other = self.random_below(last + 1);
             items.swap(last, other);
         }
     }
@@ -70,20 +70,20 @@ mod tests {
     fn one_seed_gives_one_stream_and_a_split_gives_another() {
         let mut one = Rng::from_seed([7; 32]);
         let mut two = Rng::from_seed([7; 32]);
-        assert_eq!(one.u64(), two.u64());
+        assert_eq!(one.next_u64(), two.next_u64());
         let mut split = one.split();
-        assert_ne!(split.u64(), one.u64());
+        assert_ne!(split.next_u64(), one.next_u64());
     }
 
     #[test]
-    fn below_stays_below_and_reaches_both_ends() {
+    fn random_below_covers_exactly_its_range() {
         let mut rng = Rng::from_seed([1; 32]);
         let mut seen = [false; 5];
         for _ in 0..200 {
-            seen[rng.below(5)] = true;
+            seen[rng.random_below(5)] = true;
         }
         assert_eq!(seen, [true; 5]);
-        assert_eq!(rng.below(0), 0);
+        assert_eq!(rng.random_below(0), 0);
     }
 
     #[test]

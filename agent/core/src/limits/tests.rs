@@ -12,7 +12,7 @@ use crate::gate::{Gate, Sealing};
 use crate::rng::Rng;
 
 #[test]
-fn the_fullest_bodies_fit_their_datagrams() {
+fn the_largest_messages_fit_in_their_datagrams() {
     let mut gate = Gate::new(Sealing::Insecure, Rng::from_seed([0; 32]));
     let from = Actor {
         node: NodeId(1),
