@@ -1,9 +1,11 @@
-//! Where slots lie and how they are linked: the inside of the [store](super::store).
+//! The memory layout of the [store](super::store).
 //!
-//! Slots lie in one arena. A slot is a link of two chains: its log's, in order
-//! of sequence numbers (every change appends, so the chain stays sorted), and
-//! its check's (normally one or two long). Winners and digests are kept up with
-//! every change. Nothing here scans the map: each operation costs what it touches.
+//! Each slot occupies one cell of an arena and belongs to two linked lists. The list of its log is
+//! sorted by sequence number, because every change appends to it. The list of its check normally
+//! has one or two entries. Winning slots and digests are updated with every change, so no operation
+//! scans the whole store.
+//!
+//! Parameters of type `u32` are indices into the tables of logs, checks and cells.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +14,19 @@ use watchfire_wire::message::replica::{Head, Hold, Slot};
 use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cells::{AuthoredSlot, Cell, CheckCell, Log, NIL, put_actor};
+use super::cells::{AuthoredSlot, Cell, CheckCell, Log, NIL, append_actor_bytes};
 use super::tables::{Cells, CheckCells, Logs};
 use crate::mutations::{Mutation, Mutations};
 use crate::prefetch::{BATCH, prefetch};
 
-/// The slots of all actors on all checks.
+/// Stores the slots of all actors, indexed by log and by check.
 #[derive(Clone, Debug)]
 pub(super) struct Arena {
     logs: Logs,
     checks: CheckCells,
     slots: Cells,
     mutations: Mutations,
-    /// Weights by this node's view; read only by the planted bug that judges by
-    /// views.
+    /// This node's local weight for each node. Only the seeded bug `ViewPriority` reads it.
     view: BTreeMap<NodeId, u64>,
 }
 
@@ -40,46 +41,47 @@ impl Arena {
         }
     }
 
-    /// Slots held, of all actors together.
+    /// Returns the total number of slots in all logs.
     pub(super) const fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Places for slots, and checks that are known.
+    /// Returns the number of allocated cells and the number of tracked checks.
     #[cfg(test)]
-    pub(super) fn allocated(&self) -> (usize, usize) {
-        (self.slots.allocated(), self.checks.len())
+    pub(super) fn allocation_counts(&self) -> (usize, usize) {
+        (self.slots.allocated_count(), self.checks.len())
     }
 
     pub(super) const fn logs(&self) -> &Logs {
         &self.logs
     }
 
-    /// The same, to open one and to change its numbers.
+    /// Returns the table of logs, for creating a log or updating its sequence numbers.
     pub(super) const fn logs_mut(&mut self) -> &mut Logs {
         &mut self.logs
     }
 
-    pub(super) fn log(&self, log: u32) -> &Log {
+    pub(super) fn log_at(&self, log: u32) -> &Log {
         &self.logs[log]
     }
 
-    pub(super) fn cell(&self, cell: u32) -> &Cell {
+    pub(super) fn cell_at(&self, cell: u32) -> &Cell {
         &self.slots[cell]
     }
 
-    /// What is held of a check, if anybody has a slot on it or it is configured here.
-    pub(super) fn check(&self, id: CheckId) -> Option<&CheckCell> {
-        Some(&self.checks[self.checks.get(id)?])
+    /// Returns the entry for the check `id`, if the check has a slot or is configured on this node.
+    pub(super) fn find_check(&self, id: CheckId) -> Option<&CheckCell> {
+        Some(&self.checks[self.checks.index_of(id)?])
     }
 
-    /// See [`prefetch`].
-    pub(super) fn prefetch(&self, ids: impl Iterator<Item = CheckId>) {
-        let mut all: SmallVec<[u32; BATCH]> = ids.filter_map(|id| self.checks.get(id)).collect();
+    /// Loads the slots of the checks `ids` into the CPU cache. See [`prefetch`].
+    pub(super) fn prefetch_slots(&self, ids: impl Iterator<Item = CheckId>) {
+        let mut all: SmallVec<[u32; BATCH]> =
+            ids.filter_map(|id| self.checks.index_of(id)).collect();
         for at in &mut all {
             *at = self.checks[*at].chain;
         }
-        // Link by link, all chains together.
+        // Advance all lists in lockstep, so that their cache misses overlap.
         while !all.is_empty() {
             all.retain(|at| *at != NIL);
             prefetch(&all, |&at| self.slots[at].seq);
@@ -89,47 +91,48 @@ impl Arena {
         }
     }
 
-    /// The number of this check, new if need be.
-    pub(super) fn open_check(&mut self, id: CheckId) -> u32 {
-        self.checks.open(id)
+    /// Returns the index of the check `id`, and creates its entry if necessary.
+    pub(super) fn get_or_insert_check(&mut self, id: CheckId) -> u32 {
+        self.checks.get_or_insert(id)
     }
 
-    /// The slot that wins this check.
-    pub(super) fn winner(&self, check: u32) -> Option<u32> {
+    /// Returns the cell index of the winning slot of `check`, or `None` if it has no slot.
+    pub(super) fn winning_cell(&self, check: u32) -> Option<u32> {
         let winner = self.checks[check].winner;
         (winner != NIL).then_some(winner)
     }
 
-    /// The slots on a check from this one on, in no order that means anything.
-    pub(super) fn chain(&self, first: u32) -> impl Iterator<Item = u32> {
-        self.slots.follow(first, |cell| cell.chain)
+    /// Iterates over a check's list of cells, starting at `first`. The order is unspecified.
+    pub(super) fn iter_check_cells(&self, first: u32) -> impl Iterator<Item = u32> {
+        self.slots.iter_linked_list(first, |cell| cell.chain)
     }
 
-    /// The slots of a log, oldest first.
-    pub(super) fn oldest_first(&self, log: u32) -> impl Iterator<Item = u32> {
-        self.slots.follow(self.logs[log].head, |cell| cell.next)
+    /// Iterates over the cell indices of `log` in ascending order of sequence number.
+    pub(super) fn cells_oldest_first(&self, log: u32) -> impl Iterator<Item = u32> {
+        self.slots
+            .iter_linked_list(self.logs[log].head, |cell| cell.next)
     }
 
-    /// The slots of a log, latest first.
-    pub(super) fn latest_first(&self, log: &Log) -> impl Iterator<Item = u32> {
-        self.slots.follow(log.tail, |cell| cell.prev)
+    /// Iterates over the cell indices of `log` in descending order of sequence number.
+    pub(super) fn cells_newest_first(&self, log: &Log) -> impl Iterator<Item = u32> {
+        self.slots.iter_linked_list(log.tail, |cell| cell.prev)
     }
 
-    /// The slot of this log on a check.
-    pub(super) fn find(&self, check: &CheckCell, log: u32) -> Option<u32> {
-        let mut chain = self.chain(check.chain);
+    /// Returns the cell index of the slot that `log` has for `check`, if any.
+    pub(super) fn find_cell(&self, check: &CheckCell, log: u32) -> Option<u32> {
+        let mut chain = self.iter_check_cells(check.chain);
         chain.find(|&cell| self.slots[cell].log == log)
     }
 
-    pub(super) fn slot(&self, cell: u32) -> Slot {
+    pub(super) fn slot_in_cell(&self, cell: u32) -> Slot {
         let cell = &self.slots[cell];
-        cell.slot(self.checks[cell.check].id)
+        cell.wire_slot(self.checks[cell.check].id)
     }
 
-    pub(super) fn authored(&self, cell: u32) -> AuthoredSlot {
+    pub(super) fn authored_slot(&self, cell: u32) -> AuthoredSlot {
         AuthoredSlot {
             actor: self.logs[self.slots[cell].log].actor,
-            slot: self.slot(cell),
+            slot: self.slot_in_cell(cell),
         }
     }
 
@@ -137,8 +140,9 @@ impl Arena {
         self.checks[self.slots[cell].check].winner == cell
     }
 
-    /// What a slot wins by: its term, its priority, its actor and its number.
-    pub(super) fn rank(&self, cell: u32) -> (u64, u64, Actor, u64) {
+    /// Returns the key `(term, priority, actor, seq)` of the slot in `cell`. Among the slots of a
+    /// check, the one with the greatest key wins.
+    pub(super) fn precedence_key(&self, cell: u32) -> (u64, u64, Actor, u64) {
         let cell = &self.slots[cell];
         let actor = self.logs[cell.log].actor;
         let priority = if self.mutations.on(Mutation::ViewPriority) {
@@ -150,20 +154,20 @@ impl Arena {
         (cell.term, priority, actor, cell.seq)
     }
 
-    /// This check is configured here from now on, or is so no more. False if nothing
-    /// changes by that.
-    pub(super) fn configure(&mut self, id: CheckId, configured: bool) -> bool {
-        if !configured && self.checks.get(id).is_none() {
+    /// Sets whether the check `id` is configured on this node. Returns `false` if it was already in
+    /// that state.
+    pub(super) fn set_configured(&mut self, id: CheckId, configured: bool) -> bool {
+        if !configured && self.checks.index_of(id).is_none() {
             return false;
         }
-        let at = self.checks.open(id);
+        let at = self.checks.get_or_insert(id);
         let check = &mut self.checks[at];
         if check.configured == configured {
             return false;
         }
         check.configured = configured;
         let mut cell = check.chain;
-        self.checks.forget_unused(at);
+        self.checks.remove_if_unused(at);
         while cell != NIL {
             let Cell { log, chain, .. } = self.slots[cell];
             let foreign = &mut self.logs[log].foreign;
@@ -177,50 +181,52 @@ impl Arena {
         true
     }
 
-    /// Takes the checks whose slots changed since the last call, each once.
-    pub(super) fn take_changed(&mut self) -> Vec<CheckId> {
-        self.checks.take_changed()
+    /// Returns the checks whose slots have changed since the last call, without duplicates.
+    pub(super) fn take_changed_checks(&mut self) -> Vec<CheckId> {
+        self.checks.take_changed_checks()
     }
 
-    /// Sets a weight for the planted bug that judges by the reader's view.
-    pub(super) fn set_view(&mut self, node: NodeId, weight: u64) {
+    /// Sets the local weight of `node`. Has no effect unless the seeded bug `ViewPriority` is
+    /// enabled.
+    pub(super) fn set_view_weight(&mut self, node: NodeId, weight: u64) {
         if self.mutations.on(Mutation::ViewPriority) {
             self.view.insert(node, weight);
         }
     }
 
-    /// Forgets all that is held of an actor.
-    pub(super) fn drop_log(&mut self, actor: Actor) {
-        let Some(log) = self.logs.get(actor) else {
+    /// Removes the log of `actor` and all of its slots.
+    pub(super) fn remove_log(&mut self, actor: Actor) {
+        let Some(log) = self.logs.index_of(actor) else {
             return;
         };
         while self.logs[log].head != NIL {
-            self.remove(self.logs[log].head);
+            self.remove_slot(self.logs[log].head);
         }
-        self.logs.close(log);
+        self.logs.remove_empty_log(log);
     }
 
-    /// Holds this slot of this log under the number after its last.
-    pub(super) fn append(&mut self, log: u32, check: u32, slot: Slot) -> Head {
+    /// Stores `slot` for `check` under the next sequence number of `log`, and returns the log's new
+    /// head.
+    pub(super) fn append_slot(&mut self, log: u32, check: u32, slot: Slot) -> Head {
         let seq = self.logs[log].seq + 1;
-        self.logs.change(log, |log| log.seq = seq);
-        self.put(log, check, Slot { seq, ..slot });
+        self.logs.update_log(log, |log| log.seq = seq);
+        self.insert_slot(log, check, Slot { seq, ..slot });
         self.logs[log].head()
     }
 
-    /// Holds this slot of this log, instead of an earlier one on the same
-    /// check. Its sequence number is above all others of the log.
-    pub(super) fn put(&mut self, log: u32, at: u32, slot: Slot) {
+    /// Stores `slot` in `log`, replacing the log's earlier slot for the check with index `at`. The
+    /// slot's sequence number must be greater than all others in the log.
+    pub(super) fn insert_slot(&mut self, log: u32, at: u32, slot: Slot) {
         debug_assert!({
             let tail = self.logs[log].tail;
             tail == NIL || self.slots[tail].seq < slot.seq
         });
-        let found = self.find(&self.checks[at], log);
+        let found = self.find_cell(&self.checks[at], log);
         let check = &mut self.checks[at];
         let (cell, chain) = if let Some(cell) = found {
             let before = self.slots[cell];
             check.declined -= u32::from(before.hold == Hold::Declined);
-            self.unlink(cell);
+            self.unlink_from_log(cell);
             (cell, before.chain)
         } else {
             let cell = self.slots.allocate();
@@ -230,23 +236,24 @@ impl Arena {
         };
         self.checks[at].declined += u32::from(slot.hold == Hold::Declined);
         self.slots[cell] = Cell::new(&slot, at, log, chain);
-        self.link_last(cell);
+        self.link_at_log_tail(cell);
         if slot.hold.is_released() {
             let log_now = &mut self.logs[log];
             log_now.released.push_back((slot.seq, cell));
             if log_now.released.len() > 16 + 2 * log_now.len as usize {
-                self.forget_stale(log);
+                self.prune_release_queue(log);
             }
         }
         if self.mutations.on(Mutation::TalkMerge) {
-            self.talk_merge(at, cell);
+            self.keep_one_slot_per_check(at, cell);
         }
-        self.elect(at);
+        self.recompute_winner(at);
     }
 
-    /// Takes a slot out of everything.
-    pub(super) fn remove(&mut self, cell: u32) {
-        self.unlink(cell);
+    /// Removes the slot in `cell` from its log and its check, and recomputes the check's winning
+    /// slot.
+    pub(super) fn remove_slot(&mut self, cell: u32) {
+        self.unlink_from_log(cell);
         let Cell {
             check: at,
             log,
@@ -271,17 +278,18 @@ impl Arena {
             self.slots[before].chain = chain;
         }
         self.slots.free(cell);
-        self.elect(at);
+        self.recompute_winner(at);
     }
 
-    /// The first slot of a log that is released, if its number is no higher than this.
-    pub(super) fn first_released(&mut self, log: u32, up_to: u64) -> Option<u32> {
+    /// Returns the cell index of the oldest released slot in `log`, if its sequence number is at
+    /// most `up_to`.
+    pub(super) fn oldest_released_cell(&mut self, log: u32, up_to: u64) -> Option<u32> {
         let released = &mut self.logs[log].released;
         while let Some(&(seq, cell)) = released.front() {
             if seq > up_to {
                 break;
             }
-            if self.slots.is_released_at(log, seq, cell) {
+            if self.slots.holds_released_slot(log, seq, cell) {
                 return Some(cell);
             }
             released.pop_front();
@@ -289,22 +297,23 @@ impl Arena {
         None
     }
 
-    /// Forgets which slots were released of those that are so no more.
-    pub(super) fn forget_stale(&mut self, log: u32) {
+    /// Removes the entries of `log`'s release queue whose slots have since been overwritten or
+    /// removed.
+    pub(super) fn prune_release_queue(&mut self, log: u32) {
         let slots = &self.slots;
         self.logs[log]
             .released
-            .retain(|&(seq, cell)| slots.is_released_at(log, seq, cell));
+            .retain(|&(seq, cell)| slots.holds_released_slot(log, seq, cell));
     }
 
-    /// Finds the winner of a check anew. The chain is as long as actors have a
-    /// slot on the check.
-    fn elect(&mut self, at: u32) {
+    /// Recomputes the winning slot of the check with index `at`, and marks the check as changed.
+    /// Takes time linear in the check's number of slots.
+    fn recompute_winner(&mut self, at: u32) {
         let check = &self.checks[at];
         let before = check.winner;
         let mut best = NIL;
-        for cell in self.chain(check.chain) {
-            if best == NIL || self.rank(cell) > self.rank(best) {
+        for cell in self.iter_check_cells(check.chain) {
+            if best == NIL || self.precedence_key(cell) > self.precedence_key(best) {
                 best = cell;
             }
         }
@@ -317,12 +326,12 @@ impl Arena {
             }
             self.checks[at].winner = best;
         }
-        self.checks.note_changed(at);
+        self.checks.mark_changed(at);
     }
 
-    /// Puts a slot behind all others of its log.
-    fn link_last(&mut self, cell: u32) {
-        let hash = self.hash(cell);
+    /// Links `cell` at the tail of its log's list and adds it to the log's digest.
+    fn link_at_log_tail(&mut self, cell: u32) {
+        let hash = self.slot_hash(cell);
         let at = self.slots[cell].log;
         let log = &mut self.logs[at];
         let tail = core::mem::replace(&mut log.tail, cell);
@@ -333,13 +342,13 @@ impl Arena {
             self.slots[tail].next = cell;
         }
         self.slots[cell].prev = tail;
-        self.logs.change(at, |log| {
+        self.logs.update_log(at, |log| {
             log.slots_digest = log.slots_digest.wrapping_add(hash);
         });
     }
 
-    fn unlink(&mut self, cell: u32) {
-        let hash = self.hash(cell);
+    fn unlink_from_log(&mut self, cell: u32) {
+        let hash = self.slot_hash(cell);
         let Cell {
             prev,
             next,
@@ -358,36 +367,37 @@ impl Arena {
         } else {
             self.slots[next].prev = prev;
         }
-        self.logs.change(at, |log| {
+        self.logs.update_log(at, |log| {
             log.slots_digest = log.slots_digest.wrapping_sub(hash);
         });
     }
 
-    fn hash(&self, cell: u32) -> u64 {
+    fn slot_hash(&self, cell: u32) -> u64 {
         let cell = &self.slots[cell];
         cell.hash(self.checks[cell.check].id)
     }
 
-    /// The planted bug: one record per check. The newcomer stays if it overwrote
-    /// the other or, concurrent, has the higher priority.
-    fn talk_merge(&mut self, check: u32, new: u32) {
+    /// Implements the seeded bug `TalkMerge`, which keeps only one slot per check. The slot in cell
+    /// `new` survives if it overwrote the other slot, or if the two are concurrent and it has the
+    /// higher priority.
+    fn keep_one_slot_per_check(&mut self, check: u32, new: u32) {
         let mut at = self.checks[check].chain;
         while at != NIL {
             let next = self.slots[at].chain;
             if at != new {
                 let old = &self.slots[at];
                 let newer = &self.slots[new];
-                let stays = if newer.confirmed_by.0 == self.dot(at) {
+                let stays = if newer.confirmed_by.0 == self.hash_actor_and_seq(at) {
                     true
-                } else if old.confirmed_by.0 == self.dot(new) {
+                } else if old.confirmed_by.0 == self.hash_actor_and_seq(new) {
                     false
                 } else {
                     newer.priority > old.priority
                 };
                 if stays {
-                    self.remove(at);
+                    self.remove_slot(at);
                 } else {
-                    self.remove(new);
+                    self.remove_slot(new);
                     return;
                 }
             }
@@ -395,10 +405,11 @@ impl Arena {
         }
     }
 
-    pub(super) fn dot(&self, cell: u32) -> u64 {
+    /// Returns a hash of the actor and sequence number that identify the write stored in `cell`.
+    pub(super) fn hash_actor_and_seq(&self, cell: u32) -> u64 {
         let cell = &self.slots[cell];
         let mut bytes = Vec::with_capacity(32);
-        put_actor(&mut bytes, self.logs[cell.log].actor);
+        append_actor_bytes(&mut bytes, self.logs[cell.log].actor);
         bytes.extend_from_slice(&cell.seq.to_le_bytes());
         xxh3_64(&bytes)
     }

@@ -1,5 +1,4 @@
-//! What lies in a [store](super::store): logs, slots and checks, and how they are
-//! linked.
+//! The in-memory records of a [store](super::store): logs, slots and checks.
 
 use std::collections::VecDeque;
 
@@ -7,34 +6,34 @@ use watchfire_wire::message::replica::{Head, Hold, Slot, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Ends a chain.
+/// The null index, which terminates a linked list of cells.
 pub(super) const NIL: u32 = u32::MAX;
 
-/// All that is held of one actor.
+/// This node's copy of one actor's replication log.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     pub(super) actor: Actor,
-    /// Last sequence number held; its author's next write takes the following.
+    /// The latest sequence number in this copy. The author's next write uses `seq + 1`.
     pub(super) seq: u64,
-    /// Released slots up to here have been collected by their author.
+    /// The sequence number up to which the author has garbage-collected its released slots.
     pub(super) trim: u64,
     pub(super) head: u32,
     pub(super) tail: u32,
     pub(super) len: u32,
-    /// How many of its slots win their check.
+    /// The number of slots in this log that are the winning slot of their check.
     pub(super) wins: u32,
-    /// How many of its slots are on checks that are not configured here.
+    /// The number of slots in this log whose checks are not configured on this node.
     pub(super) foreign: u32,
-    /// Of its slots; the sum over slots of a hash of each.
+    /// The wrapping sum of the hashes of all slots in this log.
     pub(super) slots_digest: u64,
-    /// Of that and its numbers.
+    /// The hash of `actor`, `seq`, `trim` and `slots_digest`.
     digest: u64,
-    /// Its released slots in order: (sequence number, cell). Entries whose cell
-    /// moved on are stale and skipped.
+    /// The sequence number and cell index of each released slot, oldest first. An entry whose cell
+    /// has since been overwritten or freed is stale and is skipped.
     pub(super) released: VecDeque<(u64, u32)>,
 }
 
-/// One slot in the arena.
+/// The arena's representation of one slot, with its list links.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cell {
     pub(super) seq: u64,
@@ -43,10 +42,11 @@ pub(super) struct Cell {
     pub(super) since_ms: u64,
     pub(super) confirmed_by: NodeId,
     pub(super) latency_us: u32,
-    /// In the log's chain; `next` links the free list too.
+    /// The previous cell of the same log. The field `next` is its counterpart, and also links the
+    /// free list.
     pub(super) prev: u32,
     pub(super) next: u32,
-    /// The next cell of the same check.
+    /// The index of the next cell of the same check, or [`NIL`].
     pub(super) chain: u32,
     pub(super) check: u32,
     pub(super) log: u32,
@@ -79,7 +79,8 @@ impl Cell {
         dissented: 0,
     };
 
-    /// A slot of this log on this check, in no log's chain yet.
+    /// Creates a cell for `slot` that is not yet linked into the list of `log`. `chain` is the next
+    /// cell of `check`.
     pub(super) const fn new(slot: &Slot, check: u32, log: u32, chain: u32) -> Self {
         Self {
             seq: slot.seq,
@@ -102,8 +103,8 @@ impl Cell {
         }
     }
 
-    /// As others are told it.
-    pub(super) const fn slot(&self, check: CheckId) -> Slot {
+    /// Converts this cell to the wire format, as a slot for `check`.
+    pub(super) const fn wire_slot(&self, check: CheckId) -> Slot {
         Slot {
             check,
             seq: self.seq,
@@ -150,22 +151,23 @@ impl Cell {
         xxh3_64(&bytes)
     }
 
-    /// It says that its author could not measure.
-    pub(super) fn is_weak(&self) -> bool {
+    /// Returns whether this slot records that its author could not measure the check.
+    pub(super) fn is_unmeasured(&self) -> bool {
         self.reason.unmeasured().is_some()
     }
 }
 
-/// What is held of one check.
+/// The store's entry for one check: its list of slots and its winning slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CheckCell {
     pub(super) id: CheckId,
     pub(super) chain: u32,
     pub(super) winner: u32,
-    /// How many of the slots on it decline it.
+    /// The number of this check's slots that are marked as declined.
     pub(super) declined: u32,
     pub(super) changed: bool,
-    /// It is configured here, and stays known without a slot on it.
+    /// Whether the check is configured on this node. A configured check keeps its entry even if it
+    /// has no slots.
     pub(super) configured: bool,
 }
 
@@ -183,7 +185,7 @@ impl CheckCell {
 }
 
 impl Log {
-    /// Nothing is held of this actor yet.
+    /// Creates an empty log for `actor`.
     pub(super) fn new(actor: Actor) -> Self {
         let mut log = Self {
             actor,
@@ -198,11 +200,11 @@ impl Log {
             digest: 0,
             released: VecDeque::new(),
         };
-        log.hash_anew();
+        log.recompute_digest();
         log
     }
 
-    /// How far it has grown.
+    /// Returns the log's actor and latest sequence number.
     pub(super) const fn head(&self) -> Head {
         Head {
             actor: self.actor,
@@ -210,13 +212,13 @@ impl Log {
         }
     }
 
-    /// Of what is held of this actor, its slots and its numbers.
+    /// Returns the hash of the log's actor, sequence number, trim point and slots.
     pub(super) const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// What its digest covers has changed.
-    pub(super) fn hash_anew(&mut self) {
+    /// Recomputes the log's digest. Call it after changing `seq`, `trim` or `slots_digest`.
+    pub(super) fn recompute_digest(&mut self) {
         let mut fixed = [0; 48];
         let words = [
             self.actor.node.0,
@@ -233,16 +235,16 @@ impl Log {
     }
 }
 
-/// A slot together with its writer.
+/// A slot (replicated verdict record) together with the agent instance that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthoredSlot {
-    /// Whose slot.
+    /// The agent instance that wrote the slot.
     pub actor: Actor,
-    /// The slot.
+    /// The verdict record that `actor` wrote.
     pub slot: Slot,
 }
 
-pub(super) fn put_actor(bytes: &mut Vec<u8>, actor: Actor) {
+pub(super) fn append_actor_bytes(bytes: &mut Vec<u8>, actor: Actor) {
     bytes.extend_from_slice(&actor.node.0.to_le_bytes());
     bytes.extend_from_slice(&actor.epoch.to_le_bytes());
     bytes.extend_from_slice(&actor.boot.to_le_bytes());

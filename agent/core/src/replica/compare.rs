@@ -1,5 +1,5 @@
-//! When all claims are compared with a member's: at the start, and when its digest stays
-//! another one.
+//! Schedules anti-entropy: the comparison of all claims (the version vector) with a peer. A
+//! comparison runs at startup, and whenever a peer's digest keeps differing from this node's.
 
 use core::time::Duration;
 
@@ -9,28 +9,31 @@ use super::context::Ctx;
 use super::output::Peer;
 use crate::budget::Class;
 
-/// The comparisons of this node, one at a time and range by range.
+/// The state of this node's anti-entropy comparisons. Only one comparison runs at a time, and it
+/// covers one range of actors per pull.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
-    /// With whom, and the pull that asks for the present range.
+    /// The peer of the running comparison, and the ID of the pull for the current range of actors.
     running: Option<(Peer, u64)>,
-    /// When the last one began.
+    /// The time at which the last comparison started.
     last: Option<Time>,
-    /// One has come to its end.
+    /// Whether at least one comparison has completed.
     synced: bool,
-    doubt: Option<Doubt>,
+    mismatch: Option<DigestMismatch>,
 }
 
-/// A peer's digest differed; if nothing moves until then, it counts.
+/// Records that `peer` sent a different digest. The mismatch triggers a comparison at `due` if this
+/// node's digest still equals `digest` then.
 #[derive(Clone, Copy, Debug)]
-struct Doubt {
+struct DigestMismatch {
     due: Time,
     peer: Peer,
     digest: u64,
 }
 
 impl Comparison {
-    /// All claims have been compared with some peer since the start.
+    /// Returns whether this node has compared all claims with a peer at least once since it
+    /// started.
     pub(super) const fn is_synced(&self) -> bool {
         self.synced
     }
@@ -40,26 +43,27 @@ impl Comparison {
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        self.doubt.map_or(Time::NEVER, |doubt| doubt.due)
+        self.mismatch.map_or(Time::NEVER, |mismatch| mismatch.due)
     }
 
-    /// A living member's digest. If it differs from ours for a while, all
-    /// claims are compared with it.
-    pub(super) fn hear(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
+    /// Handles the store `digest` of a live `peer`. If it differs from this node's digest,
+    /// schedules a comparison, unless one is pending or a rate limit applies.
+    pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
         let now = ctx.now;
         if digest == ctx.store.digest() {
-            if self.doubt.is_some_and(|doubt| doubt.peer == peer) {
-                self.doubt = None;
+            if self.mismatch.is_some_and(|mismatch| mismatch.peer == peer) {
+                self.mismatch = None;
             }
             return;
         }
-        // The less there is to send with, the rarer.
-        let spacing = ctx.config.sync_spacing * (1 + 2 * ctx.missing_tenths());
+        // Compare less often as the send budget is depleted.
+        let spacing = ctx.config.sync_spacing * (1 + 2 * ctx.budget_used_tenths());
         let early = self.last.is_some_and(|last| now.since(last) < spacing);
-        // In a mass event all digests differ, and the news is on its way.
-        let busy = ctx.is_busy() && !self.none_for(now, ctx.config.sync_overdue);
-        if self.doubt.is_none() && !self.is_running() && !early && !busy {
-            self.doubt = Some(Doubt {
+        // During a mass event all digests differ, and the updates are already propagating.
+        let busy =
+            ctx.is_mass_event() && !self.has_not_started_within(now, ctx.config.sync_overdue);
+        if self.mismatch.is_none() && !self.is_running() && !early && !busy {
+            self.mismatch = Some(DigestMismatch {
                 due: now + ctx.config.digest_patience,
                 peer,
                 digest: ctx.store.digest(),
@@ -67,60 +71,65 @@ impl Comparison {
         }
     }
 
-    /// With whom all claims are to be compared now, because its digest stayed another one.
-    pub(super) fn take_due(&mut self, ctx: &Ctx<'_>) -> Option<Peer> {
-        let doubt = self.doubt.take_if(|doubt| doubt.due <= ctx.now)?;
-        let still = ctx.store.digest() == doubt.digest;
-        let counts = still || self.none_for(ctx.now, ctx.config.sync_spacing * 10);
-        (counts && ctx.spare.has(self.class(ctx))).then_some(doubt.peer)
+    /// Removes a digest mismatch that is due. Returns its peer if the mismatch has persisted and
+    /// the send budget allows a comparison.
+    pub(super) fn take_due_peer(&mut self, ctx: &Ctx<'_>) -> Option<Peer> {
+        let mismatch = self.mismatch.take_if(|mismatch| mismatch.due <= ctx.now)?;
+        let still = ctx.store.digest() == mismatch.digest;
+        let counts = still || self.has_not_started_within(ctx.now, ctx.config.sync_spacing * 10);
+        (counts && ctx.spare.has(self.traffic_class(ctx))).then_some(mismatch.peer)
     }
 
-    /// One begins, unless one is under way: what it gives way to.
-    pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>) -> Option<Class> {
+    /// Records the start of a comparison and returns the traffic class for its pulls. Returns
+    /// `None` if a comparison is already running.
+    pub(super) fn try_start(&mut self, ctx: &mut Ctx<'_>) -> Option<Class> {
         if self.is_running() {
             return None;
         }
-        let class = self.class(ctx);
+        let class = self.traffic_class(ctx);
         self.last = Some(ctx.now);
         ctx.counters.syncs += 1;
         Some(class)
     }
 
-    /// The next range was asked for.
-    pub(super) const fn asked(&mut self, peer: Peer, pull: u64) {
+    /// Records that the pull with ID `pull` has requested the next range of actors from `peer`.
+    pub(super) const fn on_pull_sent(&mut self, peer: Peer, pull: u64) {
         self.running = Some((peer, pull));
     }
 
-    /// A pull was answered or will not be. With whom claims were compared by it, if they
-    /// were.
-    pub(super) fn take(&mut self, pull: u64) -> Option<Peer> {
+    /// Handles the completion or failure of the pull with ID `pull`. Returns the peer if the pull
+    /// belongs to the running comparison.
+    pub(super) fn on_pull_finished(&mut self, pull: u64) -> Option<Peer> {
         let (peer, _) = self.running.take_if(|(_, other)| *other == pull)?;
         Some(peer)
     }
 
-    /// The last range was answered.
-    pub(super) const fn end(&mut self) {
+    /// Records that a comparison has completed its last range of actors.
+    pub(super) const fn mark_synced(&mut self) {
         self.synced = true;
     }
 
-    /// A round was answered, which is as good as a comparison. It is as good as the first only if
-    /// it brought logs that were not named: an older agent answers for the named ones alone.
-    pub(super) const fn made_by_round(&mut self, now: Time, brought_others: bool) {
+    /// Records a completed pull round, which counts as a comparison. It counts as the initial
+    /// comparison only if it `has_unlisted_logs`, meaning logs that the request did not list,
+    /// because older agents reply only for the listed logs.
+    pub(super) const fn on_round_completed(&mut self, now: Time, has_unlisted_logs: bool) {
         self.last = Some(now);
-        self.synced |= brought_others;
+        self.synced |= has_unlisted_logs;
     }
 
-    /// What a comparison that begins now gives way to. One that is overdue goes
-    /// before all news, for news that was missed is told by nobody again.
-    fn class(&self, ctx: &Ctx<'_>) -> Class {
-        if self.synced && !self.none_for(ctx.now, ctx.config.sync_overdue) {
+    /// Returns the traffic class for a comparison that starts now. An initial or overdue comparison
+    /// has a higher priority than notifications, because nothing else recovers a missed
+    /// notification.
+    fn traffic_class(&self, ctx: &Ctx<'_>) -> Class {
+        if self.synced && !self.has_not_started_within(ctx.now, ctx.config.sync_overdue) {
             Class::Repair
         } else {
             Class::Pull
         }
     }
 
-    fn none_for(&self, now: Time, long: Duration) -> bool {
-        self.last.is_none_or(|last| now.since(last) >= long)
+    /// Returns whether no comparison has started within `duration` before `now`.
+    fn has_not_started_within(&self, now: Time, duration: Duration) -> bool {
+        self.last.is_none_or(|last| now.since(last) >= duration)
     }
 }

@@ -1,4 +1,4 @@
-//! What may be chosen about replication, and what it counts.
+//! The configuration and counters of replication.
 
 use core::time::Duration;
 
@@ -6,40 +6,45 @@ use watchfire_wire::limits::DATAGRAM_BYTES;
 
 use crate::limits;
 
-/// The knobs of replication. The defaults suit round trips below 1 ms.
+/// The tuning parameters of replication. The defaults suit round-trip times below 1 ms.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReplicaConfig {
-    /// A pull waits at least so long for its answer, and longer where answers
-    /// were seen to take longer; the second attempt twice as long.
+    /// The minimum timeout for the reply to a pull (replication request). The timeout grows with
+    /// the measured reply time, and is doubled for a retry.
     pub pull_timeout: Duration,
-    /// Attempts of one pull with one peer, all under one name: whichever is
-    /// answered counts, however late.
+    /// The maximum number of attempts of one pull to one peer. All attempts share one ID, so a
+    /// reply to any of them is accepted, even a late one.
     pub pull_tries: u8,
-    /// How long the next frame of a bulk answer may take.
+    /// The timeout for receiving the next frame of a reply over TCP.
     pub bulk_timeout: Duration,
-    /// From one round of news to the next, when little happens. The first piece
-    /// of news after calm goes out at once.
+    /// The minimum interval between two batches of update notifications under normal load. The
+    /// first notification after an idle period is sent immediately.
     pub notify_spacing: Duration,
-    /// The same in a mass event.
+    /// The minimum interval between two batches of update notifications while many logs change at
+    /// once.
     pub mass_spacing: Duration,
-    /// From one round of pulls to the next in a mass event: what becomes known
-    /// meanwhile is asked for together.
+    /// The minimum interval between two batches of pulls while many logs change at once. Updates
+    /// that are announced in between are requested together.
+    #[doc(alias = "batch_interval")]
     pub mass_gathering: Duration,
-    /// From the first telling of a head to its first echo, and from each to the next.
+    /// The interval between a notification and its first repeat, and between further repeats.
+    #[doc(alias = "repeat_interval")]
     pub echo_spacing: Duration,
-    /// How long unequal digests must last without progress before they count.
+    /// The time for which a digest mismatch must persist, without any local change, before it
+    /// triggers a comparison of all claims.
+    #[doc(alias = "mismatch_grace_period")]
     pub digest_patience: Duration,
-    /// From one comparison of all claims to the next.
+    /// The minimum interval between two comparisons of all claims (anti-entropy).
     pub sync_spacing: Duration,
-    /// After so long without a comparison, while digests differ, the next goes
-    /// out before any news.
+    /// The time without a comparison of all claims after which the next comparison gets a higher
+    /// priority than update notifications.
     pub sync_overdue: Duration,
-    /// Largest answer by datagrams.
+    /// The maximum number of datagrams in one reply. A larger reply is sent over TCP.
     pub max_parts: usize,
-    /// Slots on checks that nobody configures here, of one name, that are taken
-    /// in any case.
+    /// The minimum quota of slots per node name for checks that are not configured on this node.
+    #[doc(alias = "min_foreign_quota")]
     pub foreign_least: usize,
-    /// Largest datagram, bytes.
+    /// The maximum size of a datagram, in bytes.
     pub datagram_bytes: usize,
 }
 
@@ -64,7 +69,7 @@ impl Default for ReplicaConfig {
 }
 
 crate::counters::counters! {
-    /// Counters of replication, since the start.
+    /// Counts replication activity since the node started.
     pub struct ReplicaCounters as "" {
         /// Replication requests (pulls) sent, including retries.
         pub pulls: u64,

@@ -1,63 +1,64 @@
-//! What every step of replication works with.
+//! The shared state that is passed to each replication operation.
 
 use watchfire_wire::{NodeId, Time};
 
 use super::config::{ReplicaConfig, ReplicaCounters};
-use super::news::Notifier;
-use super::output::{Out, Peer};
+use super::notify::Notifier;
+use super::output::{Peer, ReplicaOutput};
 use super::rounds::PullRounds;
 use super::store::Store;
 use crate::budget::Spare;
 use crate::mutations::Mutations;
 use crate::rng::Rng;
 
-/// What every step works with.
+/// The current time, and the shared replication state that is borrowed for one operation.
 pub(super) struct Ctx<'a> {
     pub(super) now: Time,
     pub(super) config: &'a ReplicaConfig,
     pub(super) mutations: Mutations,
-    /// The living members, this node not among them, in order of node.
+    /// The other live members, sorted by node ID.
     pub(super) peers: &'a [Peer],
     pub(super) store: &'a mut Store,
-    pub(super) news: &'a mut Notifier,
+    pub(super) notifier: &'a mut Notifier,
     pub(super) rounds: &'a mut PullRounds,
     pub(super) rng: &'a mut Rng,
-    /// What may be sent at this moment.
+    /// The remaining send budget.
     pub(super) spare: &'a mut Spare,
     pub(super) counters: &'a mut ReplicaCounters,
-    pub(super) out: &'a mut Vec<Out>,
+    pub(super) out: &'a mut Vec<ReplicaOutput>,
 }
 
 impl Ctx<'_> {
-    /// A living member.
-    pub(super) fn peer(&self, node: NodeId) -> Option<Peer> {
+    /// Returns the live member with ID `node`, if there is one.
+    pub(super) fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
         let at = self
             .peers
             .binary_search_by_key(&node, |peer| peer.actor.node);
         at.ok().map(|at| self.peers[at])
     }
 
-    /// How much of what a node may send is in hand, in tenths.
-    pub(super) fn tenths(&self) -> u32 {
+    /// Returns the fill level of the send budget in tenths, adjusted for the size of the POP.
+    pub(super) fn budget_level_tenths(&self) -> u32 {
         self.spare.tenths_among(self.peers.len())
     }
 
-    /// How many tenths are missing of what a node may send: the more, the rarer it asks, and
-    /// the more it asks for together.
-    pub(super) fn missing_tenths(&self) -> u32 {
-        10_u32.saturating_sub(self.tenths())
+    /// Returns the depleted share of the send budget, in tenths. A higher value makes this node
+    /// send fewer, larger pulls.
+    pub(super) fn budget_used_tenths(&self) -> u32 {
+        10_u32.saturating_sub(self.budget_level_tenths())
     }
 
-    /// Many logs grow at once.
-    pub(super) fn is_busy(&self) -> bool {
-        self.news.is_busy(self.now, self.config) || self.rounds.is_mass(self.now)
+    /// Returns whether many logs are changing at once (a mass event).
+    pub(super) fn is_mass_event(&self) -> bool {
+        self.notifier.has_high_activity(self.now, self.config)
+            || self.rounds.is_mass_mode_active(self.now)
     }
 
-    /// Tells others what is due.
-    pub(super) fn flush(&mut self) {
-        self.news.in_rounds = self.rounds.is_mass(self.now);
+    /// Sends the update notifications that are due.
+    pub(super) fn send_due_notifications(&mut self) {
+        self.notifier.in_rounds = self.rounds.is_mass_mode_active(self.now);
         let before = self.out.len();
-        self.news.flush(
+        self.notifier.send_due_notifications(
             self.now,
             self.config,
             self.store,
@@ -68,9 +69,10 @@ impl Ctx<'_> {
         self.counters.notifies += (self.out.len() - before) as u64;
     }
 
-    /// Others say more of this node's name than this life of it knows.
-    pub(super) fn need_epoch(&mut self) {
-        let epoch = self.store.me().epoch + 1;
-        self.out.push(Out::EpochNeeded(epoch));
+    /// Requests a higher epoch for this node, because a peer holds data under its name that this
+    /// agent instance has not written.
+    pub(super) fn request_higher_epoch(&mut self) {
+        let epoch = self.store.local_actor().epoch + 1;
+        self.out.push(ReplicaOutput::EpochNeeded(epoch));
     }
 }

@@ -1,8 +1,8 @@
-//! Reading what another node lacks.
+//! Computes the deltas that answer a peer's pull.
 //!
-//! The chain of a log is sorted by sequence number, so the slots above a claim
-//! are its tail: a reply costs the actors asked about plus the slots that
-//! changed, however large the map is.
+//! A log's list is sorted by sequence number, so the slots above a claim are at its tail. The cost
+//! of a reply depends on the number of requested actors and changed slots, and not on the size of
+//! the store.
 
 use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor, Head, Slot};
 use watchfire_wire::{Actor, NodeId};
@@ -11,124 +11,131 @@ use super::arena::Arena;
 use super::cells::Log;
 use super::floors::Floors;
 
-/// What a pull finds here.
+/// The result of comparing the claims in a peer's pull (replication request) with this node's
+/// store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PullReply {
-    /// What the requester lacks, from one snapshot of the map.
+    /// The slots that the requester lacks, all taken from one snapshot of the store.
     pub deltas: Vec<Delta>,
-    /// Actors that it names and that are gone for good.
+    /// The minimum accepted epochs of those listed actors whose logs have been deleted permanently.
     pub floors: Vec<Floor>,
-    /// What this node lacks of the requester's.
+    /// The heads of the logs in which the requester is ahead of this node.
     pub behind: Vec<Head>,
-    /// Actors whose claims are equal and whose state is not, where the
-    /// requester's side is to be believed.
+    /// The actors whose logs have equal sequence numbers but different digests on the two nodes,
+    /// and for which the requester's copy takes precedence.
     pub unequal: Vec<Actor>,
-    /// Somebody claims more of this node's own log than it has written.
+    /// Whether the requester claims a higher sequence number of this node's own log than this node
+    /// has written.
+    #[doc(alias = "claims_unwritten_own_slots")]
     pub beyond_own: bool,
 }
 
 impl PullReply {
-    /// Up to which number this actor's log is in it; 0 if it is not.
-    pub(super) fn reaches(&self, actor: Actor) -> u64 {
+    /// Returns the sequence number up to which this reply contains the log of `actor`, or 0 if it
+    /// has no delta for `actor`.
+    pub(super) fn last_seq_for(&self, actor: Actor) -> u64 {
         let mut deltas = self.deltas.iter();
         let delta = deltas.find(|delta| delta.actor == actor);
         delta.map_or(0, |delta| delta.hi)
     }
 }
 
-/// A pull, and what it is answered from.
+/// A peer's pull, together with the local state from which the reply is computed.
 #[derive(Clone, Copy)]
 pub(super) struct PullRequest<'a> {
     pub(super) arena: &'a Arena,
     pub(super) floors: &'a Floors,
-    /// Who answers.
+    /// The actor of this node, which replies.
     pub(super) me: Actor,
-    /// Who asks. Of a log whose state differs at equal claims, its author's is believed,
-    /// otherwise the one with the greater digest, by both sides alike.
+    /// The actor that sent the pull. If two copies of a log differ at equal claims, both sides
+    /// prefer the author's copy, or the copy with the greater digest if neither side is the author.
     pub(super) requester: Actor,
     pub(super) claims: &'a [Claim],
-    /// Within this the requester wants to hear of actors that it does not name, too.
+    /// The range of actors in which the requester also wants the logs that `claims` does not list.
     pub(super) cover: Option<Cover>,
 }
 
-/// What the requester lacks of one log.
+/// The part of one log that the requester lacks.
 #[derive(Clone, Copy)]
-struct Lack<'a> {
+struct MissingSlots<'a> {
     log: &'a Log,
-    /// All above this.
+    /// The requester's claim. It lacks the slots with greater sequence numbers.
     above: u64,
-    /// All of it, rather.
+    /// Whether the requester needs the whole log, regardless of `above`.
     snapshot: bool,
 }
 
 impl<'a> PullRequest<'a> {
-    pub(super) fn answer(&self) -> PullReply {
+    pub(super) fn build_reply(&self) -> PullReply {
         let mut answer = PullReply::default();
         for claim in self.claims {
-            if let Some(lack) = self.compare(claim, &mut answer) {
-                answer.deltas.push(self.delta(lack));
+            if let Some(missing) = self.compare_claim(claim, &mut answer) {
+                answer.deltas.push(self.build_delta(missing));
             }
         }
-        let unnamed = self.unnamed();
-        answer.deltas.extend(unnamed.map(|lack| self.delta(lack)));
+        let unnamed = self.unclaimed_logs();
+        answer
+            .deltas
+            .extend(unnamed.map(|missing| self.build_delta(missing)));
         answer
     }
 
-    /// What the pull finds here, but for what the requester lacks.
-    pub(super) fn heads(&self) -> PullReply {
+    /// Builds the reply without its deltas, which is enough to find the logs in which the requester
+    /// is ahead.
+    pub(super) fn build_reply_without_deltas(&self) -> PullReply {
         let mut answer = PullReply::default();
         for claim in self.claims {
-            let _ = self.compare(claim, &mut answer);
+            let _ = self.compare_claim(claim, &mut answer);
         }
         answer
     }
 
-    /// How many slots an answer would hold; more than `most` are not counted.
-    /// Nothing is built.
-    pub(super) fn slots(&self, most: usize) -> usize {
+    /// Counts the slots that the reply would contain, without building it. Stops as soon as the
+    /// count exceeds `limit`.
+    pub(super) fn count_reply_slots(&self, limit: usize) -> usize {
         let mut unread = PullReply::default();
         let claims = self.claims.iter();
-        let named = claims.filter_map(|claim| self.compare(claim, &mut unread));
+        let named = claims.filter_map(|claim| self.compare_claim(claim, &mut unread));
         let mut count = 0;
-        for lack in named.chain(self.unnamed()) {
-            let room = (most - count).saturating_add(1);
-            count += self.lacking(lack).take(room).count();
-            if count > most {
+        for missing in named.chain(self.unclaimed_logs()) {
+            let room = (limit - count).saturating_add(1);
+            count += self.missing_cells(missing).take(room).count();
+            if count > limit {
                 break;
             }
         }
         count
     }
 
-    /// The logs within the cover that the requester does not name.
-    fn unnamed(&self) -> impl Iterator<Item = Lack<'a>> + 'a {
+    /// Iterates over the logs within `cover` for which the requester has sent no claim.
+    fn unclaimed_logs(&self) -> impl Iterator<Item = MissingSlots<'a>> + 'a {
         let &Self { arena, claims, .. } = self;
         let cover = self.cover.filter(|cover| cover.first <= cover.last);
-        let logs = cover.map(|cover| arena.logs().within(cover.first..=cover.last));
+        let logs = cover.map(|cover| arena.logs().iter_range(cover.first..=cover.last));
         let named = |actor: Actor| claims.binary_search_by_key(&actor, |claim| claim.actor);
         let unnamed = logs.into_iter().flatten();
         unnamed
             .filter(move |log| named(log.actor).is_err())
-            .map(|log| Lack {
+            .map(|log| MissingSlots {
                 log,
                 above: 0,
                 snapshot: true,
             })
     }
 
-    /// Compares one claim. What the requester lacks of that log, if it lacks something; the
-    /// rest goes into the answer.
-    fn compare(&self, claim: &Claim, answer: &mut PullReply) -> Option<Lack<'a>> {
+    /// Compares `claim` with the local log and returns the part that the requester lacks, if any.
+    /// Records all other findings in `answer`.
+    fn compare_claim(&self, claim: &Claim, answer: &mut PullReply) -> Option<MissingSlots<'a>> {
         let actor = claim.actor;
-        if let Some(epoch) = self.floors.of(actor.node)
+        if let Some(epoch) = self.floors.min_epoch(actor.node)
             && actor.epoch < epoch
         {
             let node = actor.node;
             answer.floors.push(Floor { node, epoch });
             return None;
         }
-        let log = self.arena.logs().get(actor);
-        let log = log.map(|log| self.arena.log(log));
+        let log = self.arena.logs().index_of(actor);
+        let log = log.map(|log| self.arena.log_at(log));
         let Some(log) = log.filter(|log| claim.seq <= log.seq) else {
             if claim.seq == 0 {
                 return None;
@@ -141,13 +148,13 @@ impl<'a> PullRequest<'a> {
             }
             return None;
         };
-        let lack = |snapshot| Lack {
+        let missing = |snapshot| MissingSlots {
             log,
             above: claim.seq,
             snapshot,
         };
         if claim.seq < log.seq || claim.seq == 0 {
-            return Some(lack(claim.seq == 0 || claim.seq < log.trim));
+            return Some(missing(claim.seq == 0 || claim.seq < log.trim));
         }
         let digest = log.digest();
         if claim.digest == digest {
@@ -155,59 +162,60 @@ impl<'a> PullRequest<'a> {
         }
         let theirs = actor == self.requester;
         if actor == self.me || (!theirs && digest > claim.digest) {
-            return Some(lack(true));
+            return Some(missing(true));
         }
         answer.unequal.push(actor);
         None
     }
 
-    /// The slots that the requester lacks, latest first.
-    fn lacking(&self, lack: Lack<'a>) -> impl Iterator<Item = u32> + 'a {
+    /// Iterates over the cell indices of the slots in `missing`, newest first.
+    fn missing_cells(&self, missing: MissingSlots<'a>) -> impl Iterator<Item = u32> + 'a {
         let arena = self.arena;
-        let slots = arena.latest_first(lack.log);
-        slots.take_while(move |&cell| lack.snapshot || arena.cell(cell).seq > lack.above)
+        let slots = arena.cells_newest_first(missing.log);
+        slots.take_while(move |&cell| missing.snapshot || arena.cell_at(cell).seq > missing.above)
     }
 
-    fn delta(&self, lack: Lack<'a>) -> Delta {
-        let log = lack.log;
-        let lacking = self.lacking(lack);
-        let mut slots: Vec<Slot> = lacking.map(|cell| self.arena.slot(cell)).collect();
+    fn build_delta(&self, missing: MissingSlots<'a>) -> Delta {
+        let log = missing.log;
+        let lacking = self.missing_cells(missing);
+        let mut slots: Vec<Slot> = lacking.map(|cell| self.arena.slot_in_cell(cell)).collect();
         slots.reverse();
         Delta {
             actor: log.actor,
-            lo: lack.above,
+            lo: missing.above,
             hi: log.seq,
             trim: log.trim,
-            snapshot: lack.snapshot,
+            snapshot: missing.snapshot,
             slots,
         }
     }
 }
 
-/// Before all actors.
-pub const FIRST: Actor = Actor {
+/// The smallest possible [`Actor`] in sort order.
+pub const MIN_ACTOR: Actor = Actor {
     node: NodeId(0),
     epoch: 0,
     boot: 0,
 };
 
-/// After all actors.
-pub const LAST: Actor = Actor {
+/// The greatest possible [`Actor`] in sort order.
+pub const MAX_ACTOR: Actor = Actor {
     node: NodeId(u64::MAX),
     epoch: u64::MAX,
     boot: u64::MAX,
 };
 
-/// A range of actors, both ends within.
+/// Returns the inclusive range of actors from `first` to `last`.
 #[must_use]
 #[cfg(any(test, feature = "exhaustive"))]
-pub(super) const fn cover(first: Actor, last: Actor) -> Cover {
+pub(super) const fn actor_range(first: Actor, last: Actor) -> Cover {
     Cover { first, last }
 }
 
-/// The next actor that could be, or none after the last.
+/// Returns the smallest actor that sorts after `actor`, or `None` if `actor` is the greatest
+/// possible one.
 #[must_use]
-pub fn after(actor: Actor) -> Option<Actor> {
+pub fn next_actor(actor: Actor) -> Option<Actor> {
     let mut next = actor;
     if let Some(boot) = actor.boot.checked_add(1) {
         next.boot = boot;

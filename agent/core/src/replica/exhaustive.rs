@@ -1,12 +1,13 @@
-//! Every schedule of a small world, over the real [`Store`].
+//! A bounded model checker for the real [`Store`].
 //!
-//! Three actors, one check, at most two messages under way. From the empty
-//! world every interleaving of write, release, pull (its request and its answer
-//! apart, each delivered, lost, duplicated or overtaken), restart, collection
-//! and forgetting is walked to a given depth; worlds that were met before at no
-//! greater depth are not walked again. In every world equal claims must imply
-//! equal state, and from a share of them a calm exchange must make all maps
-//! equal.
+//! The model has three nodes, one check and at most two messages in flight. From the empty state,
+//! the checker explores every interleaving of writes, releases, pulls, restarts, garbage collection
+//! and log deletion, up to a given depth. A pull's request and reply are separate messages, and
+//! each can be delivered, lost, duplicated or reordered. A state that was already visited at the
+//! same or a lower depth is skipped.
+//!
+//! In every state, equal claims must imply equal logs. In a sample of the states, a loss-free
+//! exchange must also make all stores equal.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -15,33 +16,34 @@ use watchfire_wire::message::replica::{Claim, Delta, Floor, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use super::delta::{FIRST, LAST};
+use super::delta::{MAX_ACTOR, MIN_ACTOR};
+#[allow(deprecated)]
+pub use super::deprecated::walk;
 use super::{Applied, Collect, Store};
 use crate::mutations::Mutations;
 
-/// What a walk found.
+/// The result of a model checker run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Walk {
-    /// Distinct worlds met.
+    /// The number of distinct states visited.
     pub states: u64,
-    /// Worlds in which equal claims hid unequal state, or from which a calm
-    /// exchange did not make all maps equal.
+    /// The number of states in which two copies of a log differed at the same sequence number, or
+    /// from which the stores did not converge.
     pub divergences: u64,
-    /// Steps from the empty world to the farthest.
+    /// The maximum number of steps from the initial state.
     pub depth: u32,
-    /// All worlds within that depth were met: the bound on states did not end
-    /// the walk.
+    /// Whether all states within `depth` were visited, without reaching the limit on states.
     pub complete: bool,
-    /// The steps to the first divergence.
+    /// The steps that lead to the first divergence, or an empty list if there was none.
     pub witness: Vec<Move>,
 }
 
-/// Walks all worlds within `depth` steps, but meets no more than `max_states`.
-/// Memory grows by 24 bytes a state.
+/// Explores all states within `depth` steps of the initial state, and stops at `max_states` states.
+/// Uses 24 bytes of memory per state.
 #[must_use]
-pub fn walk(depth: u32, max_states: u64, mutations: Mutations) -> Walk {
+pub fn explore_states(depth: u32, max_states: u64, mutations: Mutations) -> Walk {
     let mut walker = Walker {
-        met: HashMap::default(),
+        visited: HashMap::default(),
         max_states,
         path: Vec::new(),
         walk: Walk {
@@ -52,57 +54,58 @@ pub fn walk(depth: u32, max_states: u64, mutations: Mutations) -> Walk {
             witness: Vec::new(),
         },
     };
-    walker.visit(&World::new(mutations), depth);
+    walker.explore_state(&World::new(mutations), depth);
     walker.walk
 }
 
-/// One thing that can happen.
+/// One state transition of the model. A `u8` is the index of a node or of an in-flight message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Move {
-    /// A node writes, flipping what it holds.
+    /// The node writes a verdict, alternating between Down and Up.
     Write(u8),
-    /// A node releases the check.
+    /// The node marks its slot for the check as released.
     Release(u8),
-    /// A node collects what it released and what no longer wins.
+    /// The node garbage-collects its released slot, unless it is the winning slot.
     Collect(u8),
-    /// A node collects all that it released.
+    /// The node garbage-collects its released slot, even if it is the winning slot.
     CollectAll(u8),
-    /// The first node asks the second for all that it lacks.
+    /// The first node sends a pull for all logs to the second node.
     Ask(u8, u8),
-    /// A message under way arrives.
+    /// The in-flight message is delivered.
     Deliver(u8),
-    /// A message under way arrives, and will arrive again.
+    /// The in-flight message is delivered, and a copy stays in flight.
     Duplicate(u8),
-    /// A message under way is lost.
+    /// The in-flight message is dropped.
     Lose(u8),
-    /// A node restarts with nothing; its epoch grows.
+    /// The node restarts with an empty store and a higher epoch.
     Restart(u8),
-    /// A node restarts with nothing, not even its epoch.
+    /// The node restarts with an empty store and the same epoch, as if it had lost its persisted
+    /// epoch.
     RestartForgetful(u8),
-    /// The first node forgets what the second wrote before its present life.
+    /// The first node deletes the logs of the second node's earlier epochs.
     Forget(u8, u8),
 }
 
 const NODES: u8 = 3;
-const UNDER_WAY: usize = 2;
+const MAX_IN_FLIGHT: usize = 2;
 const WRITES: u8 = 2;
 const RESTARTS: u8 = 1;
-/// One in so many worlds is tried for convergence; the others only for equal
-/// state at equal claims.
-const CALM_SHARE: u64 = 16;
+/// Convergence is tested in one of this many states. The other states are only checked for equal
+/// logs at equal claims.
+const CONVERGENCE_SAMPLING: u64 = 16;
 
 struct Walker {
-    met: HashMap<u64, u8, BuildHasherDefault<Xxh3Default>>,
+    visited: HashMap<u64, u8, BuildHasherDefault<Xxh3Default>>,
     max_states: u64,
     path: Vec<Move>,
     walk: Walk,
 }
 
 impl Walker {
-    fn visit(&mut self, world: &World, left: u32) {
+    fn explore_state(&mut self, world: &World, left: u32) {
         let print = world.fingerprint();
         let left8 = u8::try_from(left).unwrap_or(u8::MAX);
-        match self.met.get_mut(&print) {
+        match self.visited.get_mut(&print) {
             Some(known) if *known >= left8 => return,
             Some(known) => *known = left8,
             None => {
@@ -110,10 +113,12 @@ impl Walker {
                     self.walk.complete = false;
                     return;
                 }
-                self.met.insert(print, left8);
+                self.visited.insert(print, left8);
                 self.walk.states += 1;
-                let calm = print.is_multiple_of(CALM_SHARE);
-                if world.contradicts_itself() || (calm && !world.converges()) {
+                let lossless = print.is_multiple_of(CONVERGENCE_SAMPLING);
+                if world.has_conflicting_log_copies()
+                    || (lossless && !world.converges_without_loss())
+                {
                     self.walk.divergences += 1;
                     if self.walk.witness.is_empty() {
                         self.walk.witness.clone_from(&self.path);
@@ -125,21 +130,21 @@ impl Walker {
         if left == 0 {
             return;
         }
-        for step in world.steps() {
-            if let Some(next) = world.after(step) {
+        for step in world.possible_moves() {
+            if let Some(next) = world.state_after_move(step) {
                 self.path.push(step);
-                self.visit(&next, left - 1);
+                self.explore_state(&next, left - 1);
                 self.path.pop();
             }
         }
     }
 }
 
-/// The whole state of the small world.
+/// The complete state of the model.
 #[derive(Clone)]
 struct World {
     stores: [Store; NODES as usize],
-    under_way: Vec<Message>,
+    in_flight: Vec<Message>,
     writes: [u8; NODES as usize],
     restarts: [u8; NODES as usize],
 }
@@ -162,24 +167,24 @@ enum Message {
 impl World {
     fn new(mutations: Mutations) -> Self {
         let store = |node: u8| {
-            let mut store = Store::new(actor(node, 1, 1), mutations);
-            // Views differ: each node thinks most of itself.
+            let mut store = Store::new(model_actor(node, 1, 1), mutations);
+            // Give the nodes different views: each node weights itself highest.
             for other in 0..NODES {
-                store.set_view(id(other), if other == node { 9 } else { 1 });
+                store.set_view_weight(node_id(other), if other == node { 9 } else { 1 });
             }
             store
         };
         Self {
             stores: [store(0), store(1), store(2)],
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
             writes: [0; NODES as usize],
             restarts: [0; NODES as usize],
         }
     }
 
-    fn steps(&self) -> Vec<Move> {
+    fn possible_moves(&self) -> Vec<Move> {
         let mut steps = Vec::with_capacity(32);
-        for (at, _) in (0..).zip(&self.under_way) {
+        for (at, _) in (0..).zip(&self.in_flight) {
             steps.extend([Move::Deliver(at), Move::Duplicate(at), Move::Lose(at)]);
         }
         for node in 0..NODES {
@@ -197,7 +202,7 @@ impl World {
             for other in 0..NODES {
                 if other != node {
                     steps.push(Move::Forget(node, other));
-                    if self.under_way.len() < UNDER_WAY {
+                    if self.in_flight.len() < MAX_IN_FLIGHT {
                         steps.push(Move::Ask(node, other));
                     }
                 }
@@ -206,50 +211,55 @@ impl World {
         steps
     }
 
-    /// The world after a step, if it changes anything.
-    fn after(&self, step: Move) -> Option<Self> {
+    /// Returns the state after `step`, or `None` if the step has no effect.
+    fn state_after_move(&self, step: Move) -> Option<Self> {
         let mut next = self.clone();
         let changed = match step {
             Move::Write(node) => {
                 next.writes[usize::from(node)] += 1;
                 let flip = next.writes[usize::from(node)] % 2;
-                next.store(node)
-                    .write(check(), 10 + u64::from(node), value(node, flip));
+                next.store_mut(node).write_slot(
+                    check_id(),
+                    10 + u64::from(node),
+                    verdict_value(node, flip),
+                );
                 true
             }
-            Move::Release(node) => next.store(node).release(check(), 0, false, None).is_some(),
+            Move::Release(node) => next
+                .store_mut(node)
+                .release_check(check_id(), 0, false, None)
+                .is_some(),
             Move::Collect(node) => {
-                let before = next.store(node).digest();
-                next.store(node).collect(
-                    |_, wins| {
-                        if wins { Collect::Renew } else { Collect::Drop }
-                    },
-                );
-                next.store(node).digest() != before
+                let before = next.store_mut(node).digest();
+                next.store_mut(node).garbage_collect_released(|_, wins| {
+                    if wins { Collect::Renew } else { Collect::Drop }
+                });
+                next.store_mut(node).digest() != before
             }
             Move::CollectAll(node) => {
-                let before = next.store(node).digest();
-                next.store(node).collect(|_, _| Collect::Drop);
-                next.store(node).digest() != before
+                let before = next.store_mut(node).digest();
+                next.store_mut(node)
+                    .garbage_collect_released(|_, _| Collect::Drop);
+                next.store_mut(node).digest() != before
             }
             Move::Ask(from, to) => {
-                let request = next.request(from, to);
-                next.under_way.push(request);
+                let request = next.build_pull_request(from, to);
+                next.in_flight.push(request);
                 true
             }
             Move::Deliver(at) => {
-                let message = next.under_way.remove(usize::from(at));
-                if let Some(answer) = next.deliver(message) {
-                    next.under_way.push(answer);
+                let message = next.in_flight.remove(usize::from(at));
+                if let Some(answer) = next.deliver_message(message) {
+                    next.in_flight.push(answer);
                 }
                 true
             }
             Move::Duplicate(at) => {
-                let message = next.under_way[usize::from(at)].clone();
-                let answer = next.deliver(message);
+                let message = next.in_flight[usize::from(at)].clone();
+                let answer = next.deliver_message(message);
                 match answer {
-                    Some(answer) if next.under_way.len() < UNDER_WAY => {
-                        next.under_way.push(answer);
+                    Some(answer) if next.in_flight.len() < MAX_IN_FLIGHT => {
+                        next.in_flight.push(answer);
                         true
                     }
                     Some(_) => false,
@@ -257,52 +267,59 @@ impl World {
                 }
             }
             Move::Lose(at) => {
-                next.under_way.remove(usize::from(at));
+                next.in_flight.remove(usize::from(at));
                 true
             }
             Move::Restart(node) => {
-                let me = next.store(node).me();
-                next.restart(node, me.epoch + 1, me.boot + 1);
+                let me = next.store_mut(node).local_actor();
+                next.restart_node(node, me.epoch + 1, me.boot + 1);
                 true
             }
             Move::RestartForgetful(node) => {
-                let me = next.store(node).me();
-                next.restart(node, me.epoch, me.boot + 1);
+                let me = next.store_mut(node).local_actor();
+                next.restart_node(node, me.epoch, me.boot + 1);
                 true
             }
             Move::Forget(node, other) => {
-                let living = next.store(other).me();
-                next.store(node).raise_floor(id(other), living.epoch) > 0
+                let living = next.store_mut(other).local_actor();
+                next.store_mut(node)
+                    .raise_floor(node_id(other), living.epoch)
+                    > 0
             }
         };
         changed.then_some(next)
     }
 
-    fn store(&mut self, node: u8) -> &mut Store {
+    fn store_mut(&mut self, node: u8) -> &mut Store {
         &mut self.stores[usize::from(node)]
     }
 
-    fn restart(&mut self, node: u8, epoch: u64, boot: u64) {
+    fn restart_node(&mut self, node: u8, epoch: u64, boot: u64) {
         self.restarts[usize::from(node)] += 1;
-        let mutations = self.store(node).mutations();
-        let mut store = Store::new(actor(node, epoch, boot), mutations);
+        let mutations = self.store_mut(node).mutations();
+        let mut store = Store::new(model_actor(node, epoch, boot), mutations);
         for other in 0..NODES {
-            store.set_view(id(other), if other == node { 9 } else { 1 });
+            store.set_view_weight(node_id(other), if other == node { 9 } else { 1 });
         }
-        *self.store(node) = store;
+        *self.store_mut(node) = store;
     }
 
-    fn request(&mut self, from: u8, to: u8) -> Message {
-        let (claims, cover) = self.store(from).claims_from(FIRST, usize::MAX);
+    fn build_pull_request(&mut self, from: u8, to: u8) -> Message {
+        let (claims, cover) = self
+            .store_mut(from)
+            .claims_starting_at(MIN_ACTOR, usize::MAX);
         Message::Request {
             from,
             to,
             claims,
-            floors: self.store(from).floors().within(cover, usize::MAX),
+            floors: self
+                .store_mut(from)
+                .floors()
+                .floors_in_range(cover, usize::MAX),
         }
     }
 
-    fn deliver(&mut self, message: Message) -> Option<Message> {
+    fn deliver_message(&mut self, message: Message) -> Option<Message> {
         match message {
             Message::Request {
                 from,
@@ -311,12 +328,14 @@ impl World {
                 floors,
             } => {
                 self.apply_floors(to, &floors);
-                let requester = self.stores[usize::from(from)].me();
-                let cover = super::delta::cover(FIRST, LAST);
-                let answer = self.store(to).answer(requester, &claims, Some(cover));
+                let requester = self.stores[usize::from(from)].local_actor();
+                let cover = super::delta::actor_range(MIN_ACTOR, MAX_ACTOR);
+                let answer = self
+                    .store_mut(to)
+                    .build_pull_reply(requester, &claims, Some(cover));
                 if answer.beyond_own {
-                    let me = self.store(to).me();
-                    self.renew(to, me.epoch + 1);
+                    let me = self.store_mut(to).local_actor();
+                    self.switch_epoch(to, me.epoch + 1);
                 }
                 Some(Message::Answer {
                     to: from,
@@ -327,13 +346,16 @@ impl World {
             Message::Answer { to, deltas, floors } => {
                 self.apply_floors(to, &floors);
                 for delta in deltas {
-                    let applied = self.store(to).apply(&delta);
-                    let me = self.store(to).me();
-                    let own = self.store(to).claim(me).map_or(0, |(seq, _)| seq);
+                    let applied = self.store_mut(to).apply_delta(&delta);
+                    let me = self.store_mut(to).local_actor();
+                    let own = self
+                        .store_mut(to)
+                        .log_seq_and_digest(me)
+                        .map_or(0, |(seq, _)| seq);
                     if let Applied::Own(seq) = applied
                         && seq > own
                     {
-                        self.renew(to, me.epoch + 1);
+                        self.switch_epoch(to, me.epoch + 1);
                     }
                 }
                 None
@@ -343,51 +365,52 @@ impl World {
 
     fn apply_floors(&mut self, node: u8, floors: &[Floor]) {
         for floor in floors {
-            let me = self.store(node).me();
-            self.store(node).raise_floor(floor.node, floor.epoch);
+            let me = self.store_mut(node).local_actor();
+            self.store_mut(node).raise_floor(floor.node, floor.epoch);
             if floor.node == me.node && floor.epoch > me.epoch {
-                self.renew(node, floor.epoch);
+                self.switch_epoch(node, floor.epoch);
             }
         }
     }
 
-    fn renew(&mut self, node: u8, epoch: u64) {
-        let me = self.store(node).me();
-        self.store(node).become_actor(Actor { epoch, ..me });
+    fn switch_epoch(&mut self, node: u8, epoch: u64) {
+        let me = self.store_mut(node).local_actor();
+        self.store_mut(node)
+            .switch_local_actor(Actor { epoch, ..me });
     }
 
-    /// Do two maps differ in what they hold of an actor at the same claim?
-    fn contradicts_itself(&self) -> bool {
+    /// Returns whether two stores have different copies of a log at the same sequence number.
+    fn has_conflicting_log_copies(&self) -> bool {
         let [a, b, c] = &self.stores;
         [(a, b), (b, c), (a, c)].into_iter().any(|(left, right)| {
-            left.claims().any(|(actor, seq)| {
-                let ours = left.claim(actor);
+            left.iter_log_positions().any(|(actor, seq)| {
+                let ours = left.log_seq_and_digest(actor);
                 right
-                    .claim(actor)
+                    .log_seq_and_digest(actor)
                     .is_some_and(|theirs| theirs.0 == seq && ours != Some(theirs))
             })
         })
     }
 
-    /// Do all maps become equal when everybody asks everybody, with nothing
-    /// lost and nothing written?
-    fn converges(&self) -> bool {
-        let mut calm = self.clone();
-        calm.under_way.clear();
+    /// Returns whether all stores become equal when every node repeatedly pulls from every other
+    /// node, without loss or further writes.
+    fn converges_without_loss(&self) -> bool {
+        let mut lossless = self.clone();
+        lossless.in_flight.clear();
         for _ in 0..6 {
             for from in 0..NODES {
                 for to in 0..NODES {
                     if from != to {
-                        let request = calm.request(from, to);
-                        let answer = calm.deliver(request);
-                        calm.deliver(answer.expect("a request is answered"));
+                        let request = lossless.build_pull_request(from, to);
+                        let answer = lossless.deliver_message(request);
+                        lossless.deliver_message(answer.expect("a request is answered"));
                     }
                 }
             }
-            let [a, b, c] = &calm.stores;
+            let [a, b, c] = &lossless.stores;
             if a.digest() == b.digest() && b.digest() == c.digest() {
-                return a.winner(check()) == b.winner(check())
-                    && b.winner(check()) == c.winner(check());
+                return a.winning_slot(check_id()) == b.winning_slot(check_id())
+                    && b.winning_slot(check_id()) == c.winning_slot(check_id());
             }
         }
         false
@@ -398,7 +421,7 @@ impl World {
         for store in &self.stores {
             bytes.extend_from_slice(&store.fingerprint().to_le_bytes());
         }
-        let mut messages: Vec<u64> = self.under_way.iter().map(Message::fingerprint).collect();
+        let mut messages: Vec<u64> = self.in_flight.iter().map(Message::fingerprint).collect();
         messages.sort_unstable();
         for message in messages {
             bytes.extend_from_slice(&message.to_le_bytes());
@@ -421,7 +444,7 @@ impl Message {
             } => {
                 words.extend([1, u64::from(*from), u64::from(*to)]);
                 for claim in claims {
-                    put(&mut words, claim.actor);
+                    append_actor_words(&mut words, claim.actor);
                     words.extend([claim.seq, claim.digest]);
                 }
                 floors
@@ -429,7 +452,7 @@ impl Message {
             Self::Answer { to, deltas, floors } => {
                 words.extend([2, u64::from(*to)]);
                 for delta in deltas {
-                    put(&mut words, delta.actor);
+                    append_actor_words(&mut words, delta.actor);
                     words.extend([delta.lo, delta.hi, delta.trim, u64::from(delta.snapshot)]);
                     for slot in &delta.slots {
                         let value = slot.value;
@@ -448,27 +471,27 @@ impl Message {
     }
 }
 
-fn put(words: &mut Vec<u64>, actor: Actor) {
+fn append_actor_words(words: &mut Vec<u64>, actor: Actor) {
     words.extend([actor.node.0, actor.epoch, actor.boot]);
 }
 
-const fn id(node: u8) -> NodeId {
+const fn node_id(node: u8) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-const fn actor(node: u8, epoch: u64, boot: u64) -> Actor {
+const fn model_actor(node: u8, epoch: u64, boot: u64) -> Actor {
     Actor {
-        node: id(node),
+        node: node_id(node),
         epoch,
         boot,
     }
 }
 
-const fn check() -> CheckId {
+const fn check_id() -> CheckId {
     CheckId([7; 16])
 }
 
-const fn value(node: u8, flip: u8) -> Value {
+const fn verdict_value(node: u8, flip: u8) -> Value {
     Value {
         verdict: if flip == 1 {
             Verdict::Down
@@ -481,7 +504,7 @@ const fn value(node: u8, flip: u8) -> Value {
         dissented: 0,
         latency_us: 0,
         since_ms: 0,
-        confirmed_by: id(node),
+        confirmed_by: node_id(node),
     }
 }
 
@@ -490,22 +513,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_world_within_five_steps_contradicts_itself() {
-        let walk = walk(5, u64::MAX, Mutations::NONE);
+    fn no_state_within_five_steps_diverges() {
+        let walk = explore_states(5, u64::MAX, Mutations::NONE);
         assert_eq!(walk.divergences, 0, "{:?}", walk.witness);
         assert!(walk.complete);
         assert!(walk.states > 10_000, "{}", walk.states);
     }
 
     #[test]
-    fn a_rule_taken_out_is_noticed() {
+    fn model_checker_detects_seeded_bugs() {
         use crate::mutations::Mutation;
         for mutation in [
             Mutation::TalkMerge,
             Mutation::CollectWithoutTrim,
             Mutation::ViewPriority,
         ] {
-            let walk = walk(7, 400_000, Mutations::only(mutation));
+            let walk = explore_states(7, 400_000, Mutations::only(mutation));
             assert!(walk.divergences > 0, "{mutation:?}");
         }
     }

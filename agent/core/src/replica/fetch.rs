@@ -1,6 +1,6 @@
-//! Asking for what others have and this node lacks, and taking it in.
+//! Requests the updates that this node lacks from its peers, and applies the replies.
 //!
-//! It never asks for what it does not lack and never takes what it did not ask for.
+//! A node requests only what it lacks, and accepts only deltas that it has requested.
 
 use core::time::Duration;
 
@@ -11,35 +11,36 @@ use watchfire_wire::message::replica::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::aside::Aside;
 use super::compare::Comparison;
 use super::context::Ctx;
-use super::delta::{FIRST, LAST, after};
-use super::join::Applied;
-use super::output::{Out, Peer};
-use super::pulls::{Pull, Pulls, Staged, Want};
+use super::delta::{MAX_ACTOR, MIN_ACTOR, next_actor};
+use super::merge::Applied;
+use super::output::{Peer, ReplicaOutput};
+use super::pulls::{MissingUpdate, Pull, Pulls, ReplyProgress};
 use super::server::PeerHeads;
+use super::suspension::Suspensions;
 use crate::budget::Class;
 use crate::io::{ConnId, Implausible};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::rtt::RoundTrip;
 
-/// What is asked for and what is to be.
+/// The requesting side of replication, which tracks missing updates and the pulls that fetch them.
 #[derive(Clone, Debug)]
 pub(super) struct Fetcher {
     pulls: Pulls,
     comparison: Comparison,
-    /// Whose slots are implausible.
-    aside: Aside,
-    /// Greatest floor that is plausible now.
+    /// The actors whose logs are not requested because they contained implausible slots.
+    suspensions: Suspensions,
+    /// The greatest epoch that is currently accepted as a floor.
     epoch_max: u64,
-    /// Before this, in a mass event, nothing more is asked for.
-    gather_until: Time,
-    /// Something waits for that.
-    gathering: bool,
+    /// The earliest time for the next batch of pulls during a mass event, or while the send budget
+    /// is low.
+    batch_until: Time,
+    /// Whether missing updates are waiting for the next batch of pulls.
+    batching: bool,
     last_conn: u64,
-    /// How long answers take.
+    /// The measured time from sending a pull to receiving its complete reply.
     answer_time: RoundTrip,
 }
 
@@ -48,122 +49,129 @@ impl Fetcher {
         Self {
             pulls: Pulls::default(),
             comparison: Comparison::default(),
-            aside: Aside::default(),
+            suspensions: Suspensions::default(),
             epoch_max: crate::swim::limits::EPOCH_MAX,
-            gather_until: Time::ZERO,
-            gathering: false,
+            batch_until: Time::ZERO,
+            batching: false,
             last_conn: 0,
             answer_time: RoundTrip::default(),
         }
     }
 
-    /// Epochs beyond this are implausible, until this is said again.
+    /// Sets the greatest epoch that is accepted in a peer's floor, and passes `now` to the
+    /// suspension timers.
     pub(super) fn set_epoch_max(&mut self, now: Time, epoch_max: u64) {
-        self.aside.set_now(now);
+        self.suspensions.set_now(now);
         self.epoch_max = epoch_max.min(crate::swim::limits::EPOCH_MAX);
     }
 
-    pub(super) const fn aside(&self) -> &Aside {
-        &self.aside
+    pub(super) const fn suspensions(&self) -> &Suspensions {
+        &self.suspensions
     }
 
     pub(super) const fn comparison(&self) -> &Comparison {
         &self.comparison
     }
 
-    /// Nothing is being asked for.
+    /// Returns whether no pull or comparison is pending and no update is known to be missing.
     pub(super) fn is_idle(&self) -> bool {
         self.pulls.open.is_empty() && self.pulls.wanted.is_empty() && !self.comparison.is_running()
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        let gather_until = if self.gathering {
-            self.gather_until
+        let batch_until = if self.batching {
+            self.batch_until
         } else {
             Time::NEVER
         };
         self.pulls
             .next_timeout()
             .min(self.comparison.next_timeout())
-            .min(gather_until)
+            .min(batch_until)
     }
 
-    /// Nothing of this node is asked for from now on.
-    pub(super) fn bar(&mut self, node: NodeId) {
+    /// Discards the missing updates and the suspensions of `node`, which was removed from the POP.
+    pub(super) fn forget_node(&mut self, node: NodeId) {
         self.pulls.wanted.retain(|actor, _| actor.node != node);
-        self.aside.forget(node);
+        self.suspensions.remove_node(node);
     }
 
-    /// Time has passed.
+    /// Handles timed-out pulls, and starts the retries, rounds, batches and comparisons that are
+    /// due.
     pub(super) fn tick(&mut self, ctx: &mut Ctx<'_>) {
         let open = self.pulls.open.iter();
         let late = open.filter(|(_, pull)| {
-            let is_orphan = pull.is_round && ctx.peer(pull.peer.actor.node) != Some(pull.peer);
+            let is_orphan =
+                pull.is_round && ctx.find_live_peer(pull.peer.actor.node) != Some(pull.peer);
             pull.deadline <= ctx.now || is_orphan
         });
         for id in late.map(|(&id, _)| id).collect::<Vec<u64>>() {
-            self.timed_out(ctx, id);
+            self.on_pull_timeout(ctx, id);
         }
-        self.pulls.repeat_early(ctx, self.answer_time.mean());
+        self.pulls
+            .retransmit_before_deadline(ctx, self.answer_time.mean());
         if ctx.rounds.next_timeout() <= ctx.now {
-            self.round(ctx);
-            self.pump(ctx);
+            self.start_pull_round(ctx);
+            self.send_pending_pulls(ctx);
         }
-        if self.gathering && self.gather_until <= ctx.now {
-            self.pump(ctx);
+        if self.batching && self.batch_until <= ctx.now {
+            self.send_pending_pulls(ctx);
         }
-        if let Some(peer) = self.comparison.take_due(ctx) {
-            self.compare(ctx, peer);
-        }
-    }
-
-    /// A living member's digest, see [`Comparison::hear`].
-    pub(super) fn hear_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
-        // What is set aside is not compared: it differs for as long as it is.
-        if !self.aside.holds(peer.actor) {
-            self.comparison.hear(ctx, peer, digest);
+        if let Some(peer) = self.comparison.take_due_peer(ctx) {
+            self.start_comparison(ctx, peer);
         }
     }
 
-    /// A node that joins compares, and takes no part before. Where many join, members have no
-    /// datagram left for an answer, and a stream needs none.
-    pub(super) fn compare_first(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
+    /// Handles the store `digest` of a live `peer`. See [`Comparison::on_peer_digest`].
+    pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
+        // A suspended peer's digest differs for as long as its log is rejected, so ignore it.
+        if !self.suspensions.is_suspended(peer.actor) {
+            self.comparison.on_peer_digest(ctx, peer, digest);
+        }
+    }
+
+    /// Starts the initial comparison with `peer`, which a joining node awaits before it probes. If
+    /// a pull over UDP remains unanswered, also starts rounds over TCP, because peers may have no
+    /// send budget left when many nodes join at once.
+    pub(super) fn start_initial_comparison(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
         let is_unanswered =
             |pull: &Pull| pull.conn.is_none() && ctx.now.since(pull.sent) >= limits::ROUND_PATIENCE;
         if self.pulls.open.values().any(is_unanswered) {
-            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
+            ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
-        self.compare(ctx, peer);
+        self.start_comparison(ctx, peer);
     }
 
-    /// Compares all claims with a peer now, unless a comparison is under way.
-    fn compare(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
-        if let Some(class) = self.comparison.begin(ctx) {
-            self.compare_from(ctx, peer, FIRST, class);
+    /// Starts a comparison of all claims with `peer`, unless one is already running.
+    fn start_comparison(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
+        if let Some(class) = self.comparison.try_start(ctx) {
+            self.send_comparison_pull(ctx, peer, MIN_ACTOR, class);
         }
     }
 
-    fn compare_from(&mut self, ctx: &mut Ctx<'_>, peer: Peer, first: Actor, class: Class) {
+    fn send_comparison_pull(&mut self, ctx: &mut Ctx<'_>, peer: Peer, first: Actor, class: Class) {
         let most = limits::claims_per_pull(ctx.config.datagram_bytes);
-        let (claims, cover) = self.claims_from(ctx, first, most);
-        let pull = self.ask(ctx, peer, claims, Some(cover), class);
-        self.comparison.asked(peer, pull);
+        let (claims, cover) = self.build_claims(ctx, first, most);
+        let pull = self.send_pull(ctx, peer, claims, Some(cover), class);
+        self.comparison.on_pull_sent(peer, pull);
     }
 
-    fn claims_from(&self, ctx: &Ctx<'_>, first: Actor, most: usize) -> (Vec<Claim>, Cover) {
-        let most = most.saturating_sub(self.aside.named());
-        let (mut claims, cover) = ctx.store.claims_from(first, most);
-        self.aside.name(&mut claims, cover);
+    fn build_claims(&self, ctx: &Ctx<'_>, first: Actor, most: usize) -> (Vec<Claim>, Cover) {
+        let most = most.saturating_sub(self.suspensions.reserved_claim_count());
+        let (mut claims, cover) = ctx.store.claims_starting_at(first, most);
+        self.suspensions
+            .add_claims_for_suspended(&mut claims, cover);
         (claims, cover)
     }
 
-    /// Others say that some lives are gone for good.
+    /// Applies `floors` (minimum accepted epochs) received from a peer. Requests a new epoch if
+    /// this node's own epoch is below its floor.
     pub(super) fn apply_floors(&self, ctx: &mut Ctx<'_>, floors: &[Floor]) {
         for floor in floors {
             let known = ctx.store.floors_mut();
-            // One that no life could rise above would bury the name for ever.
-            if known.is_barred(floor.node)
-                || floor.epoch <= known.of(floor.node).unwrap_or(0)
+            // A floor above `epoch_max` would lock the node's name out permanently.
+            if known.is_blocked(floor.node)
+                || floor.epoch <= known.min_epoch(floor.node).unwrap_or(0)
                 || floor.epoch > self.epoch_max
             {
                 continue;
@@ -172,25 +180,28 @@ impl Fetcher {
                 known.forget_oldest();
             }
             ctx.store.raise_floor(floor.node, floor.epoch);
-            let me = ctx.store.me();
+            let me = ctx.store.local_actor();
             if floor.node == me.node && floor.epoch > me.epoch {
-                ctx.out.push(Out::EpochNeeded(floor.epoch));
+                ctx.out.push(ReplicaOutput::EpochNeeded(floor.epoch));
             }
         }
     }
 
-    /// Whoever asked this node has something that it lacks.
-    pub(super) fn learn(&mut self, ctx: &mut Ctx<'_>, shown: PeerHeads) {
-        for head in shown.heads {
-            self.want(ctx, head, shown.by, limits::HOPS, false);
+    /// Queues fetches for the logs in which the sender of a pull is ahead of this node, or has the
+    /// authoritative copy.
+    pub(super) fn queue_peer_heads(&mut self, ctx: &mut Ctx<'_>, peer_heads: PeerHeads) {
+        for head in peer_heads.heads {
+            self.queue_missing_update(ctx, head, peer_heads.by, limits::HOPS, false);
         }
-        for head in shown.repairs {
-            self.want(ctx, head, shown.by, limits::HOPS, true);
+        for head in peer_heads.repairs {
+            self.queue_missing_update(ctx, head, peer_heads.by, limits::HOPS, true);
         }
     }
 
-    /// Notes that somebody has more of a log than this node.
-    pub(super) fn want(
+    /// Records that `source` has a log up to `head`, and queues a fetch if this node lacks part of
+    /// it. `hops` is the notification's hop count. If `repair` is set, the log is fetched even at
+    /// an equal sequence number.
+    pub(super) fn queue_missing_update(
         &mut self,
         ctx: &mut Ctx<'_>,
         head: Head,
@@ -199,17 +210,17 @@ impl Fetcher {
         repair: bool,
     ) {
         let Head { actor, seq } = head;
-        let claim = ctx.store.claim(actor);
-        if actor == ctx.store.me() {
+        let claim = ctx.store.log_seq_and_digest(actor);
+        if actor == ctx.store.local_actor() {
             if claim.is_none_or(|(own, _)| seq > own) {
-                ctx.need_epoch();
+                ctx.request_higher_epoch();
             }
             return;
         }
         let floors = ctx.store.floors();
-        let refused = floors.is_below(actor) || floors.is_barred(actor.node);
+        let refused = floors.is_below_floor(actor) || floors.is_blocked(actor.node);
         let held = claim.is_some_and(|(own, _)| own >= seq);
-        if refused || (held && !repair) || self.aside.holds(actor) {
+        if refused || (held && !repair) || self.suspensions.is_suspended(actor) {
             return;
         }
         if let Some(want) = self.pulls.wanted.get_mut(&actor) {
@@ -218,80 +229,88 @@ impl Fetcher {
             want.repair |= repair;
             want.add_source(source);
         } else if self.pulls.wanted.len() < limits::WANTED {
-            let want = Want {
+            let want = MissingUpdate {
                 seq,
                 hops,
                 repair,
                 sources: SmallVec::from_elem(source, 1),
                 failures: 0,
-                asked: None,
+                pull_id: None,
             };
             self.pulls.wanted.insert(actor, want);
         }
     }
 
-    /// Asks for what is wanted and not being asked for, as far as the limits
-    /// on open pulls allow. What waits meanwhile is asked for together.
-    pub(super) fn pump(&mut self, ctx: &mut Ctx<'_>) {
-        self.gathering = false;
+    /// Sends pulls for the missing updates that no pull covers yet, within the concurrency limits
+    /// and the send budget. Updates that must wait are batched into a later pull. During a mass
+    /// event, leaves all updates to the rounds.
+    pub(super) fn send_pending_pulls(&mut self, ctx: &mut Ctx<'_>) {
+        self.batching = false;
         if self.pulls.wanted.is_empty() {
             return;
         }
-        if self.pulls.wanted.len() > limits::MASS_HEADS || ctx.tenths() < limits::STREAM_TENTHS {
-            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
+        if self.pulls.wanted.len() > limits::MASS_HEADS
+            || ctx.budget_level_tenths() < limits::STREAM_TENTHS
+        {
+            ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
-        if ctx.rounds.is_mass(ctx.now) {
+        if ctx.rounds.is_mass_mode_active(ctx.now) {
             return self.pulls.wanted.clear();
         }
-        // The less there is to send with, the more is asked for together.
-        let missing = ctx.missing_tenths();
+        // Batch for longer as the send budget is depleted.
+        let missing = ctx.budget_used_tenths();
         let low = missing > 1;
-        if low || ctx.is_busy() {
-            if ctx.now < self.gather_until {
-                self.gathering = true;
+        if low || ctx.is_mass_event() {
+            if ctx.now < self.batch_until {
+                self.batching = true;
                 return;
             }
-            self.gather_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
+            self.batch_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
         }
-        self.gathering = !ctx.spare.has(Class::Pull);
+        self.batching = !ctx.spare.has(Class::Pull);
         let most_open = if low { 2 } else { limits::PULLS };
-        while self.pulls.waiting() < most_open && ctx.spare.has(Class::Pull) {
-            let Some((peer, actors)) = self.pulls.choose(ctx) else {
+        while self.pulls.in_flight_count() < most_open && ctx.spare.has(Class::Pull) {
+            let Some((peer, actors)) = self.pulls.select_next_pull(ctx) else {
                 return;
             };
-            let claims = actors.iter().map(|&actor| ctx.store.claim_on(actor));
+            let claims = actors.iter().map(|&actor| ctx.store.claim_for_actor(actor));
             let claims = claims.collect();
-            let id = self.ask(ctx, peer, claims, None, Class::Pull);
+            let id = self.send_pull(ctx, peer, claims, None, Class::Pull);
             for actor in actors {
                 if let Some(want) = self.pulls.wanted.get_mut(&actor) {
-                    want.asked = Some(id);
+                    want.pull_id = Some(id);
                 }
             }
         }
     }
 
-    /// Asks this round's member for all that it has, on a stream: it takes no datagram there and
-    /// none back.
-    fn round(&mut self, ctx: &mut Ctx<'_>) {
-        if self.pulls.hold_up_round(ctx.now) {
-            return ctx.rounds.put_off(ctx.now + ctx.config.mass_gathering);
+    /// Starts a pull round: requests all missing updates from this round's peer over TCP, which
+    /// uses neither side's datagram budget.
+    fn start_pull_round(&mut self, ctx: &mut Ctx<'_>) {
+        if self.pulls.should_delay_round(ctx.now) {
+            return ctx
+                .rounds
+                .postpone_next_round(ctx.now + ctx.config.mass_gathering);
         }
-        let Some(peer) = ctx.rounds.take(ctx.now, ctx.store.me().node, ctx.peers) else {
+        let Some(peer) = ctx
+            .rounds
+            .start_round(ctx.now, ctx.store.local_actor().node, ctx.peers)
+        else {
             return;
         };
-        let (claims, cover) = self.claims_from(ctx, FIRST, limits::LOGS);
-        // However many logs there are, half of what may be sent is left for answers.
+        let (claims, cover) = self.build_claims(ctx, MIN_ACTOR, limits::LOGS);
+        // Space the rounds so that requests use at most half of the TCP bandwidth limit.
         let bytes = size_of_val(claims.as_slice()) as u64;
         let paid_in = Duration::from_millis(2_000 * bytes / limits::BULK_BYTES_PER_SECOND);
-        ctx.rounds.put_off(ctx.now + paid_in);
+        ctx.rounds.postpone_next_round(ctx.now + paid_in);
         let (id, cover) = (ctx.rng.u64(), Some(cover));
-        let conn = next_conn(&mut self.last_conn);
+        let conn = allocate_conn_id(&mut self.last_conn);
         let deadline = ctx.now + ctx.config.bulk_timeout;
         let mut pull = Pull::new(peer, claims, cover, Class::Pull, ctx.now, deadline);
         pull.conn = Some(conn);
         pull.is_round = true;
         ctx.counters.pulls += 1;
-        ctx.out.push(Out::BulkConnect {
+        ctx.out.push(ReplicaOutput::BulkConnect {
             conn,
             to: peer.addr,
             hello: Replica::Pull {
@@ -304,7 +323,7 @@ impl Fetcher {
         self.pulls.open.insert(id, pull);
     }
 
-    fn ask(
+    fn send_pull(
         &mut self,
         ctx: &mut Ctx<'_>,
         peer: Peer,
@@ -313,15 +332,16 @@ impl Fetcher {
         class: Class,
     ) -> u64 {
         let id = ctx.rng.u64();
-        let deadline = ctx.now + self.pull_wait(ctx);
+        let deadline = ctx.now + self.pull_timeout(ctx);
         let mut pull = Pull::new(peer, claims, cover, class, ctx.now, deadline);
-        pull.send(ctx, id, self.answer_time.mean());
+        pull.send_datagram(ctx, id, self.answer_time.mean());
         self.pulls.open.insert(id, pull);
         id
     }
 
-    /// How long to wait for an answer.
-    fn pull_wait(&self, ctx: &Ctx<'_>) -> Duration {
+    /// Returns the timeout for a pull's reply: four times the mean reply time, within the
+    /// configured bounds.
+    fn pull_timeout(&self, ctx: &Ctx<'_>) -> Duration {
         if ctx.mutations.on(Mutation::LateAnswersDropped) {
             return Duration::from_millis(25);
         }
@@ -329,8 +349,9 @@ impl Fetcher {
         seen.clamp(ctx.config.pull_timeout, limits::PULL_WAIT_MAX)
     }
 
-    /// An answer is too long for datagrams: it is fetched by this token on a stream.
-    pub(super) fn offered(&mut self, ctx: &mut Ctx<'_>, from: Peer, id: u64, token: u64) {
+    /// Handles a peer's offer to send the reply to pull `id` over TCP. If the reply is still
+    /// needed, connects and presents `token`.
+    pub(super) fn on_bulk_offer(&mut self, ctx: &mut Ctx<'_>, from: Peer, id: u64, token: u64) {
         let Some(open) = self.pulls.open.get_mut(&id) else {
             ctx.counters.refused += 1;
             return;
@@ -338,29 +359,30 @@ impl Fetcher {
         if open.peer != from || open.conn.is_some() {
             return;
         }
-        // What was asked of others meanwhile is not fetched twice.
+        // Skip a timed-out pull whose logs have since been requested from other peers.
         let wanted = &self.pulls.wanted;
         let needed = open.cover.is_some()
             || open.claims.iter().any(|claim| {
                 let want = wanted.get(&claim.actor);
-                want.is_some_and(|want| want.asked.is_none())
+                want.is_some_and(|want| want.pull_id.is_none())
             });
-        if open.lapsed && !needed {
+        if open.timed_out && !needed {
             return;
         }
-        let conn = next_conn(&mut self.last_conn);
-        open.lapsed = false;
+        let conn = allocate_conn_id(&mut self.last_conn);
+        open.timed_out = false;
         open.conn = Some(conn);
         open.deadline = ctx.now + ctx.config.bulk_timeout;
-        ctx.out.push(Out::BulkConnect {
+        ctx.out.push(ReplicaOutput::BulkConnect {
             conn,
             to: from.addr,
             hello: Replica::BulkHello { pull: id, token },
         });
     }
 
-    /// A part of an answer came, on this stream or in a datagram.
-    pub(super) fn part(
+    /// Buffers one part of a reply, and applies the reply once it is complete. `conn` is `None` if
+    /// the part arrived in a datagram.
+    pub(super) fn on_reply_part(
         &mut self,
         ctx: &mut Ctx<'_>,
         from: Peer,
@@ -379,7 +401,7 @@ impl Fetcher {
             return;
         };
         let id = pull.to_native();
-        // A delta counts only as the answer to a pull that is still open.
+        // Accept a delta only as the reply to a pull that is still open.
         let open = self.pulls.open.get_mut(&id);
         let Some(open) = open.filter(|open| open.peer.actor == from.actor && open.conn == conn)
         else {
@@ -390,7 +412,7 @@ impl Fetcher {
             return;
         };
         let floors = rkyv::deserialize::<Vec<Floor>, Failure>(floors).unwrap_or_default();
-        if !deltas.iter().all(|delta| open.concerns(delta.actor)) {
+        if !deltas.iter().all(|delta| open.requests_log_of(delta.actor)) {
             ctx.counters.refused += 1;
             return;
         }
@@ -400,177 +422,194 @@ impl Fetcher {
         let raise = ctx.mutations.on(Mutation::ClaimPerChunk);
         if raise || ctx.mutations.on(Mutation::MergePerChunk) {
             for delta in &deltas {
-                ctx.store.apply_part(delta, raise);
+                ctx.store.apply_partial_delta(delta, raise);
             }
         }
-        let staged = open.stage(
+        let staged = open.buffer_reply_part(
             answer.to_native(),
             index.to_native(),
             count.to_native(),
             deltas,
             floors,
         );
-        self.refuse_overlong(ctx, id);
+        self.reject_oversized_logs(ctx, id);
         match staged {
-            Staged::Waiting => {}
-            Staged::Malformed => {
+            ReplyProgress::Waiting => {}
+            ReplyProgress::Malformed => {
                 ctx.counters.refused += 1;
-                self.failed(ctx, id);
+                self.abort_pull(ctx, id);
             }
-            Staged::Complete(deltas, floors) => self.complete(ctx, id, &deltas, &floors),
+            ReplyProgress::Complete(deltas, floors) => {
+                self.apply_complete_reply(ctx, id, &deltas, &floors)
+            }
         }
     }
 
-    /// Whoever has sent more of one log than an honest one can hold here: nothing of
-    /// it is kept, so that what is refused at last takes no memory until then.
-    fn refuse_overlong(&mut self, ctx: &mut Ctx<'_>, id: u64) {
+    /// Suspends each actor for which the reply to pull `id` has more slots than a valid log can
+    /// have. Discards those slots immediately, so that they use no memory until the reply is
+    /// complete.
+    fn reject_oversized_logs(&mut self, ctx: &mut Ctx<'_>, id: u64) {
         let Some(open) = self.pulls.open.get_mut(&id) else {
             return;
         };
-        let overlong = open.longer_than(ctx.store.share().log_most());
+        let overlong = open.logs_larger_than(ctx.store.slot_quota().max_slots_per_log());
         if overlong.is_empty() || ctx.mutations.on(Mutation::ForeignWithoutShare) {
             return;
         }
-        open.refuse(overlong.iter().map(|&(actor, _)| actor).collect());
+        open.discard_deltas_of(overlong.iter().map(|&(actor, _)| actor).collect());
         for (actor, hi) in overlong {
-            self.set_aside(ctx, actor, hi, Implausible::Foreign);
+            self.suspend_actor(ctx, actor, hi, Implausible::Foreign);
         }
     }
 
-    /// A delta of this actor up to `hi` was implausible.
-    fn set_aside(&mut self, ctx: &mut Ctx<'_>, actor: Actor, hi: u64, what: Implausible) {
+    /// Suspends replication from `actor`, whose delta up to sequence number `hi` was rejected for
+    /// the reason `what`.
+    fn suspend_actor(&mut self, ctx: &mut Ctx<'_>, actor: Actor, hi: u64, what: Implausible) {
         match what {
             Implausible::Term => ctx.counters.implausible += 1,
             Implausible::Foreign => ctx.counters.foreign += 1,
         }
-        if self.aside.put(ctx.now, actor, hi) {
-            ctx.out.push(Out::Implausible(actor, what));
+        if self.suspensions.suspend(ctx.now, actor, hi) {
+            ctx.out.push(ReplicaOutput::Implausible(actor, what));
         }
     }
 
-    /// The whole answer to a pull is here.
-    fn complete(&mut self, ctx: &mut Ctx<'_>, id: u64, deltas: &[Delta], floors: &[Floor]) {
+    /// Applies the complete reply to pull `id`, and sends any follow-up pulls and notifications.
+    fn apply_complete_reply(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        id: u64,
+        deltas: &[Delta],
+        floors: &[Floor],
+    ) {
         let Some(pull) = self.pulls.open.remove(&id) else {
             return;
         };
         match pull.conn {
-            Some(conn) => ctx.out.push(Out::BulkClose { conn }),
-            None => self.answer_time.sample(pull.answer_time(ctx.now)),
+            Some(conn) => ctx.out.push(ReplicaOutput::BulkClose { conn }),
+            None => self.answer_time.sample(pull.round_trip_sample(ctx.now)),
         }
-        ctx.counters.late_answers += u64::from(pull.lapsed);
+        ctx.counters.late_answers += u64::from(pull.timed_out);
         self.apply_floors(ctx, floors);
         let slots = deltas.iter().flat_map(|delta| &delta.slots);
         ctx.store.prefetch(slots.map(|slot| slot.check));
         if pull.is_round {
-            ctx.rounds.answered();
-            let others = deltas.iter().any(|delta| !pull.names(delta.actor));
-            self.comparison.made_by_round(ctx.now, others);
+            ctx.rounds.on_reply_received();
+            let others = deltas.iter().any(|delta| !pull.has_claim_for(delta.actor));
+            self.comparison.on_round_completed(ctx.now, others);
         }
         let before = ctx.counters.slots_taken;
         for delta in deltas {
-            self.take_in(ctx, delta, !pull.is_round && !ctx.rounds.is_mass(ctx.now));
+            self.apply_received_delta(
+                ctx,
+                delta,
+                !pull.is_round && !ctx.rounds.is_mass_mode_active(ctx.now),
+            );
         }
         if pull.is_round && deltas.len() > limits::TREE_HEADS && ctx.counters.slots_taken > before {
-            ctx.rounds.note_mass(ctx.now, ctx.peers.len());
+            ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
-        self.pulls.answered(id, ctx.store);
-        if let Some(peer) = self.comparison.take(id) {
-            let next = pull.cover.and_then(|cover| after(cover.last));
-            match next.filter(|&next| next < LAST) {
-                Some(next) => self.compare_from(ctx, peer, next, pull.class),
-                None => self.comparison.end(),
+        self.pulls.on_reply_applied(id, ctx.store);
+        if let Some(peer) = self.comparison.on_pull_finished(id) {
+            let next = pull.cover.and_then(|cover| next_actor(cover.last));
+            match next.filter(|&next| next < MAX_ACTOR) {
+                Some(next) => self.send_comparison_pull(ctx, peer, next, pull.class),
+                None => self.comparison.mark_synced(),
             }
         }
-        self.pump(ctx);
-        ctx.flush();
+        self.send_pending_pulls(ctx);
+        ctx.send_due_notifications();
     }
 
-    fn take_in(&mut self, ctx: &mut Ctx<'_>, delta: &Delta, tell_on: bool) {
+    /// Applies `delta` to the store. If it is new and `notify_peers` is set, queues notifications
+    /// for other peers.
+    fn apply_received_delta(&mut self, ctx: &mut Ctx<'_>, delta: &Delta, notify_peers: bool) {
         let (actor, hi) = (delta.actor, delta.hi);
-        let before = ctx.store.claim(actor);
-        match ctx.store.apply(delta) {
+        let before = ctx.store.log_seq_and_digest(actor);
+        match ctx.store.apply_delta(delta) {
             Applied::New => {
                 ctx.counters.slots_taken += delta.slots.len() as u64;
                 let same_claim = before.is_some_and(|(seq, _)| seq == hi);
-                if same_claim && ctx.store.claim(actor) != before {
+                if same_claim && ctx.store.log_seq_and_digest(actor) != before {
                     ctx.counters.repairs += 1;
-                    ctx.out.push(Out::Repaired(actor));
+                    ctx.out.push(ReplicaOutput::Repaired(actor));
                 }
                 let hops = match self.pulls.wanted.get(&actor) {
-                    _ if !tell_on => limits::HOPS,
+                    _ if !notify_peers => limits::HOPS,
                     Some(want) => want.hops,
-                    // What the first comparison brings is old news.
+                    // Peers already have the updates that the initial comparison fetches.
                     None if !self.comparison.is_synced() => limits::HOPS,
                     None => 1,
                 };
-                ctx.news.learn(ctx.now, actor, hops);
+                ctx.notifier.queue_notification(ctx.now, actor, hops);
             }
             Applied::Own(seq) => {
                 if before.is_none_or(|(own, _)| seq > own) {
-                    ctx.need_epoch();
+                    ctx.request_higher_epoch();
                 }
             }
-            Applied::Implausible => self.set_aside(ctx, actor, hi, Implausible::Term),
-            Applied::Foreign => self.set_aside(ctx, actor, hi, Implausible::Foreign),
+            Applied::Implausible => self.suspend_actor(ctx, actor, hi, Implausible::Term),
+            Applied::Foreign => self.suspend_actor(ctx, actor, hi, Implausible::Foreign),
             Applied::Full => ctx.counters.full += 1,
             Applied::Malformed => ctx.counters.refused += 1,
             Applied::Known | Applied::BelowFloor | Applied::Gap => {}
         }
     }
 
-    /// A pull was not answered in time. It is sent once more under its own name,
-    /// so that either answer counts; after that others are asked, and a late
-    /// answer still counts.
-    fn timed_out(&mut self, ctx: &mut Ctx<'_>, id: u64) {
-        let wait = self.pull_wait(ctx) * 2;
+    /// Handles the timeout of pull `id`. Retries it under the same ID, so that a reply to either
+    /// attempt is accepted. After the last attempt, requests the updates from other peers, but
+    /// still accepts a late reply.
+    fn on_pull_timeout(&mut self, ctx: &mut Ctx<'_>, id: u64) {
+        let wait = self.pull_timeout(ctx) * 2;
         let Some(pull) = self.pulls.open.get_mut(&id) else {
             return;
         };
         if pull.conn.is_some() || ctx.mutations.on(Mutation::LateAnswersDropped) {
-            return self.failed(ctx, id);
+            return self.abort_pull(ctx, id);
         }
         let peer = pull.peer;
-        let lives = ctx.peer(peer.actor.node) == Some(peer);
+        let lives = ctx.find_live_peer(peer.actor.node) == Some(peer);
         if lives && pull.tries < ctx.config.pull_tries && ctx.spare.has(Class::Pull) {
             pull.tries += 1;
             pull.deadline = ctx.now + wait;
-            return pull.send(ctx, id, self.answer_time.mean());
+            return pull.send_datagram(ctx, id, self.answer_time.mean());
         }
-        self.pulls.lapse(id);
+        self.pulls.mark_timed_out(id);
         if self.pulls.open.contains_key(&id) {
-            self.give_back(ctx, id, peer);
+            self.retry_with_other_peers(ctx, id, peer);
         }
     }
 
-    /// A stream ended.
-    pub(super) fn closed(&mut self, ctx: &mut Ctx<'_>, conn: ConnId) {
-        if let Some(id) = self.pulls.by_conn(conn) {
-            self.failed(ctx, id);
+    /// Fails the pull that uses the closed TCP connection `conn`, if there is one.
+    pub(super) fn on_connection_closed(&mut self, ctx: &mut Ctx<'_>, conn: ConnId) {
+        if let Some(id) = self.pulls.find_pull_by_conn(conn) {
+            self.abort_pull(ctx, id);
         }
     }
 
-    /// A pull was answered badly, or its stream broke.
-    fn failed(&mut self, ctx: &mut Ctx<'_>, id: u64) {
+    /// Abandons pull `id` after a malformed reply or a connection failure, and retries its updates.
+    fn abort_pull(&mut self, ctx: &mut Ctx<'_>, id: u64) {
         let Some(pull) = self.pulls.open.remove(&id) else {
             return;
         };
         if let Some(conn) = pull.conn {
-            ctx.out.push(Out::BulkClose { conn });
+            ctx.out.push(ReplicaOutput::BulkClose { conn });
         }
-        self.give_back(ctx, id, pull.peer);
+        self.retry_with_other_peers(ctx, id, pull.peer);
     }
 
-    /// What was asked of this peer is asked of others.
-    fn give_back(&mut self, ctx: &mut Ctx<'_>, id: u64, peer: Peer) {
+    /// Counts pull `id` as failed and requests its updates again, preferably from a source other
+    /// than `peer`.
+    fn retry_with_other_peers(&mut self, ctx: &mut Ctx<'_>, id: u64, peer: Peer) {
         ctx.counters.pulls_failed += 1;
-        let _ = self.comparison.take(id);
-        self.pulls.give_back(id, peer.actor.node);
-        self.pump(ctx);
+        let _ = self.comparison.on_pull_finished(id);
+        self.pulls.requeue_missing_updates(id, peer.actor.node);
+        self.send_pending_pulls(ctx);
     }
 }
 
-/// A name for a stream that this node opens.
-const fn next_conn(last: &mut u64) -> ConnId {
+/// Advances the counter `last` and returns it as the ID of a new outgoing connection.
+const fn allocate_conn_id(last: &mut u64) -> ConnId {
     *last = (*last + 1) & !ConnId::ACCEPTED;
     ConnId(*last)
 }

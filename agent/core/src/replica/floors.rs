@@ -1,72 +1,76 @@
-//! Of whom nothing is taken any more: lives that are gone for good, and nodes that were put
-//! out of the POP.
+//! Tracks the actors whose logs are rejected: former agent instances whose logs were deleted, and
+//! nodes that an operator removed from the POP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use watchfire_wire::message::replica::{Cover, Floor};
 use watchfire_wire::{Actor, NodeId};
 
-/// The least epoch whose log is taken, of each node that has such a floor.
+/// The floor (the lowest epoch whose logs are still accepted) of each node that has one, and the
+/// set of blocked nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Floors {
     by_node: BTreeMap<NodeId, u64>,
-    /// Of whom nothing is held, whatever is said.
+    /// The nodes whose logs are rejected regardless of their epoch.
     barred: BTreeSet<NodeId>,
 }
 
 impl Floors {
-    /// How many are held.
+    /// Returns the number of nodes that have a floor (minimum accepted epoch).
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_node.len()
     }
 
-    /// There is none.
+    /// Returns whether no node has a floor (minimum accepted epoch).
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }
 
-    /// The least epoch whose log is taken from this node, if there is a floor.
+    /// Returns the lowest epoch whose logs are accepted from `node`, or `None` if `node` has no
+    /// floor.
     #[must_use]
-    pub fn of(&self, node: NodeId) -> Option<u64> {
+    pub fn min_epoch(&self, node: NodeId) -> Option<u64> {
         self.by_node.get(&node).copied()
     }
 
-    /// This life is gone for good.
+    /// Returns whether the epoch of `actor` is below the minimum for its node, so that its log is
+    /// rejected permanently.
     #[must_use]
-    pub fn is_below(&self, actor: Actor) -> bool {
-        self.of(actor.node).is_some_and(|floor| actor.epoch < floor)
+    pub fn is_below_floor(&self, actor: Actor) -> bool {
+        self.min_epoch(actor.node)
+            .is_some_and(|floor| actor.epoch < floor)
     }
 
-    /// This node was put out.
+    /// Returns whether the logs of `node` are rejected because an operator removed it from the POP.
     #[must_use]
-    pub fn is_barred(&self, node: NodeId) -> bool {
+    pub fn is_blocked(&self, node: NodeId) -> bool {
         self.barred.contains(&node)
     }
 
-    /// The floors of the nodes within a range.
+    /// Returns up to `at_most` floors of the nodes within `cover`, sorted by node ID.
     #[must_use]
-    pub fn within(&self, cover: Cover, at_most: usize) -> Vec<Floor> {
+    pub fn floors_in_range(&self, cover: Cover, at_most: usize) -> Vec<Floor> {
         if cover.first > cover.last {
             return Vec::new();
         }
-        self.iter_within(cover).take(at_most).collect()
+        self.iter_range(cover).take(at_most).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.by_node.iter().map(|(&node, &epoch)| (node, epoch))
     }
 
-    /// Raises a floor to this epoch, and says where it is then.
-    pub(super) fn raise(&mut self, node: NodeId, epoch: u64) -> u64 {
+    /// Raises the floor of `node` to at least `epoch`, and returns the resulting floor.
+    pub(super) fn raise_floor(&mut self, node: NodeId, epoch: u64) -> u64 {
         let floor = self.by_node.entry(node).or_insert(0);
         *floor = epoch.max(*floor);
         *floor
     }
 
-    /// Forgets the floor with the least epoch: nothing has been heard of that
-    /// node for the longest time.
+    /// Removes the floor with the lowest epoch, which belongs to the node that has been inactive
+    /// the longest.
     pub(crate) fn forget_oldest(&mut self) {
         let floors = self.by_node.iter();
         let oldest = floors.min_by_key(|&(_, &epoch)| epoch);
@@ -75,16 +79,16 @@ impl Floors {
         }
     }
 
-    pub(super) fn bar(&mut self, node: NodeId) {
+    pub(super) fn block_node(&mut self, node: NodeId) {
         self.by_node.remove(&node);
         self.barred.insert(node);
     }
 
-    pub(crate) fn unbar(&mut self, node: NodeId) {
+    pub(crate) fn unblock_node(&mut self, node: NodeId) {
         self.barred.remove(&node);
     }
 
-    fn iter_within(&self, cover: Cover) -> impl Iterator<Item = Floor> {
+    fn iter_range(&self, cover: Cover) -> impl Iterator<Item = Floor> {
         let nodes = cover.first.node..=cover.last.node;
         let floors = self.by_node.range(nodes);
         floors.map(|(&node, &epoch)| Floor { node, epoch })

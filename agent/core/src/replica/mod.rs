@@ -1,42 +1,48 @@
-//! Replication: single-writer slots, pulled.
+//! Replicates verdicts between members with a pull-based, delta-state CRDT.
 //!
-//! The map is a product of max-registers, one per actor and check, each written
-//! by its actor alone; a node asks for what lies above its claims and applies
-//! the answer whole. See `docs/design/replication.md` for the invariants
-//! and why the simpler rules do not hold.
+//! An *actor* is one agent instance. A *slot* is an actor's latest record about one check, and only
+//! that actor writes it. A *log* holds all slots of one actor. A node's *claim* on a log is the
+//! sequence number up to which it has received that log.
+//!
+//! The replicated state is a product of max-registers, one per actor and check. A node requests
+//! (*pulls*) the slots above its claims and applies each reply atomically. See
+//! `docs/design/replication.md` for the invariants and their reasons.
 
 mod arena;
-mod aside;
 mod cells;
 mod compare;
 mod config;
 mod context;
 mod delta;
+mod deprecated;
 #[cfg(any(test, feature = "exhaustive"))]
 pub mod exhaustive;
 mod fetch;
 mod floors;
-mod join;
-mod news;
+mod merge;
+mod notify;
 pub(crate) mod output;
 mod pulls;
+mod quota;
 mod replicator;
+mod reply;
 mod rounds;
-mod serve;
 mod server;
-mod share;
 mod store;
+mod suspension;
 mod tables;
 
 pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
-pub use self::delta::{FIRST, LAST, PullReply, after};
+pub use self::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, next_actor};
+#[allow(deprecated)]
+pub use self::deprecated::{FIRST, LAST, Out, after};
 pub use self::floors::Floors;
-pub use self::join::Applied;
-pub(crate) use self::news::children;
-pub use self::output::{Out, Peer};
+pub use self::merge::Applied;
+pub(crate) use self::notify::broadcast_tree_children;
+pub use self::output::{Peer, ReplicaOutput};
 pub use self::replicator::Replicator;
-pub use self::serve::Frame;
+pub use self::reply::Frame;
 pub use self::store::{Collect, Store};
 pub use crate::hasher::CheckHasher;
 

@@ -1,4 +1,4 @@
-//! Whom replication speaks to, and what it wants done.
+//! The peers of replication and the actions that it requests.
 
 use core::net::SocketAddr;
 
@@ -8,46 +8,48 @@ use watchfire_wire::message::replica::Replica;
 use crate::budget::Class;
 use crate::io::{ConnId, Implausible};
 
-/// A living member and where it listens.
+/// A live member of the POP and its gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Who.
+    /// The member's current agent instance.
     pub actor: Actor,
-    /// Where.
+    /// The member's gossip address.
     pub addr: SocketAddr,
 }
 
-/// What replication wants done, in order.
+/// An action that replication requests from the node. The node must perform the actions in order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Out {
-    /// Send this body. Losing it is allowed.
+pub enum ReplicaOutput {
+    /// Sends a message in a datagram. The protocol tolerates its loss.
     Send {
-        /// What gives way before it and after it.
+        /// The traffic class, which sets the datagram's priority when the send budget is low.
         class: Class,
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
-        /// What.
+        /// The replication message to send.
         body: Replica,
     },
-    /// Connect by TCP and send this body first.
+    /// Opens a TCP connection and sends `hello` as its first message.
     BulkConnect {
-        /// The stream's name.
+        /// The ID of the new connection.
         conn: ConnId,
-        /// Where to.
+        /// The address to connect to.
         to: SocketAddr,
-        /// What.
+        /// The first message to send on the connection.
         hello: Replica,
     },
-    /// Close a stream once all is out.
+    /// Closes a TCP connection after its queued data has been sent.
     BulkClose {
-        /// Which.
+        /// The ID of the connection to close.
         conn: ConnId,
     },
-    /// Somebody knows more of this node's name than this life of it: take an
-    /// epoch of at least this.
+    /// Requests that this node switch to at least the given epoch, because a peer holds newer state
+    /// under this node's name than this agent instance has.
     EpochNeeded(u64),
-    /// Equal claims hid unequal state of this actor; it was replaced.
+    /// Reports that the local copy of this actor's log was replaced, because it differed from a
+    /// peer's copy at the same sequence number.
     Repaired(Actor),
-    /// An actor says what no honest one can; it was not set aside before.
+    /// Reports that replication from this actor was suspended for the first time, because its log
+    /// contains implausible data.
     Implausible(Actor, Implausible),
 }

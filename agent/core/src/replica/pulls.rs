@@ -1,4 +1,4 @@
-//! The requester's side: what is wanted, what was asked, what has come so far.
+//! The requester's state: missing updates, pending pulls and partially received replies.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,28 +8,29 @@ use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor, Replica};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::Ctx;
-use super::output::{Out, Peer};
+use super::output::{Peer, ReplicaOutput};
 use super::store::Store;
 use crate::budget::Class;
 use crate::io::ConnId;
 use crate::limits;
 
-/// A head that somebody spoke of and that is not held yet.
+/// An update to a log that a peer has announced and that this node has not received yet.
 #[derive(Clone, Debug)]
-pub(super) struct Want {
+pub(super) struct MissingUpdate {
     pub(super) seq: u64,
-    /// Rounds that its news has travelled.
+    /// The number of hops that the update's notification has travelled.
     pub(super) hops: u8,
-    /// The state differs although the claims are equal: ask whatever is held.
+    /// Whether to fetch the log even at an equal sequence number, because the local copy differs
+    /// from a peer's.
     pub(super) repair: bool,
-    /// Who has it; the last one spoke last.
+    /// The peers that have announced the update, most recently added last.
     pub(super) sources: SmallVec<[NodeId; limits::SOURCES]>,
     pub(super) failures: u8,
-    /// The pull that asks for it now.
-    pub(super) asked: Option<u64>,
+    /// The ID of the pull that currently requests the update.
+    pub(super) pull_id: Option<u64>,
 }
 
-impl Want {
+impl MissingUpdate {
     pub(super) fn add_source(&mut self, source: NodeId) {
         if self.sources.contains(&source) {
             return;
@@ -40,67 +41,69 @@ impl Want {
         self.sources.push(source);
     }
 
-    /// Those of them who live, the last to speak first.
-    fn living(&self, ctx: &Ctx<'_>) -> impl Iterator<Item = Peer> {
+    /// Iterates over the sources that are live members, most recently added first.
+    fn live_sources(&self, ctx: &Ctx<'_>) -> impl Iterator<Item = Peer> {
         let sources = self.sources.iter().rev();
-        sources.filter_map(|&node| ctx.peer(node))
+        sources.filter_map(|&node| ctx.find_live_peer(node))
     }
 }
 
-/// A pull that waits for its answer.
+/// A replication request that is waiting for its reply.
 #[derive(Clone, Debug)]
 pub(super) struct Pull {
     pub(super) peer: Peer,
     pub(super) claims: Vec<Claim>,
     pub(super) cover: Option<Cover>,
-    /// What gives way before it and after it.
+    /// The traffic class, which sets the request's priority when the send budget is low.
     pub(super) class: Class,
     pub(super) sent: Time,
-    /// The same, or when it was repeated.
+    /// The time of the latest transmission. It equals `sent` until the pull is retransmitted.
     last_sent: Time,
     pub(super) deadline: Time,
-    /// When it is repeated before its deadline, if the budget is ample then.
+    /// The time at which to retransmit the pull before its deadline, if the send budget is then
+    /// nearly full.
     early_repeat: Time,
     early_repeats: u8,
     pub(super) tries: u8,
     pub(super) conn: Option<ConnId>,
-    /// It is that of a [round](super::rounds).
+    /// Whether the pull belongs to a [pull round](super::rounds) over TCP.
     pub(super) is_round: bool,
-    /// Nobody waits for it any more; a late answer still counts.
-    pub(super) lapsed: bool,
-    /// Whose log is too much to be honest: nothing more of it is kept.
+    /// Whether the pull has timed out for the last time. A late reply is still accepted.
+    pub(super) timed_out: bool,
+    /// The actors whose deltas are dropped from the reply because they have too many slots to be
+    /// valid.
     pub(super) refused: BTreeSet<Actor>,
-    stage: Stage,
+    stage: ReplyBuffer,
 }
 
-/// The parts of an answer that have come.
+/// The parts of one reply that have arrived so far.
 #[derive(Clone, Debug, Default)]
-struct Stage {
+struct ReplyBuffer {
     answer: u64,
     parts: Vec<Option<Vec<Delta>>>,
     missing: usize,
     slots: usize,
-    /// So far, by actor.
-    by_actor: BTreeMap<Actor, Came>,
+    /// The amount received so far of each actor's log.
+    by_actor: BTreeMap<Actor, ReceivedLog>,
     floors: Vec<Floor>,
 }
 
-/// What has come of one actor's log.
+/// The amount of one actor's log that has arrived in a partial reply.
 #[derive(Clone, Copy, Debug, Default)]
-struct Came {
+struct ReceivedLog {
     slots: usize,
-    /// Up to this number.
+    /// The last sequence number that the received deltas declare.
     hi: u64,
 }
 
-/// What a part did to its pull.
+/// The result of buffering one part of a reply.
 #[derive(Debug, PartialEq)]
-pub(super) enum Staged {
-    /// Others are missing.
+pub(super) enum ReplyProgress {
+    /// More parts are needed to complete the reply.
     Waiting,
-    /// All are here: the whole deltas, and floors.
+    /// The reply is complete, and consists of these reassembled deltas and floors.
     Complete(Vec<Delta>, Vec<Floor>),
-    /// It contradicts the pull or earlier parts.
+    /// The part exceeds a limit or contradicts earlier parts.
     Malformed,
 }
 
@@ -126,14 +129,15 @@ impl Pull {
             tries: 1,
             conn: None,
             is_round: false,
-            lapsed: false,
+            timed_out: false,
             refused: BTreeSet::new(),
-            stage: Stage::default(),
+            stage: ReplyBuffer::default(),
         }
     }
 
-    /// Sends it in a datagram, for the first time or again, where answers take so long on average.
-    pub(super) fn send(&mut self, ctx: &mut Ctx<'_>, id: u64, mean: Duration) {
+    /// Sends or retransmits this pull in a datagram, and schedules an early retransmission based on
+    /// `mean`, the mean reply time.
+    pub(super) fn send_datagram(&mut self, ctx: &mut Ctx<'_>, id: u64, mean: Duration) {
         self.last_sent = ctx.now;
         let again = ctx.now + (mean * 4).max(limits::PULL_EARLY_REPEAT);
         let may = again < self.deadline && self.early_repeats < limits::PULL_EARLY_REPEATS;
@@ -142,9 +146,9 @@ impl Pull {
         ctx.spare.spend();
         let floors = ctx.store.floors();
         let floors = self.cover.map_or_else(Vec::new, |cover| {
-            floors.within(cover, limits::FLOORS_PER_PULL)
+            floors.floors_in_range(cover, limits::FLOORS_PER_PULL)
         });
-        ctx.out.push(Out::Send {
+        ctx.out.push(ReplicaOutput::Send {
             class: self.class,
             to: self.peer.addr,
             body: Replica::Pull {
@@ -156,62 +160,70 @@ impl Pull {
         });
     }
 
-    /// How long the answer took that has come now. To which attempt it belongs nobody knows (Karn
-    /// and Partridge 1987), and the first is the safer guess. But one that follows right on a repeat
-    /// is the repeat's, or each loss would count as slowness and lengthen the wait for the next.
-    pub(super) fn answer_time(&self, now: Time) -> Duration {
+    /// Returns the round-trip sample for a reply that arrives at `now`.
+    ///
+    /// After a retransmission, the sample is ambiguous (Karn and Partridge 1987), and the first
+    /// attempt is the safer assumption. However, a reply that closely follows a retransmission is
+    /// attributed to it. Otherwise every loss would count as a slow reply and lengthen the next
+    /// timeout.
+    pub(super) fn round_trip_sample(&self, now: Time) -> Duration {
         let (first, last) = (now.since(self.sent), now.since(self.last_sent));
         if last < first / 8 { last } else { first }
     }
 
-    /// It counts among those that may be open at once. Rounds have places of their own.
-    const fn takes_a_place(&self) -> bool {
-        !self.lapsed && !self.is_round
+    /// Returns whether this pull counts against the concurrency limits. Timed-out pulls do not, and
+    /// pull rounds have a separate limit.
+    const fn counts_toward_concurrency_limit(&self) -> bool {
+        !self.timed_out && !self.is_round
     }
 
-    pub(super) fn names(&self, actor: Actor) -> bool {
+    pub(super) fn has_claim_for(&self, actor: Actor) -> bool {
         self.claims
             .binary_search_by_key(&actor, |claim| claim.actor)
             .is_ok()
     }
 
-    /// Was this actor asked about?
-    pub(super) fn concerns(&self, actor: Actor) -> bool {
-        self.names(actor)
+    /// Returns whether this pull requests the log of `actor`, through either a claim or its range
+    /// of actors.
+    pub(super) fn requests_log_of(&self, actor: Actor) -> bool {
+        self.has_claim_for(actor)
             || self
                 .cover
                 .is_some_and(|cover| (cover.first..=cover.last).contains(&actor))
     }
 
-    /// Of whom more slots have come so far, with how far their logs reach.
-    pub(super) fn longer_than(&self, most: usize) -> Vec<(Actor, u64)> {
+    /// Returns the actors for which more than `limit` slots have arrived, each with the last
+    /// sequence number of its delta.
+    pub(super) fn logs_larger_than(&self, limit: usize) -> Vec<(Actor, u64)> {
         let all = self.stage.by_actor.iter();
-        all.filter(|(_, came)| came.slots > most)
-            .map(|(&actor, came)| (actor, came.hi))
+        all.filter(|(_, received)| received.slots > limit)
+            .map(|(&actor, received)| (actor, received.hi))
             .collect()
     }
 
-    /// Nothing of these is kept of this answer, neither what came nor what comes.
-    pub(super) fn refuse(&mut self, actors: BTreeSet<Actor>) {
+    /// Discards the buffered deltas of `actors`, and drops their deltas from later parts of the
+    /// reply.
+    pub(super) fn discard_deltas_of(&mut self, actors: BTreeSet<Actor>) {
         for part in self.stage.parts.iter_mut().flatten() {
             part.retain(|delta| !actors.contains(&delta.actor));
         }
         for actor in &actors {
-            let came = self.stage.by_actor.remove(actor).unwrap_or_default();
-            self.stage.slots -= came.slots;
+            let received = self.stage.by_actor.remove(actor).unwrap_or_default();
+            self.stage.slots -= received.slots;
         }
         self.refused.extend(actors);
     }
 
-    /// Takes one part. A repeated one changes nothing.
-    pub(super) fn stage(
+    /// Buffers part `index` of the `count` parts of the reply with ID `answer`. Ignores a duplicate
+    /// part.
+    pub(super) fn buffer_reply_part(
         &mut self,
         answer: u64,
         index: u16,
         count: u16,
         mut deltas: Vec<Delta>,
         floors: Vec<Floor>,
-    ) -> Staged {
+    ) -> ReplyProgress {
         deltas.retain(|delta| !self.refused.contains(&delta.actor));
         let max = if self.conn.is_some() {
             limits::BULK_FRAMES
@@ -220,40 +232,40 @@ impl Pull {
         };
         let (index, count) = (usize::from(index), usize::from(count));
         if count == 0 || count > max || index >= count {
-            return Staged::Malformed;
+            return ReplyProgress::Malformed;
         }
         let stage = &mut self.stage;
         if stage.parts.is_empty() || stage.answer != answer {
-            // The pull was duplicated on its way and answered from two
-            // snapshots: only one of them can become whole.
-            *stage = Stage {
+            // A duplicated pull is answered from two snapshots, whose parts must not be mixed. Keep
+            // only the reply that arrived last.
+            *stage = ReplyBuffer {
                 answer,
                 parts: vec![None; count],
                 missing: count,
-                ..Stage::default()
+                ..ReplyBuffer::default()
             };
         }
         if stage.parts.len() != count {
-            return Staged::Malformed;
+            return ReplyProgress::Malformed;
         }
         if stage.parts[index].is_some() {
-            return Staged::Waiting;
+            return ReplyProgress::Waiting;
         }
         for delta in &deltas {
             stage.slots += delta.slots.len();
-            let came = stage.by_actor.entry(delta.actor).or_default();
-            came.slots += delta.slots.len();
-            came.hi = came.hi.max(delta.hi);
+            let received = stage.by_actor.entry(delta.actor).or_default();
+            received.slots += delta.slots.len();
+            received.hi = received.hi.max(delta.hi);
         }
         if stage.slots > limits::SLOTS {
-            return Staged::Malformed;
+            return ReplyProgress::Malformed;
         }
         stage.floors.extend(floors);
         stage.floors.truncate(limits::FLOORS_PER_PULL);
         stage.parts[index] = Some(deltas);
         stage.missing -= 1;
         if stage.missing > 0 {
-            return Staged::Waiting;
+            return ReplyProgress::Waiting;
         }
         let stage = core::mem::take(&mut self.stage);
         let mut whole: Vec<Delta> = Vec::new();
@@ -263,48 +275,49 @@ impl Pull {
                     let same = (last.lo, last.hi, last.trim, last.snapshot)
                         == (delta.lo, delta.hi, delta.trim, delta.snapshot);
                     if !same {
-                        return Staged::Malformed;
+                        return ReplyProgress::Malformed;
                     }
                     last.slots.append(&mut delta.slots);
                 }
                 _ => whole.push(delta),
             }
         }
-        Staged::Complete(whole, stage.floors)
+        ReplyProgress::Complete(whole, stage.floors)
     }
 }
 
-/// All open pulls and wants.
+/// The pending pulls by ID, and the missing updates by actor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pulls {
     pub(super) open: BTreeMap<u64, Pull>,
-    pub(super) wanted: BTreeMap<Actor, Want>,
+    pub(super) wanted: BTreeMap<Actor, MissingUpdate>,
 }
 
 impl Pulls {
-    pub(super) fn with_peer(&self, node: NodeId) -> usize {
+    pub(super) fn in_flight_count_for_peer(&self, node: NodeId) -> usize {
         self.open
             .values()
-            .filter(|pull| pull.peer.actor.node == node && pull.takes_a_place())
+            .filter(|pull| pull.peer.actor.node == node && pull.counts_toward_concurrency_limit())
             .count()
     }
 
-    /// Pulls whose answer is waited for.
-    pub(super) fn waiting(&self) -> usize {
+    /// Returns the number of pulls that count against the concurrency limit.
+    pub(super) fn in_flight_count(&self) -> usize {
         self.open
             .values()
-            .filter(|pull| pull.takes_a_place())
+            .filter(|pull| pull.counts_toward_concurrency_limit())
             .count()
     }
 
-    /// Whom to ask next in a datagram, and about whose logs.
-    pub(super) fn choose(&mut self, ctx: &Ctx<'_>) -> Option<(Peer, Vec<Actor>)> {
-        let most = limits::claims_per_pull(ctx.config.datagram_bytes);
+    /// Selects the peer and the logs for the next pull over UDP. Discards missing updates that have
+    /// no live source.
+    pub(super) fn select_next_pull(&mut self, ctx: &Ctx<'_>) -> Option<(Peer, Vec<Actor>)> {
+        let limit = limits::claims_per_pull(ctx.config.datagram_bytes);
         let mut chosen: Option<Peer> = None;
         let mut actors = Vec::new();
         let mut orphans = Vec::new();
         for (&actor, want) in &self.wanted {
-            if want.asked.is_some() || actors.len() >= most {
+            if want.pull_id.is_some() || actors.len() >= limit {
                 continue;
             }
             if let Some(peer) = chosen {
@@ -313,12 +326,14 @@ impl Pulls {
                 }
                 continue;
             }
-            let mut living = want.living(ctx).peekable();
+            let mut living = want.live_sources(ctx).peekable();
             if living.peek().is_none() {
                 orphans.push(actor);
                 continue;
             }
-            chosen = living.find(|peer| self.with_peer(peer.actor.node) < limits::PULLS_PER_PEER);
+            chosen = living.find(|peer| {
+                self.in_flight_count_for_peer(peer.actor.node) < limits::PULLS_PER_PEER
+            });
             if chosen.is_some() {
                 actors.push(actor);
             }
@@ -329,24 +344,29 @@ impl Pulls {
         Some((chosen?, actors))
     }
 
-    /// Where answers have been quick and little is going on, silence is a lost datagram rather than
-    /// a busy peer, and a whole subtree waits behind it: asks again before the deadline.
-    pub(super) fn repeat_early(&mut self, ctx: &mut Ctx<'_>, mean: Duration) {
+    /// Retransmits unanswered pulls before their deadline, if the POP is nearly idle. In that
+    /// state, a missing reply indicates packet loss rather than a busy peer, and a whole subtree of
+    /// the broadcast tree is waiting. `mean` is the mean reply time.
+    pub(super) fn retransmit_before_deadline(&mut self, ctx: &mut Ctx<'_>, mean: Duration) {
         let now = ctx.now;
         let open = self.open.iter_mut();
         for (&id, pull) in open.filter(|(_, pull)| pull.early_repeat <= now) {
             pull.early_repeat = Time::NEVER;
-            if pull.conn.is_none() && !pull.lapsed && ctx.spare.is_ample() && !ctx.is_busy() {
+            if pull.conn.is_none()
+                && !pull.timed_out
+                && ctx.spare.is_ample()
+                && !ctx.is_mass_event()
+            {
                 pull.early_repeats += 1;
-                pull.send(ctx, id, mean);
+                pull.send_datagram(ctx, id, mean);
             }
         }
     }
 
-    /// A round has to wait for the pulls that are open.
-    pub(super) fn hold_up_round(&self, now: Time) -> bool {
+    /// Returns whether the next pull round must wait for the replies to earlier rounds.
+    pub(super) fn should_delay_round(&self, now: Time) -> bool {
         let rounds = || self.open.values().filter(|pull| pull.is_round);
-        // Whoever goes on answering sends what the next would send again.
+        // A new round would fetch the same slots as a reply that is still arriving.
         let is_coming = |pull: &Pull| {
             let slots = u32::try_from(pull.stage.slots).unwrap_or(u32::MAX);
             now.since(pull.sent) < limits::ROUND_PATIENCE + limits::ROUND_PATIENCE_PER_SLOT * slots
@@ -354,30 +374,34 @@ impl Pulls {
         rounds().any(is_coming) || rounds().count() >= limits::PULLS
     }
 
-    /// The whole answer to a pull was taken in.
-    pub(super) fn answered(&mut self, id: u64, store: &Store) {
+    /// Updates the missing updates after the reply to pull `id` was applied. Removes those that
+    /// `store` now has, and those that repeated replies did not contain.
+    pub(super) fn on_reply_applied(&mut self, id: u64, store: &Store) {
         self.wanted.retain(|&actor, want| {
-            if want.asked == Some(id) {
-                want.asked = None;
-                // The peer's whole answer is in: a repair is done, and a head
-                // that it spoke of and did not deliver is behind a floor.
+            if want.pull_id == Some(id) {
+                want.pull_id = None;
+                // The reply is complete, so a repair is done. If the peer announced a head and did
+                // not deliver it, the log is below the peer's floor.
                 want.repair = false;
                 want.failures += 1;
             }
-            let held = store.claim(actor).is_some_and(|(seq, _)| seq >= want.seq);
+            let held = store
+                .log_seq_and_digest(actor)
+                .is_some_and(|(seq, _)| seq >= want.seq);
             (!held || want.repair) && want.failures < MAX_UNDELIVERED
         });
     }
 
-    /// Nobody waits for this one any more.
-    pub(super) fn lapse(&mut self, id: u64) {
+    /// Stops waiting for pull `id`, but keeps it open for a late reply. Removes the oldest such
+    /// pull if there are more than [`limits::PULLS_LAPSED`].
+    pub(super) fn mark_timed_out(&mut self, id: u64) {
         if let Some(pull) = self.open.get_mut(&id) {
-            pull.lapsed = true;
+            pull.timed_out = true;
             pull.deadline = Time::NEVER;
         }
-        let lapsed = self.open.iter().filter(|(_, pull)| pull.lapsed);
-        let oldest = lapsed.clone().min_by_key(|(_, pull)| pull.sent);
-        if lapsed.clone().count() > limits::PULLS_LAPSED
+        let timed_out = self.open.iter().filter(|(_, pull)| pull.timed_out);
+        let oldest = timed_out.clone().min_by_key(|(_, pull)| pull.sent);
+        if timed_out.clone().count() > limits::PULLS_LAPSED
             && let Some((&oldest, _)) = oldest
         {
             self.open.remove(&oldest);
@@ -392,18 +416,19 @@ impl Pulls {
             .unwrap_or(Time::NEVER)
     }
 
-    pub(super) fn by_conn(&self, conn: ConnId) -> Option<u64> {
+    pub(super) fn find_pull_by_conn(&self, conn: ConnId) -> Option<u64> {
         self.open
             .iter()
             .find(|(_, pull)| pull.conn == Some(conn))
             .map(|(&id, _)| id)
     }
 
-    /// The pull is over: its wants may be asked for again, from others first.
-    pub(super) fn give_back(&mut self, id: u64, peer: NodeId) {
+    /// Makes the updates of the failed pull `id` available for a new pull. Removes `peer` as a
+    /// source of each update that has another source.
+    pub(super) fn requeue_missing_updates(&mut self, id: u64, peer: NodeId) {
         self.wanted.retain(|_, want| {
-            if want.asked == Some(id) {
-                want.asked = None;
+            if want.pull_id == Some(id) {
+                want.pull_id = None;
                 want.failures += 1;
                 if want.sources.len() > 1 {
                     want.sources.retain(|source| *source != peer);
@@ -414,17 +439,19 @@ impl Pulls {
     }
 }
 
-/// Failed pulls after which a head is no longer wanted; digests bring it back.
+/// The number of failed pulls after which a missing update is abandoned. A later digest comparison
+/// finds it again.
 const MAX_FAILURES: u8 = 5;
 
-/// The same where the answers came without it.
+/// The number of failures after which a missing update is abandoned when a reply arrives without
+/// it.
 const MAX_UNDELIVERED: u8 = 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn actor(node: u64) -> Actor {
+    fn test_actor(node: u64) -> Actor {
         Actor {
             node: NodeId(node),
             epoch: 1,
@@ -432,13 +459,13 @@ mod tests {
         }
     }
 
-    fn pull() -> Pull {
+    fn test_pull() -> Pull {
         let peer = Peer {
-            actor: actor(1),
+            actor: test_actor(1),
             addr: ([127, 0, 0, 1], 1).into(),
         };
         let claim = Claim {
-            actor: actor(5),
+            actor: test_actor(5),
             seq: 0,
             digest: 0,
         };
@@ -453,17 +480,17 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_right_after_a_repeat_is_no_slow_one() {
-        let mut pull = pull();
-        let took = |pull: &Pull, ms| pull.answer_time(Time::from_millis(ms)).as_millis();
+    fn reply_right_after_a_retransmission_is_timed_from_it() {
+        let mut pull = test_pull();
+        let took = |pull: &Pull, ms| pull.round_trip_sample(Time::from_millis(ms)).as_millis();
         assert_eq!(took(&pull, 90), 90);
         pull.last_sent = Time::from_millis(100);
         assert_eq!([101, 150].map(|ms| took(&pull, ms)), [1, 150]);
     }
 
-    fn delta(node: u64, hi: u64) -> Delta {
+    fn empty_snapshot(node: u64, hi: u64) -> Delta {
         Delta {
-            actor: actor(node),
+            actor: test_actor(node),
             lo: 0,
             hi,
             trim: 0,
@@ -473,52 +500,67 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_whole_only_with_all_its_parts_in_any_order() {
-        let mut pull = pull();
-        let stage = |pull: &mut Pull, index| pull.stage(7, index, 3, vec![delta(5, 9)], vec![]);
-        assert_eq!(stage(&mut pull, 2), Staged::Waiting);
-        assert_eq!(stage(&mut pull, 0), Staged::Waiting);
-        assert_eq!(stage(&mut pull, 0), Staged::Waiting, "a repeated part");
-        let whole = Staged::Complete(vec![delta(5, 9)], vec![]);
+    fn reply_completes_when_all_parts_arrive_in_any_order() {
+        let mut pull = test_pull();
+        let stage = |pull: &mut Pull, index| {
+            pull.buffer_reply_part(7, index, 3, vec![empty_snapshot(5, 9)], vec![])
+        };
+        assert_eq!(stage(&mut pull, 2), ReplyProgress::Waiting);
+        assert_eq!(stage(&mut pull, 0), ReplyProgress::Waiting);
+        assert_eq!(
+            stage(&mut pull, 0),
+            ReplyProgress::Waiting,
+            "a repeated part"
+        );
+        let whole = ReplyProgress::Complete(vec![empty_snapshot(5, 9)], vec![]);
         assert_eq!(stage(&mut pull, 1), whole);
     }
 
     #[test]
     fn parts_of_two_snapshots_never_mix() {
-        let mut pull = pull();
-        let first = pull.stage(7, 0, 2, vec![delta(5, 9)], vec![]);
-        assert_eq!(first, Staged::Waiting);
-        let other = pull.stage(8, 1, 2, vec![delta(5, 10)], vec![]);
-        assert_eq!(other, Staged::Waiting);
-        let rest = pull.stage(8, 0, 2, vec![delta(5, 10)], vec![]);
-        assert_eq!(rest, Staged::Complete(vec![delta(5, 10)], vec![]));
+        let mut pull = test_pull();
+        let first = pull.buffer_reply_part(7, 0, 2, vec![empty_snapshot(5, 9)], vec![]);
+        assert_eq!(first, ReplyProgress::Waiting);
+        let other = pull.buffer_reply_part(8, 1, 2, vec![empty_snapshot(5, 10)], vec![]);
+        assert_eq!(other, ReplyProgress::Waiting);
+        let rest = pull.buffer_reply_part(8, 0, 2, vec![empty_snapshot(5, 10)], vec![]);
+        assert_eq!(
+            rest,
+            ReplyProgress::Complete(vec![empty_snapshot(5, 10)], vec![])
+        );
     }
 
     #[test]
-    fn contradictions_are_refused() {
-        let staged = |index, count| pull().stage(7, index, count, vec![], vec![]);
+    fn inconsistent_reply_parts_are_rejected() {
+        let staged = |index, count| test_pull().buffer_reply_part(7, index, count, vec![], vec![]);
         let too_many = u16::try_from(limits::PARTS + 1).expect("small");
         for (index, count) in [(0, 0), (2, 2), (0, too_many)] {
-            assert_eq!(staged(index, count), Staged::Malformed);
+            assert_eq!(staged(index, count), ReplyProgress::Malformed);
         }
-        let mut pull = pull();
-        assert_eq!(pull.stage(7, 0, 2, vec![], vec![]), Staged::Waiting);
-        assert_eq!(pull.stage(7, 1, 3, vec![], vec![]), Staged::Malformed);
-        let mut split = super::tests::pull();
-        split.stage(7, 0, 2, vec![delta(5, 9)], vec![]);
-        let other_end = split.stage(7, 1, 2, vec![delta(5, 8)], vec![]);
-        assert_eq!(other_end, Staged::Malformed);
+        let mut pull = test_pull();
+        assert_eq!(
+            pull.buffer_reply_part(7, 0, 2, vec![], vec![]),
+            ReplyProgress::Waiting
+        );
+        assert_eq!(
+            pull.buffer_reply_part(7, 1, 3, vec![], vec![]),
+            ReplyProgress::Malformed
+        );
+        let mut split = super::tests::test_pull();
+        split.buffer_reply_part(7, 0, 2, vec![empty_snapshot(5, 9)], vec![]);
+        let other_end = split.buffer_reply_part(7, 1, 2, vec![empty_snapshot(5, 8)], vec![]);
+        assert_eq!(other_end, ReplyProgress::Malformed);
     }
 
     #[test]
-    fn a_pull_concerns_what_it_named_and_what_it_covers() {
-        let mut pull = pull();
-        assert!(pull.concerns(actor(5)));
-        assert!(!pull.concerns(actor(6)));
+    fn pull_requests_claimed_logs_and_logs_in_its_range() {
+        let mut pull = test_pull();
+        assert!(pull.requests_log_of(test_actor(5)));
+        assert!(!pull.requests_log_of(test_actor(6)));
         pull.cover = Some(Cover {
-            first: actor(6),
-            last: actor(8),
+            first: test_actor(6),
+            last: test_actor(8),
         });
-        assert!(pull.concerns(actor(8)) && !pull.concerns(actor(9)));
+        assert!(pull.requests_log_of(test_actor(8)) && !pull.requests_log_of(test_actor(9)));
     }
 }

@@ -1,7 +1,8 @@
-//! Keeps one node's map equal to the others': asks, answers, tells.
+//! The replication state machine, which sends pulls, replies and notifications.
 //!
-//! It holds the [`Store`] and speaks [`Replica`](watchfire_wire::message::replica::Replica)
-//! bodies; what to write, and when, is decided elsewhere.
+//! The replicator owns the [`Store`] and exchanges
+//! [`Replica`](watchfire_wire::message::replica::Replica) messages. The ownership module decides
+//! what to write and when.
 
 use rkyv::Archived;
 use rkyv::rancor::Failure;
@@ -11,11 +12,11 @@ use watchfire_wire::{Actor, NodeId, Time};
 use super::config::{ReplicaConfig, ReplicaCounters};
 use super::context::Ctx;
 use super::fetch::Fetcher;
-use super::news::Notifier;
-use super::output::{Out, Peer};
+use super::notify::Notifier;
+use super::output::{Peer, ReplicaOutput};
+use super::reply::{Frame, WaitingPull};
 use super::rounds::PullRounds;
-use super::serve::{Frame, WaitingPull};
-use super::server::{PullServer, refuse_stream};
+use super::server::{PullServer, reject_stream};
 use super::store::Store;
 use crate::budget::Spare;
 use crate::io::ConnId;
@@ -23,7 +24,7 @@ use crate::limits;
 use crate::mutations::Mutations;
 use crate::rng::Rng;
 
-/// Replication of one node.
+/// Keeps one node's [`Store`] synchronized with the stores of its peers.
 #[derive(Clone, Debug)]
 pub struct Replicator {
     config: ReplicaConfig,
@@ -31,9 +32,9 @@ pub struct Replicator {
     store: Store,
     rng: Rng,
     peers: Vec<Peer>,
-    /// What may be sent at this moment.
+    /// The remaining send budget.
     spare: Spare,
-    news: Notifier,
+    notifier: Notifier,
     rounds: PullRounds,
     fetcher: Fetcher,
     server: PullServer,
@@ -41,17 +42,17 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// Replication of a node that holds nothing yet.
+    /// Creates a replicator for the actor `me`, with an empty store and no peers.
     #[must_use]
     pub fn new(config: ReplicaConfig, me: Actor, mutations: Mutations, rng: Rng) -> Self {
         Self {
-            store: Store::new(me, mutations).with_foreign_least(config.foreign_least),
+            store: Store::new(me, mutations).with_min_foreign_quota(config.foreign_least),
             config,
             mutations,
             rng,
             peers: Vec::new(),
             spare: Spare::FULL,
-            news: Notifier::new(),
+            notifier: Notifier::new(),
             rounds: PullRounds::new(),
             fetcher: Fetcher::new(),
             server: PullServer::default(),
@@ -59,162 +60,178 @@ impl Replicator {
         }
     }
 
-    /// Terms and epochs beyond these are implausible, until this is said again.
-    pub fn set_bounds(&mut self, now: Time, term_max: u64, epoch_max: u64) {
+    /// Sets the greatest term and the greatest epoch that are accepted from peers. Greater values
+    /// are rejected as implausible.
+    pub fn set_max_term_and_epoch(&mut self, now: Time, term_max: u64, epoch_max: u64) {
         self.store.set_term_max(term_max);
         self.fetcher.set_epoch_max(now, epoch_max);
     }
 
-    /// POP time, milliseconds, until this is said again.
+    /// Sets the current POP time (the median of the members' clocks) in milliseconds, which numbers
+    /// the pull rounds.
     pub const fn set_pop_time(&mut self, pop_ms: u64) {
         self.rounds.pop_ms = pop_ms;
     }
 
-    /// This actor was set aside at some time, and may be again.
+    /// Returns whether replication from `actor` has been suspended for implausible data, even if
+    /// the suspension has ended.
     #[must_use]
-    pub fn was_set_aside(&self, actor: Actor) -> bool {
-        self.fetcher.aside().knows(actor)
+    pub fn was_suspended(&self, actor: Actor) -> bool {
+        self.fetcher.suspensions().was_suspended(actor)
     }
 
-    /// What may be sent from now on, until this is said again.
-    pub const fn set_spare(&mut self, spare: Spare) {
+    /// Sets the remaining send budget, which limits the datagrams that replication sends.
+    pub const fn set_send_budget(&mut self, spare: Spare) {
         self.spare = spare;
-        self.news.spare = spare;
+        self.notifier.spare = spare;
     }
 
-    /// The map.
+    /// Returns this node's copy of the replicated state.
     #[must_use]
     pub const fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The map, for this node's own writes; [`wrote`](Self::wrote) tells others.
+    /// Returns the store for local writes. After writing, call
+    /// [`on_local_write`](Self::on_local_write) to notify the peers.
     pub const fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
 
-    /// What was counted.
+    /// Returns the replication counters since the start.
     #[must_use]
     pub const fn counters(&self) -> ReplicaCounters {
         self.counters
     }
 
-    /// All claims have been compared with some peer since the start.
+    /// Returns whether this node has compared all of its logs with a peer at least once since it
+    /// started.
     #[must_use]
     pub const fn is_synced(&self) -> bool {
         self.fetcher.comparison().is_synced()
     }
 
-    /// Nothing is being pulled, told or compared.
+    /// Returns whether no pull, notification, comparison or reply to a pull is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.fetcher.is_idle() && self.news.is_silent() && self.server.next_answer() == Time::NEVER
+        self.fetcher.is_idle()
+            && self.notifier.is_empty()
+            && self.server.next_reply_time() == Time::NEVER
     }
 
-    /// Sets the living members, this node not among them, in order of node.
+    /// Sets the other live members. `peers` must be sorted by node ID and must not include this
+    /// node.
     pub fn set_peers(&mut self, peers: Vec<Peer>) {
         debug_assert!(peers.is_sorted_by_key(|peer| peer.actor.node));
-        self.news.peers = peers.len();
+        self.notifier.peers = peers.len();
         self.peers = peers;
     }
 
-    /// Nothing of this node is held or asked for from now on.
-    pub fn bar(&mut self, node: NodeId) {
-        self.store.bar(node);
-        self.fetcher.bar(node);
+    /// Deletes all logs of `node`, and neither requests nor accepts them until the node is
+    /// unblocked.
+    pub fn block_node(&mut self, node: NodeId) {
+        self.store.block_node(node);
+        self.fetcher.forget_node(node);
     }
 
-    /// It may be heard again.
-    pub fn unbar(&mut self, node: NodeId) {
-        self.store.floors_mut().unbar(node);
+    /// Accepts the logs of a previously blocked `node` again.
+    pub fn unblock_node(&mut self, node: NodeId) {
+        self.store.floors_mut().unblock_node(node);
     }
 
-    /// This node's own log has grown.
-    pub fn wrote(&mut self, now: Time) {
-        let me = self.store.me();
-        self.news.learn(now, me, 0);
+    /// Queues notifications to peers that this node's own log has changed.
+    pub fn on_local_write(&mut self, now: Time) {
+        let me = self.store.local_actor();
+        self.notifier.queue_notification(now, me, 0);
     }
 
-    /// When [`tick`](Self::tick) is due.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let news = self.news.next_timeout(&self.config);
+        let notifier = self.notifier.next_timeout(&self.config);
         self.fetcher
             .next_timeout()
-            .min(news)
+            .min(notifier)
             .min(self.rounds.next_timeout())
     }
 
-    /// When [`serve_asked`](Self::serve_asked) is due: at the end of the turn in
-    /// which a pull came.
+    /// Returns the time at which [`serve_queued_pulls`](Self::serve_queued_pulls) is due. This is
+    /// the arrival time of the oldest queued pull, or [`Time::NEVER`] if there is none.
     #[must_use]
-    pub fn next_answer(&self) -> Time {
-        self.server.next_answer()
+    pub fn next_reply_time(&self) -> Time {
+        self.server.next_reply_time()
     }
 
-    /// The next frame that waits to go out on a stream, and whether it is its
-    /// stream's last. Streams take turns.
+    /// Removes and returns the next frame to send over TCP. Connections are served in round-robin
+    /// order.
     pub fn next_frame(&mut self) -> Option<Frame> {
         self.server.streams_mut().next_frame()
     }
 
-    /// Frames wait to go out on this stream.
+    /// Returns whether reply frames are queued for the TCP connection `conn`.
     #[must_use]
-    pub fn serves(&self, conn: ConnId) -> bool {
-        self.server.streams().serves(conn)
+    pub fn is_serving_stream(&self, conn: ConnId) -> bool {
+        self.server.streams().is_serving(conn)
     }
 
-    /// Frames wait to go out on streams.
+    /// Returns whether reply frames are queued for any TCP connection.
     #[must_use]
     pub fn has_frames(&self) -> bool {
         self.server.streams().has_frames()
     }
 
-    /// Time has passed.
-    pub fn tick(&mut self, now: Time, out: &mut Vec<Out>) {
-        let (mut ctx, fetcher, _) = self.begin(now, out);
+    /// Runs the timers that are due at `now`, and appends the resulting actions to `out`.
+    pub fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+        let (mut ctx, fetcher, _) = self.split_borrow(now, out);
         fetcher.tick(&mut ctx);
-        ctx.flush();
+        ctx.send_due_notifications();
     }
 
-    /// Tells what is due; called by [`tick`](Self::tick) and after writes.
-    pub fn flush(&mut self, now: Time, out: &mut Vec<Out>) {
-        let (mut ctx, ..) = self.begin(now, out);
-        ctx.flush();
+    /// Appends the update notifications that are due to `out`. Call it after local writes;
+    /// [`tick`](Self::tick) also sends them.
+    pub fn send_due_notifications(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+        let (mut ctx, ..) = self.split_borrow(now, out);
+        ctx.send_due_notifications();
     }
 
-    /// A living member's digest. If it differs from ours for a while, all
-    /// claims are compared with it.
-    pub fn peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
+    /// Handles the store `digest` of a live `peer`. If it keeps differing from this node's digest,
+    /// the two nodes compare all claims.
+    pub fn on_peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
         let mut out = Vec::new();
-        let (ctx, fetcher, _) = self.begin(now, &mut out);
-        fetcher.hear_digest(&ctx, peer, digest);
+        let (ctx, fetcher, _) = self.split_borrow(now, &mut out);
+        fetcher.on_peer_digest(&ctx, peer, digest);
     }
 
-    /// Compares all claims with a peer now, unless a comparison is under way.
-    pub fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<Out>) {
-        let (mut ctx, fetcher, _) = self.begin(now, out);
-        fetcher.compare_first(&mut ctx, peer);
+    /// Starts a comparison of all claims with `peer`, unless one is already running.
+    pub fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<ReplicaOutput>) {
+        let (mut ctx, fetcher, _) = self.split_borrow(now, out);
+        fetcher.start_initial_comparison(&mut ctx, peer);
     }
 
-    /// Answers what was asked, as far as there is room and somebody still waits.
-    /// At most [`limits::ANSWERS_PER_TURN`]; more wait for the next turn.
-    pub fn serve_asked(&mut self, now: Time, out: &mut Vec<Out>) {
-        let (mut ctx, fetcher, server) = self.begin(now, out);
+    /// Replies to up to [`limits::ANSWERS_PER_TURN`] queued pulls; the rest wait for the next call.
+    /// Drops a pull if it has expired or the send budget is exhausted.
+    pub fn serve_queued_pulls(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+        let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         for _ in 0..limits::ANSWERS_PER_TURN {
-            let Some(asked) = server.next_asked() else {
+            let Some(queued) = server.pop_queued_pull() else {
                 return;
             };
-            if let Some(shown) = server.serve(&mut ctx, asked) {
-                fetcher.learn(&mut ctx, shown);
-                fetcher.pump(&mut ctx);
+            if let Some(peer_heads) = server.serve_pull(&mut ctx, queued) {
+                fetcher.queue_peer_heads(&mut ctx, peer_heads);
+                fetcher.send_pending_pulls(&mut ctx);
             }
         }
     }
 
-    /// A replication body arrived from a living member.
-    pub fn handle(&mut self, now: Time, from: Peer, body: &ArchivedReplica, out: &mut Vec<Out>) {
-        let (mut ctx, fetcher, server) = self.begin(now, out);
+    /// Handles a replication message that arrived in a datagram from the live member `from`.
+    pub fn handle_datagram(
+        &mut self,
+        now: Time,
+        from: Peer,
+        body: &ArchivedReplica,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         let ctx = &mut ctx;
         match body {
             ArchivedReplica::Pull {
@@ -227,23 +244,23 @@ impl Replicator {
                     return;
                 };
                 let floors = rkyv::deserialize::<Vec<Floor>, Failure>(floors).unwrap_or_default();
-                if !are_in_order(&claims) {
+                if !are_claims_valid(&claims) {
                     ctx.counters.refused += 1;
                     return;
                 }
                 fetcher.apply_floors(ctx, &floors);
-                let asked = WaitingPull {
+                let queued = WaitingPull {
                     at: now,
                     from,
                     pull: pull.to_native(),
                     claims,
-                    cover: cover_of(cover),
+                    cover: deserialize_cover(cover),
                 };
-                server.note(ctx, asked);
+                server.enqueue_pull(ctx, queued);
             }
-            ArchivedReplica::Part { .. } => fetcher.part(ctx, from, None, body),
+            ArchivedReplica::Part { .. } => fetcher.on_reply_part(ctx, from, None, body),
             ArchivedReplica::BulkOffer { pull, token } => {
-                fetcher.offered(ctx, from, pull.to_native(), token.to_native());
+                fetcher.on_bulk_offer(ctx, from, pull.to_native(), token.to_native());
             }
             ArchivedReplica::Notify { heads, hops } => {
                 for head in heads.iter() {
@@ -251,9 +268,9 @@ impl Replicator {
                         actor: Actor::from(&head.actor),
                         seq: head.seq.to_native(),
                     };
-                    fetcher.want(ctx, head, from.actor.node, *hops, false);
+                    fetcher.queue_missing_update(ctx, head, from.actor.node, *hops, false);
                 }
-                fetcher.pump(ctx);
+                fetcher.send_pending_pulls(ctx);
             }
             ArchivedReplica::BulkHello { .. }
             | ArchivedReplica::SetAsk { .. }
@@ -266,21 +283,24 @@ impl Replicator {
         }
     }
 
-    /// A body arrived on a bulk stream.
-    pub fn handle_bulk(
+    /// Handles a replication message that arrived on the TCP connection `conn` from the live member
+    /// `from`.
+    pub fn handle_bulk_message(
         &mut self,
         now: Time,
         conn: ConnId,
         from: Peer,
         body: &ArchivedReplica,
-        out: &mut Vec<Out>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
-        let (mut ctx, fetcher, server) = self.begin(now, out);
+        let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         let ctx = &mut ctx;
-        let shown = match body {
-            ArchivedReplica::Part { .. } => return fetcher.part(ctx, from, Some(conn), body),
+        let peer_heads = match body {
+            ArchivedReplica::Part { .. } => {
+                return fetcher.on_reply_part(ctx, from, Some(conn), body);
+            }
             ArchivedReplica::BulkHello { pull, token } => {
-                server.redeem(ctx, conn, from, pull.to_native(), token.to_native())
+                server.redeem_bulk_offer(ctx, conn, from, pull.to_native(), token.to_native())
             }
             ArchivedReplica::Pull {
                 pull,
@@ -289,43 +309,45 @@ impl Replicator {
                 ..
             } => {
                 let claims = rkyv::deserialize::<Vec<Claim>, Failure>(claims);
-                let Some(claims) = claims.ok().filter(|claims| are_in_order(claims)) else {
-                    return refuse_stream(ctx.counters, conn, ctx.out);
+                let Some(claims) = claims.ok().filter(|claims| are_claims_valid(claims)) else {
+                    return reject_stream(ctx.counters, conn, ctx.out);
                 };
                 ctx.counters.answers += 1;
-                server.serve_stream(
+                server.serve_pull_on_stream(
                     ctx,
                     conn,
                     from,
                     pull.to_native(),
-                    (&claims, cover_of(cover)),
+                    (&claims, deserialize_cover(cover)),
                 )
             }
-            _ => return refuse_stream(ctx.counters, conn, ctx.out),
+            _ => return reject_stream(ctx.counters, conn, ctx.out),
         };
-        if let Some(shown) = shown {
-            fetcher.learn(ctx, shown);
-            fetcher.pump(ctx);
+        if let Some(peer_heads) = peer_heads {
+            fetcher.queue_peer_heads(ctx, peer_heads);
+            fetcher.send_pending_pulls(ctx);
         }
     }
 
-    /// Refuses a bulk stream.
-    pub fn refuse_bulk(&mut self, conn: ConnId, out: &mut Vec<Out>) {
-        refuse_stream(&mut self.counters, conn, out);
+    /// Closes the TCP connection `conn` and counts it as rejected.
+    pub fn reject_bulk_stream(&mut self, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
+        reject_stream(&mut self.counters, conn, out);
     }
 
-    /// A bulk stream ended.
-    pub fn bulk_closed(&mut self, now: Time, conn: ConnId, out: &mut Vec<Out>) {
-        let (mut ctx, fetcher, server) = self.begin(now, out);
+    /// Handles the closing of the TCP connection `conn`: drops its queued frames and fails the pull
+    /// that used it.
+    pub fn on_bulk_stream_closed(&mut self, now: Time, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
+        let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         server.streams_mut().remove(conn);
-        fetcher.closed(&mut ctx, conn);
+        fetcher.on_connection_closed(&mut ctx, conn);
     }
 
-    /// What a step works with, and the two sides that take it.
-    const fn begin<'a>(
+    /// Borrows the shared context, the requesting side and the serving side of replication
+    /// separately.
+    const fn split_borrow<'a>(
         &'a mut self,
         now: Time,
-        out: &'a mut Vec<Out>,
+        out: &'a mut Vec<ReplicaOutput>,
     ) -> (Ctx<'a>, &'a mut Fetcher, &'a mut PullServer) {
         let ctx = Ctx {
             now,
@@ -333,7 +355,7 @@ impl Replicator {
             mutations: self.mutations,
             peers: self.peers.as_slice(),
             store: &mut self.store,
-            news: &mut self.news,
+            notifier: &mut self.notifier,
             rounds: &mut self.rounds,
             rng: &mut self.rng,
             spare: &mut self.spare,
@@ -344,10 +366,11 @@ impl Replicator {
     }
 }
 
-fn cover_of(cover: &Archived<Option<Cover>>) -> Option<Cover> {
+fn deserialize_cover(cover: &Archived<Option<Cover>>) -> Option<Cover> {
     rkyv::deserialize::<Option<Cover>, Failure>(cover).ok()?
 }
 
-fn are_in_order(claims: &[Claim]) -> bool {
+/// Returns whether `claims` is sorted by actor and has at most [`limits::LOGS`] entries.
+fn are_claims_valid(claims: &[Claim]) -> bool {
     claims.is_sorted_by_key(|claim| claim.actor) && claims.len() <= limits::LOGS
 }

@@ -1,11 +1,11 @@
-//! Anti-entropy in rounds, for when so many logs grow that telling of each costs more than
-//! asking about all.
+//! Schedules anti-entropy rounds for a mass event, in which so many logs change that announcing
+//! each one costs more than requesting all of them.
 //!
-//! In each round a node shows all its claims to one member, on a stream, and gets what it lacks.
-//! In round r that is the member 2^r places on in the order of ids, so everybody is asked by one
-//! other, and what any has all have after log2(n) rounds, whichever was the first (the
-//! dissemination pattern of Hensgen, Finkel and Manber 1988). Rounds are counted in POP time.
-//! Where clocks or views differ, or a round is missed, it takes some rounds more.
+//! In each round, a node sends all of its claims to one member over TCP and receives the slots that
+//! it lacks. In round `r`, that member is `2^r` positions ahead in node ID order. Each member thus
+//! answers one request per round, and every update reaches all `n` members after any `log2(n)`
+//! consecutive rounds (the dissemination pattern of Hensgen, Finkel and Manber 1988). The round
+//! number derives from POP time. Differing clocks or views, or a missed round, add a few rounds.
 
 use core::time::Duration;
 
@@ -14,19 +14,20 @@ use watchfire_wire::{NodeId, Time};
 use super::output::Peer;
 use crate::limits::{ROUND_LEAST, ROUND_PER_DOUBLING, ROUNDS_UNANSWERED};
 
-/// For so many rounds after its last sign a mass event counts as going on.
-const MASS_LASTS: u32 = 2;
+/// The number of rounds for which a mass event counts as ongoing after it was last detected.
+const MASS_EVENT_ROUNDS: u32 = 2;
 
-/// When this node has its rounds.
+/// The schedule of this node's anti-entropy rounds over TCP during a mass event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PullRounds {
-    /// POP time now, milliseconds.
+    /// The current POP time, in milliseconds since 1970.
     pub(super) pop_ms: u64,
     mass_until: Time,
-    /// Rounds go on until all that was written in the mass event has come here.
+    /// The time at which rounds stop. It is late enough for all writes of the mass event to reach
+    /// this node.
     until: Time,
     next: Time,
-    /// Rounds since the last answer.
+    /// The number of rounds started since the last reply.
     unanswered: u32,
 }
 
@@ -41,22 +42,24 @@ impl PullRounds {
         }
     }
 
-    /// There is a sign of a mass event, among this node and so many peers.
-    pub(super) fn note_mass(&mut self, now: Time, peers: usize) {
-        self.mass_until = now + length(peers) * MASS_LASTS;
-        self.until = self.mass_until + length(peers) * doublings(peers);
+    /// Starts or extends the rounds because a mass event was detected. `peers` is the number of
+    /// other live members.
+    pub(super) fn on_mass_event(&mut self, now: Time, peers: usize) {
+        self.mass_until = now + round_duration(peers) * MASS_EVENT_ROUNDS;
+        self.until = self.mass_until + round_duration(peers) * rounds_to_reach_all(peers);
         // Without peers, a round would end at once and be scheduled again for the same instant.
         if self.next == Time::NEVER && peers > 0 {
             self.next = now;
         }
     }
 
-    /// Rounds carry everything: nothing is asked for or told on beside them.
-    pub(super) fn is_mass(&self, now: Time) -> bool {
+    /// Returns whether a mass event is ongoing and rounds are being answered. In that state, rounds
+    /// replace individual pulls and forwarded notifications.
+    pub(super) fn is_mass_mode_active(&self, now: Time) -> bool {
         now < self.mass_until && self.unanswered <= ROUNDS_UNANSWERED
     }
 
-    pub(super) const fn answered(&mut self) {
+    pub(super) const fn on_reply_received(&mut self) {
         self.unanswered = 0;
     }
 
@@ -64,36 +67,38 @@ impl PullRounds {
         self.next
     }
 
-    /// The next round is not before this, and none is lost by it.
-    pub(super) fn put_off(&mut self, until: Time) {
+    /// Postpones the next round to `until`, and extends the schedule by the same delay so that no
+    /// round is lost.
+    pub(super) fn postpone_next_round(&mut self, until: Time) {
         self.until += until.since(self.next);
         self.next = self.next.max(until);
     }
 
-    /// Whom to ask in the round that is due; nobody if rounds are over.
-    pub(super) fn take(&mut self, now: Time, me: NodeId, peers: &[Peer]) -> Option<Peer> {
+    /// Schedules the following round, and returns the peer to pull from in the round that is due.
+    /// Returns `None` if the rounds have ended.
+    pub(super) fn start_round(&mut self, now: Time, me: NodeId, peers: &[Peer]) -> Option<Peer> {
         if now >= self.until || peers.is_empty() {
             self.next = Time::NEVER;
             return None;
         }
         self.unanswered = self.unanswered.saturating_add(1);
-        let length_ms = u64::try_from(length(peers.len()).as_millis()).unwrap_or(u64::MAX);
-        // Not all at one moment, and each early enough to be answered within the round.
+        let length_ms = u64::try_from(round_duration(peers.len()).as_millis()).unwrap_or(u64::MAX);
+        // Stagger the nodes by ID, but leave a quarter of the round for the reply.
         let own_ms = self.pop_ms.saturating_sub(me.0 % (length_ms * 3 / 4));
         self.next = now + Duration::from_millis(length_ms - own_ms % length_ms);
-        let places = 1 << (own_ms / length_ms % u64::from(doublings(peers.len())));
+        let places = 1 << (own_ms / length_ms % u64::from(rounds_to_reach_all(peers.len())));
         let successor = peers.partition_point(|peer| peer.actor.node < me);
         Some(peers[(successor + places - 1) % peers.len()])
     }
 }
 
-/// Rounds until all have what one has.
-const fn doublings(peers: usize) -> u32 {
+/// Returns the number of rounds that an update needs to reach all members: `ceil(log2(peers + 1))`.
+const fn rounds_to_reach_all(peers: usize) -> u32 {
     usize::BITS - peers.leading_zeros()
 }
 
-fn length(peers: usize) -> Duration {
-    (ROUND_PER_DOUBLING * doublings(peers)).max(ROUND_LEAST)
+fn round_duration(peers: usize) -> Duration {
+    (ROUND_PER_DOUBLING * rounds_to_reach_all(peers)).max(ROUND_LEAST)
 }
 
 #[cfg(test)]
@@ -101,50 +106,53 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::replica::tests::peer;
+    use crate::replica::tests::test_peer;
 
-    /// Whom a node asks in the rounds after one sign of a mass event, by the number of the round.
-    fn asked_by(me: u64, members: u64, begin_ms: u64) -> Vec<usize> {
-        let peers: Vec<Peer> = (0..members).filter(|&it| it != me).map(peer).collect();
+    /// Returns the peer that the node `me` selects in each round after a mass event at `begin_ms`.
+    fn peers_selected_by(me: u64, members: u64, begin_ms: u64) -> Vec<usize> {
+        let peers: Vec<Peer> = (0..members).filter(|&it| it != me).map(test_peer).collect();
         let mut rounds = PullRounds::new();
-        rounds.note_mass(Time(begin_ms * 1_000), peers.len());
+        rounds.on_mass_event(Time(begin_ms * 1_000), peers.len());
         let asked = core::iter::from_fn(|| {
             let now = rounds.next_timeout();
             rounds.pop_ms = now.0 / 1_000;
-            rounds.take(now, NodeId(me), &peers)
+            rounds.start_round(now, NodeId(me), &peers)
         });
         asked.map(|it| it.actor.node.0 as usize).collect()
     }
 
     #[test]
-    fn rounds_that_nobody_answers_are_not_relied_on() {
+    fn unanswered_rounds_end_mass_mode() {
         let (mut rounds, now) = (PullRounds::new(), Time::ZERO);
-        rounds.note_mass(now, 1);
+        rounds.on_mass_event(now, 1);
         for _ in 0..=ROUNDS_UNANSWERED {
-            assert!(rounds.is_mass(now));
-            assert_eq!(rounds.take(now, NodeId(0), &[peer(1)]), Some(peer(1)));
+            assert!(rounds.is_mass_mode_active(now));
+            assert_eq!(
+                rounds.start_round(now, NodeId(0), &[test_peer(1)]),
+                Some(test_peer(1))
+            );
         }
-        assert!(!rounds.is_mass(now));
-        rounds.answered();
-        assert!(rounds.is_mass(now));
+        assert!(!rounds.is_mass_mode_active(now));
+        rounds.on_reply_received();
+        assert!(rounds.is_mass_mode_active(now));
     }
 
     #[test]
     fn no_round_is_scheduled_without_peers() {
         let mut rounds = PullRounds::new();
-        rounds.note_mass(Time::ZERO, 0);
+        rounds.on_mass_event(Time::ZERO, 0);
         assert_eq!(rounds.next_timeout(), Time::NEVER);
     }
 
     #[test]
-    fn all_have_everything_after_log2_rounds_and_each_is_asked_once_in_each() {
+    fn updates_spread_in_log2_rounds_with_one_request_per_member() {
         for members in [2, 3, 4, 5, 16, 17, 168] {
             for first in 1..=8 {
-                let begin_ms = length(members - 1).as_millis() as u64 * first - 1;
-                let of = |me| asked_by(me as u64, members as u64, begin_ms);
+                let begin_ms = round_duration(members - 1).as_millis() as u64 * first - 1;
+                let of = |me| peers_selected_by(me as u64, members as u64, begin_ms);
                 let asked: Vec<_> = (0..members).map(of).collect();
                 let mut has: Vec<_> = (0..members).map(|me| BTreeSet::from([me])).collect();
-                for round in 0..doublings(members - 1) as usize {
+                for round in 0..rounds_to_reach_all(members - 1) as usize {
                     let peers = || asked.iter().map(|by_round| by_round[round]);
                     assert_eq!(peers().collect::<BTreeSet<_>>().len(), members);
                     has = peers()

@@ -1,4 +1,4 @@
-//! Answering others' pulls: at the end of a turn, in a few datagrams or on a stream.
+//! Serves peers' pulls at the end of each gossip loop iteration, either in datagrams or over TCP.
 
 use std::collections::VecDeque;
 
@@ -8,39 +8,42 @@ use watchfire_wire::{NodeId, Time};
 use super::config::ReplicaCounters;
 use super::context::Ctx;
 use super::delta::PullReply;
-use super::output::{Out, Peer};
-use super::serve::{self, Offer, Offers, ServedStreams, WaitingPull};
+use super::output::{Peer, ReplicaOutput};
+use super::reply::{self, Offer, Offers, ServedStreams, WaitingPull};
 use crate::budget::Class;
 use crate::io::ConnId;
 use crate::limits;
 
-/// What others have asked for.
+/// The serving side of replication, which queues peers' pulls and replies to them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PullServer {
-    /// Pulls that have come and are answered at the end of a turn.
-    asked: VecDeque<WaitingPull>,
+    /// The received pulls, which are answered at the end of a gossip loop iteration.
+    queued: VecDeque<WaitingPull>,
     offers: Offers,
-    /// Answers that go out on streams, frame by frame.
+    /// The replies that are being sent over TCP, one frame at a time.
     streams: ServedStreams,
 }
 
-/// What a pull shows of the one who asks.
+/// The logs that this node should fetch from the sender of a pull, according to the pull's claims.
 #[derive(Debug)]
 pub(super) struct PeerHeads {
     pub(super) by: NodeId,
-    /// It has these, and this node does not.
+    /// The logs in which the peer is ahead of this node.
     pub(super) heads: Vec<Head>,
-    /// Its state of these is to be believed, at equal claims.
+    /// The logs that differ at equal sequence numbers, and for which the peer's copy takes
+    /// precedence.
     pub(super) repairs: Vec<Head>,
 }
 
 impl PeerHeads {
-    fn of(ctx: &mut Ctx<'_>, by: Peer, answer: &mut PullReply) -> Self {
+    /// Moves the logs to fetch from the peer `by` out of `answer`. Requests a new epoch if the peer
+    /// claims more of this node's log than this node has written.
+    fn take_from_reply(ctx: &mut Ctx<'_>, by: Peer, answer: &mut PullReply) -> Self {
         if answer.beyond_own {
-            ctx.need_epoch();
+            ctx.request_higher_epoch();
         }
         let repairs = answer.unequal.drain(..).map(|actor| {
-            let (seq, _) = ctx.store.claim(actor).unwrap_or_default();
+            let (seq, _) = ctx.store.log_seq_and_digest(actor).unwrap_or_default();
             Head { actor, seq }
         });
         Self {
@@ -52,9 +55,10 @@ impl PeerHeads {
 }
 
 impl PullServer {
-    /// When the next pull is to be answered: at the end of the turn in which it came.
-    pub(super) fn next_answer(&self) -> Time {
-        self.asked.front().map_or(Time::NEVER, |asked| asked.at)
+    /// Returns the arrival time of the oldest queued pull, which is when a reply became due, or
+    /// [`Time::NEVER`] if there is none.
+    pub(super) fn next_reply_time(&self) -> Time {
+        self.queued.front().map_or(Time::NEVER, |queued| queued.at)
     }
 
     pub(super) const fn streams(&self) -> &ServedStreams {
@@ -65,73 +69,79 @@ impl PullServer {
         &mut self.streams
     }
 
-    /// A pull came. It is answered at the end of the turn, for what keeps
-    /// members alive goes first.
-    pub(super) fn note(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) {
-        let known = |other: &WaitingPull| other.from == asked.from && other.pull == asked.pull;
-        if self.asked.iter().any(known) {
+    /// Queues a received pull, unless it is a duplicate. The reply waits until the end of the loop
+    /// iteration, because failure detection has priority.
+    pub(super) fn enqueue_pull(&mut self, ctx: &mut Ctx<'_>, queued: WaitingPull) {
+        let known = |other: &WaitingPull| other.from == queued.from && other.pull == queued.pull;
+        if self.queued.iter().any(known) {
             return;
         }
-        if self.asked.len() >= limits::PULLS_WAITING {
-            self.asked.pop_front();
+        if self.queued.len() >= limits::PULLS_WAITING {
+            self.queued.pop_front();
             ctx.counters.pulls_dropped += 1;
         }
-        self.asked.push_back(asked);
+        self.queued.push_back(queued);
     }
 
-    /// The pull that has waited for longest.
-    pub(super) fn next_asked(&mut self) -> Option<WaitingPull> {
-        self.asked.pop_front()
+    /// Removes and returns the oldest queued pull.
+    pub(super) fn pop_queued_pull(&mut self) -> Option<WaitingPull> {
+        self.queued.pop_front()
     }
 
-    /// Answers a pull, if there is room and somebody still waits.
-    pub(super) fn serve(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) -> Option<PeerHeads> {
-        let stale = ctx.now.since(asked.at) >= limits::PULL_STALE;
+    /// Replies to a queued pull, and returns the logs in which its sender is ahead. Drops the pull
+    /// and returns `None` if it has expired or the send budget is exhausted.
+    pub(super) fn serve_pull(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        queued: WaitingPull,
+    ) -> Option<PeerHeads> {
+        let stale = ctx.now.since(queued.at) >= limits::PULL_STALE;
         if stale || !ctx.spare.has(Class::Pull) {
             ctx.counters.pulls_dropped += 1;
             return None;
         }
-        // What would take too many datagrams is not built for them.
-        let most = most_parts(ctx) * limits::slots_per_part(ctx.config.datagram_bytes);
+        // Count the slots first, to avoid building a reply that is too large for datagrams.
+        let most = max_reply_datagrams(ctx) * limits::slots_per_part(ctx.config.datagram_bytes);
         let store = &ctx.store;
-        let request = store.request(asked.from.actor, &asked.claims, asked.cover);
-        let fits = request.slots(most) <= most;
+        let request = store.prepare_pull_request(queued.from.actor, &queued.claims, queued.cover);
+        let fits = request.count_reply_slots(most) <= most;
         let mut answer = if fits {
-            request.answer()
+            request.build_reply()
         } else {
-            request.heads()
+            request.build_reply_without_deltas()
         };
-        let shown = PeerHeads::of(ctx, asked.from, &mut answer);
+        let peer_heads = PeerHeads::take_from_reply(ctx, queued.from, &mut answer);
         ctx.counters.answers += 1;
-        if !fits || !send_parts(ctx, &asked, answer) {
-            self.offer(ctx, asked);
+        if !fits || !send_reply_datagrams(ctx, &queued, answer) {
+            self.send_bulk_offer(ctx, queued);
         }
-        Some(shown)
+        Some(peer_heads)
     }
 
-    /// Offers an answer that is too long for datagrams.
-    fn offer(&mut self, ctx: &mut Ctx<'_>, asked: WaitingPull) {
-        let (pull, token) = (asked.pull, ctx.rng.u64());
+    /// Sends the requester a token with which it can fetch a large reply over TCP.
+    fn send_bulk_offer(&mut self, ctx: &mut Ctx<'_>, queued: WaitingPull) {
+        let (pull, token) = (queued.pull, ctx.rng.u64());
         ctx.counters.offers += 1;
         let offer = Offer {
-            to: asked.from.actor,
+            to: queued.from.actor,
             pull,
             token,
-            claims: asked.claims,
-            cover: asked.cover,
+            claims: queued.claims,
+            cover: queued.cover,
             expires: ctx.now + limits::OFFER_LIFETIME,
         };
-        self.offers.keep(ctx.now, offer);
+        self.offers.insert(ctx.now, offer);
         ctx.spare.spend();
-        ctx.out.push(Out::Send {
+        ctx.out.push(ReplicaOutput::Send {
             class: Class::Pull,
-            to: asked.from.addr,
+            to: queued.from.addr,
             body: Replica::BulkOffer { pull, token },
         });
     }
 
-    /// Somebody comes on a stream for what it was offered.
-    pub(super) fn redeem(
+    /// Serves the offered reply for `token` on the TCP connection `conn`. Closes the connection if
+    /// the token is invalid.
+    pub(super) fn redeem_bulk_offer(
         &mut self,
         ctx: &mut Ctx<'_>,
         conn: ConnId,
@@ -139,15 +149,16 @@ impl PullServer {
         pull: u64,
         token: u64,
     ) -> Option<PeerHeads> {
-        let Some(offer) = self.offers.redeem(ctx.now, from.actor, pull, token) else {
-            refuse_stream(ctx.counters, conn, ctx.out);
+        let Some(offer) = self.offers.redeem_token(ctx.now, from.actor, pull, token) else {
+            reject_stream(ctx.counters, conn, ctx.out);
             return None;
         };
-        self.serve_stream(ctx, conn, from, pull, (&offer.claims, offer.cover))
+        self.serve_pull_on_stream(ctx, conn, from, pull, (&offer.claims, offer.cover))
     }
 
-    /// Serves an answer on a stream, unless there are too many.
-    pub(super) fn serve_stream(
+    /// Queues the reply to `pull` on the TCP connection `conn`. Closes the connection instead if
+    /// [`limits::BULK_SERVED`] replies are already being sent.
+    pub(super) fn serve_pull_on_stream(
         &mut self,
         ctx: &mut Ctx<'_>,
         conn: ConnId,
@@ -156,13 +167,14 @@ impl PullServer {
         (claims, cover): (&[Claim], Option<Cover>),
     ) -> Option<PeerHeads> {
         if self.streams.len() >= limits::BULK_SERVED {
-            refuse_stream(ctx.counters, conn, ctx.out);
+            reject_stream(ctx.counters, conn, ctx.out);
             return None;
         }
-        let mut answer = ctx.store.answer(to.actor, claims, cover);
-        let shown = PeerHeads::of(ctx, to, &mut answer);
-        ctx.store.note_fetched(answer.reaches(ctx.store.me()));
-        let parts = serve::parts(
+        let mut answer = ctx.store.build_pull_reply(to.actor, claims, cover);
+        let peer_heads = PeerHeads::take_from_reply(ctx, to, &mut answer);
+        ctx.store
+            .record_own_seq_sent(answer.last_seq_for(ctx.store.local_actor()));
+        let parts = reply::split_reply_into_parts(
             pull,
             ctx.rng.u64(),
             answer,
@@ -170,45 +182,49 @@ impl PullServer {
             limits::BULK_FRAMES,
         );
         ctx.counters.bulk_served += 1;
-        self.streams.add(conn, parts.unwrap_or_default());
-        Some(shown)
+        self.streams.queue_reply(conn, parts.unwrap_or_default());
+        Some(peer_heads)
     }
 }
 
-pub(super) fn refuse_stream(counters: &mut ReplicaCounters, conn: ConnId, out: &mut Vec<Out>) {
+pub(super) fn reject_stream(
+    counters: &mut ReplicaCounters,
+    conn: ConnId,
+    out: &mut Vec<ReplicaOutput>,
+) {
     counters.bulk_refused += 1;
-    out.push(Out::BulkClose { conn });
+    out.push(ReplicaOutput::BulkClose { conn });
 }
 
-/// Sends an answer in datagrams. False if it takes too many.
-fn send_parts(ctx: &mut Ctx<'_>, asked: &WaitingPull, answer: PullReply) -> bool {
-    let own = answer.reaches(ctx.store.me());
-    let parts = serve::parts(
-        asked.pull,
+/// Sends `answer` in datagrams. Returns `false` and sends nothing if it needs too many.
+fn send_reply_datagrams(ctx: &mut Ctx<'_>, queued: &WaitingPull, answer: PullReply) -> bool {
+    let own = answer.last_seq_for(ctx.store.local_actor());
+    let parts = reply::split_reply_into_parts(
+        queued.pull,
         ctx.rng.u64(),
         answer,
         limits::slots_per_part(ctx.config.datagram_bytes),
-        most_parts(ctx),
+        max_reply_datagrams(ctx),
     );
     let Some(parts) = parts else {
         return false;
     };
-    ctx.store.note_fetched(own);
+    ctx.store.record_own_seq_sent(own);
     for body in parts {
         ctx.spare.spend();
-        ctx.out.push(Out::Send {
+        ctx.out.push(ReplicaOutput::Send {
             class: Class::Pull,
-            to: asked.from.addr,
+            to: queued.from.addr,
             body,
         });
     }
     true
 }
 
-/// Datagrams that one answer may take. An answer of which one part is
-/// withheld is no answer, and where datagrams run low a stream carries more
-/// for the two that lead to it.
-fn most_parts(ctx: &Ctx<'_>) -> usize {
+/// Returns the maximum number of datagrams for one reply. It never exceeds the send budget, because
+/// a reply with a missing part is useless. When the budget is low, the limit drops, because a TCP
+/// transfer costs only two datagrams (the pull and the offer).
+fn max_reply_datagrams(ctx: &Ctx<'_>) -> usize {
     let most = if ctx.spare.tenths() < limits::STREAM_TENTHS {
         limits::PARTS_LOW
     } else {

@@ -1,10 +1,9 @@
-//! The replicated map: every actor's latest record on every check.
+//! The replicated store, which holds each actor's latest slot for each check.
 //!
-//! Only an actor writes its own slots, one sequence number per change, so what
-//! an actor's log looks like at a sequence number is the same wherever it is
-//! held: equal claims imply equal state. This is what can be read
-//! and what this node writes; `arena` is how it is laid out, `join` adds what
-//! others wrote, `delta` reads what others lack.
+//! Only an actor writes its own slots, and each change takes one sequence number. All copies of a
+//! log at the same sequence number are therefore identical: equal claims imply equal state. This
+//! module implements reads and local writes. The module `arena` defines the memory layout, `merge`
+//! applies other actors' writes, and `delta` computes what peers lack.
 
 use std::collections::BTreeSet;
 
@@ -13,198 +12,214 @@ use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arena::Arena;
-use super::cells::{AuthoredSlot, NIL, put_actor};
-use super::delta::{LAST, PullReply, PullRequest};
+use super::cells::{AuthoredSlot, NIL, append_actor_bytes};
+use super::delta::{MAX_ACTOR, PullReply, PullRequest};
 use super::floors::Floors;
-use super::join::{self, Applied, Terms};
-use super::share::{SlotQuota, foreign};
+use super::merge::{self, Applied, MergeLimits};
+use super::quota::{SlotQuota, count_foreign_slots};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
-/// The replicated map of one node.
+/// One node's copy of the replicated verdict records (slots) of all agent instances.
 #[derive(Clone, Debug)]
 pub struct Store {
     me: Actor,
     arena: Arena,
     floors: Floors,
-    share: SlotQuota,
-    /// Up to this number somebody has fetched this node's own log.
-    fetched: u64,
-    /// Whose slots this node's own overtook since they were last taken.
-    overtaken: BTreeSet<NodeId>,
-    /// Greatest term that is plausible now.
+    quota: SlotQuota,
+    /// The highest sequence number of this node's own log that has been sent to a peer.
+    own_seq_sent: u64,
+    /// The nodes whose live slots this node has superseded, and that have not yet been notified of
+    /// it.
+    superseded: BTreeSet<NodeId>,
+    /// The greatest term that is currently accepted in a delta.
     term_max: u64,
     mutations: Mutations,
 }
 
 impl Store {
-    /// An empty map that belongs to this actor.
+    /// Creates an empty store whose local writes go to the log of `me`.
     #[must_use]
     pub fn new(me: Actor, mutations: Mutations) -> Self {
         Self {
             me,
             arena: Arena::new(mutations),
             floors: Floors::default(),
-            share: SlotQuota::at_least(limits::FOREIGN_LEAST),
-            fetched: 0,
-            overtaken: BTreeSet::new(),
+            quota: SlotQuota::with_minimum(limits::FOREIGN_LEAST),
+            own_seq_sent: 0,
+            superseded: BTreeSet::new(),
             term_max: u64::MAX,
             mutations,
         }
     }
 
-    /// The same, where a name may have so many slots in any case on checks that nobody
-    /// configures here.
-    pub(super) const fn with_foreign_least(mut self, least: usize) -> Self {
-        self.share = SlotQuota::at_least(least);
+    /// Sets the minimum quota of slots per node name for checks that are not configured on this
+    /// node.
+    pub(super) const fn with_min_foreign_quota(mut self, minimum: usize) -> Self {
+        self.quota = SlotQuota::with_minimum(minimum);
         self
     }
 
-    /// Terms beyond this are implausible, until this is said again.
+    /// Sets the greatest accepted term. A delta with a greater term is rejected as implausible.
     pub(super) const fn set_term_max(&mut self, term_max: u64) {
         self.term_max = term_max;
     }
 
-    /// Who writes here.
+    /// Returns the agent instance that authors this store's local writes.
     #[must_use]
-    pub const fn me(&self) -> Actor {
+    pub const fn local_actor(&self) -> Actor {
         self.me
     }
 
-    /// 64 bits over all slots and claims: equal maps have equal digests.
+    /// Returns a 64-bit hash of all slots and sequence numbers. Stores with equal content have
+    /// equal digests.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.arena.logs().digest()
     }
 
-    /// The last sequence number held of this actor, and the digest of what is
-    /// held.
+    /// Returns the latest sequence number and the digest of the local copy of `actor`'s log, or
+    /// `None` if there is no copy.
     #[must_use]
-    pub fn claim(&self, actor: Actor) -> Option<(u64, u64)> {
-        let log = self.arena.log(self.arena.logs().get(actor)?);
+    pub fn log_seq_and_digest(&self, actor: Actor) -> Option<(u64, u64)> {
+        let log = self.arena.log_at(self.arena.logs().index_of(actor)?);
         Some((log.seq, log.digest()))
     }
 
-    /// All actors of whom something is held, in order, with the last sequence
-    /// number held.
-    pub fn claims(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
-        let logs = self.arena.logs().within(..);
+    /// Iterates over the actor and latest sequence number of each stored log, sorted by actor.
+    pub fn iter_log_positions(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
+        let logs = self.arena.logs().iter_range(..);
         logs.map(|log| (log.actor, log.seq))
     }
 
-    /// Of whom nothing is taken any more.
+    /// Returns the minimum accepted epochs and the blocked nodes, which determine whose logs are
+    /// rejected.
     #[must_use]
     pub const fn floors(&self) -> &Floors {
         &self.floors
     }
 
-    /// The same, to lower them.
+    /// Returns the minimum accepted epochs and the blocked nodes, for removing entries.
     pub(crate) const fn floors_mut(&mut self) -> &mut Floors {
         &mut self.floors
     }
 
-    /// Slots held, of all actors together.
+    /// Returns the total number of slots in all logs.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.arena.len()
     }
 
-    /// Nothing is held.
+    /// Returns whether the store has no slots.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.arena.len() == 0
     }
 
-    /// How many checks this actor has the winning slot on.
+    /// Returns the number of checks for which `actor` has the winning slot.
     #[must_use]
-    pub fn wins(&self, actor: Actor) -> u32 {
-        let log = self.arena.logs().get(actor);
-        log.map_or(0, |log| self.arena.log(log).wins)
+    pub fn winning_slot_count(&self, actor: Actor) -> u32 {
+        let log = self.arena.logs().index_of(actor);
+        log.map_or(0, |log| self.arena.log_at(log).wins)
     }
 
-    /// The winning slot on a check: the greatest by term, priority, actor and
-    /// sequence number.
+    /// Returns the winning slot of `check`, which is the greatest by `(term, priority, actor,
+    /// seq)`.
     #[must_use]
-    pub fn winner(&self, check: CheckId) -> Option<AuthoredSlot> {
-        let known = self.arena.check(check)?;
-        (known.winner != NIL).then(|| self.arena.authored(known.winner))
+    pub fn winning_slot(&self, check: CheckId) -> Option<AuthoredSlot> {
+        let known = self.arena.find_check(check)?;
+        (known.winner != NIL).then(|| self.arena.authored_slot(known.winner))
     }
 
-    /// The slot on a check that counts where these actors live. Nobody dead or
-    /// departed has the last word: a living one's live measurement counts before
-    /// it, though at a lower term. Whoever measures overtakes the winner with its
-    /// next outcome, and then this is the winner as well.
+    /// Returns the slot that provides the verdict of `check`. The predicate `is_live` reports
+    /// whether an actor is a live member.
+    ///
+    /// This is the winning slot, unless its author is dead or has left. In that case, the greatest
+    /// live, measured slot of a live member takes precedence despite its lower term. That member's
+    /// next write supersedes the winning slot, after which the two agree again.
     #[must_use]
-    pub fn reading(&self, check: CheckId, lives: impl Fn(Actor) -> bool) -> Option<AuthoredSlot> {
+    pub fn effective_slot(
+        &self,
+        check: CheckId,
+        is_live: impl Fn(Actor) -> bool,
+    ) -> Option<AuthoredSlot> {
         let arena = &self.arena;
-        let known = arena.check(check)?;
+        let known = arena.find_check(check)?;
         if known.winner == NIL {
             return None;
         }
-        let winner = arena.authored(known.winner);
-        if lives(winner.actor) || self.mutations.on(Mutation::DeadOutrankTheLiving) {
+        let winner = arena.authored_slot(known.winner);
+        if is_live(winner.actor) || self.mutations.on(Mutation::DeadOutrankTheLiving) {
             return Some(winner);
         }
         let measures = |&at: &u32| {
-            let cell = arena.cell(at);
-            cell.hold == Hold::Live && !cell.is_weak() && lives(arena.log(cell.log).actor)
+            let cell = arena.cell_at(at);
+            cell.hold == Hold::Live
+                && !cell.is_unmeasured()
+                && is_live(arena.log_at(cell.log).actor)
         };
-        let measured = arena.chain(known.chain).filter(measures);
-        let best = measured.max_by_key(|&at| arena.rank(at));
-        Some(best.map_or(winner, |best| arena.authored(best)))
+        let measured = arena.iter_check_cells(known.chain).filter(measures);
+        let best = measured.max_by_key(|&at| arena.precedence_key(at));
+        Some(best.map_or(winner, |best| arena.authored_slot(best)))
     }
 
-    /// These checks will be looked at, see [`prefetch`](crate::prefetch).
+    /// Loads the slots of `checks` into the CPU cache before they are read. See
+    /// [`prefetch`](crate::prefetch).
     pub(crate) fn prefetch(&self, checks: impl Iterator<Item = CheckId>) {
-        self.arena.prefetch(checks);
+        self.arena.prefetch_slots(checks);
     }
 
-    /// All slots on a check, in no order that means anything.
-    pub fn slots_on(&self, check: CheckId) -> impl Iterator<Item = AuthoredSlot> + '_ {
-        let known = self.arena.check(check);
-        let chain = self.arena.chain(known.map_or(NIL, |known| known.chain));
-        chain.map(|cell| self.arena.authored(cell))
+    /// Iterates over all actors' slots for `check`, in unspecified order.
+    pub fn slots_for_check(&self, check: CheckId) -> impl Iterator<Item = AuthoredSlot> + '_ {
+        let known = self.arena.find_check(check);
+        let chain = self
+            .arena
+            .iter_check_cells(known.map_or(NIL, |known| known.chain));
+        chain.map(|cell| self.arena.authored_slot(cell))
     }
 
-    /// Who has said of a check that it cannot or will not probe it. Most checks
-    /// nobody has said that of, and those cost nothing to ask about.
-    pub fn decliners(&self, check: CheckId) -> impl Iterator<Item = Actor> + '_ {
-        let known = self.arena.check(check);
+    /// Iterates over the actors that have declined to probe `check`. Reads no slots in the common
+    /// case that no actor has declined.
+    pub fn declining_actors(&self, check: CheckId) -> impl Iterator<Item = Actor> + '_ {
+        let known = self.arena.find_check(check);
         let declined = known.filter(|known| known.declined > 0);
-        let chain = self.arena.chain(declined.map_or(NIL, |known| known.chain));
-        let cells = chain.map(|cell| self.arena.cell(cell));
+        let chain = self
+            .arena
+            .iter_check_cells(declined.map_or(NIL, |known| known.chain));
+        let cells = chain.map(|cell| self.arena.cell_at(cell));
         let decline = cells.filter(|cell| cell.hold == Hold::Declined);
-        decline.map(|cell| self.arena.log(cell.log).actor)
+        decline.map(|cell| self.arena.log_at(cell.log).actor)
     }
 
-    /// This actor's slot on a check.
+    /// Returns the slot that `actor` has written for `check`, if any.
     #[must_use]
-    pub fn slot_of(&self, actor: Actor, check: CheckId) -> Option<Slot> {
-        let log = self.arena.logs().get(actor)?;
-        let cell = self.arena.find(self.arena.check(check)?, log)?;
-        Some(self.arena.slot(cell))
+    pub fn find_slot(&self, actor: Actor, check: CheckId) -> Option<Slot> {
+        let log = self.arena.logs().index_of(actor)?;
+        let cell = self.arena.find_cell(self.arena.find_check(check)?, log)?;
+        Some(self.arena.slot_in_cell(cell))
     }
 
-    /// All slots of an actor, oldest first.
-    pub fn slots_by(&self, actor: Actor) -> impl Iterator<Item = Slot> + '_ {
-        let log = self.arena.logs().get(actor).into_iter();
-        let cells = log.flat_map(|log| self.arena.oldest_first(log));
-        cells.map(|cell| self.arena.slot(cell))
+    /// Iterates over all slots in the log of `actor`, oldest first.
+    pub fn slots_by_actor(&self, actor: Actor) -> impl Iterator<Item = Slot> + '_ {
+        let log = self.arena.logs().index_of(actor).into_iter();
+        let cells = log.flat_map(|log| self.arena.cells_oldest_first(log));
+        cells.map(|cell| self.arena.slot_in_cell(cell))
     }
 
-    /// Writes this node's own slot: over its own winner at the same term, over
-    /// another's one higher.
-    pub fn write(&mut self, check: CheckId, priority: u64, value: Value) -> Head {
+    /// Writes this node's live slot for `check`, and returns the new head of its log. The slot
+    /// keeps the term if this node already has the winning slot, and otherwise uses the winning
+    /// slot's term plus one.
+    pub fn write_slot(&mut self, check: CheckId, priority: u64, value: Value) -> Head {
         let arena = &mut self.arena;
-        let me = arena.logs_mut().open(self.me);
-        let at = arena.open_check(check);
-        let winner = arena.winner(at);
-        let term = match winner.map(|cell| arena.cell(cell)) {
+        let me = arena.logs_mut().get_or_insert(self.me);
+        let at = arena.get_or_insert_check(check);
+        let winner = arena.winning_cell(at);
+        let term = match winner.map(|cell| arena.cell_at(cell)) {
             None => 1,
             Some(cell) if cell.log == me => cell.term,
             Some(cell) => {
-                if cell.hold == Hold::Live && self.overtaken.len() < limits::OVERTAKEN {
-                    self.overtaken.insert(arena.log(cell.log).actor.node);
+                if cell.hold == Hold::Live && self.superseded.len() < limits::OVERTAKEN {
+                    self.superseded.insert(arena.log_at(cell.log).actor.node);
                 }
                 cell.term.saturating_add(1)
             }
@@ -213,8 +228,8 @@ impl Store {
         if self.mutations.on(Mutation::TalkMerge)
             && let Some(winner) = winner
         {
-            // The planted bug needs to know what this write overwrote.
-            value.confirmed_by = NodeId(arena.dot(winner));
+            // The seeded bug needs to know which write this one overwrote.
+            value.confirmed_by = NodeId(arena.hash_actor_and_seq(winner));
         }
         let slot = Slot {
             check,
@@ -224,38 +239,42 @@ impl Store {
             hold: Hold::Live,
             value,
         };
-        arena.append(me, at, slot)
+        arena.append_slot(me, at, slot)
     }
 
-    /// Those whose slots this node's own overtook: until they hear of it they go
-    /// on probing.
-    pub(super) fn take_overtaken(&mut self) -> BTreeSet<NodeId> {
-        core::mem::take(&mut self.overtaken)
+    /// Removes and returns the nodes whose live slots this node has superseded. They keep probing
+    /// those checks until they are notified.
+    pub(super) fn take_superseded_nodes(&mut self) -> BTreeSet<NodeId> {
+        core::mem::take(&mut self.superseded)
     }
 
-    /// Up to this number somebody has fetched this node's own log: its slots are
-    /// on their way through the POP.
+    /// Returns the highest sequence number of this node's own log that has been sent to a peer. The
+    /// slots up to that number are propagating through the POP.
     #[must_use]
-    pub const fn fetched(&self) -> u64 {
-        self.fetched
+    pub const fn own_seq_sent(&self) -> u64 {
+        self.own_seq_sent
     }
 
-    /// Somebody has been sent this node's own log up to this number.
-    pub(super) fn note_fetched(&mut self, own: u64) {
-        self.fetched = self.fetched.max(own);
+    /// Records that this node's own log has been sent to a peer up to the sequence number `own`.
+    pub(super) fn record_own_seq_sent(&mut self, own: u64) {
+        self.own_seq_sent = self.own_seq_sent.max(own);
     }
 
-    /// Says that this node has stopped probing a check: its own term and value
-    /// again, with the flag, and who goes on. Nothing happens if it has no slot on the check,
-    /// or a slot that says as much already.
-    pub fn release(
+    /// Records that this node has stopped probing `check`, by marking its slot as released, or as
+    /// declined if `declined` is set.
+    ///
+    /// The slot keeps its term and verdict. It also records `contrary`, the number of consecutive
+    /// outcomes against that verdict, and the `successor` that continues probing. Returns the log's
+    /// new head, or `None` if this node has no slot for `check` or the slot already has at least
+    /// that mark.
+    pub fn release_check(
         &mut self,
         check: CheckId,
         contrary: u8,
         declined: bool,
         successor: Option<NodeId>,
     ) -> Option<Head> {
-        let mut slot = self.slot_of(self.me, check)?;
+        let mut slot = self.find_slot(self.me, check)?;
         let hold = if declined {
             Hold::Declined
         } else {
@@ -268,19 +287,22 @@ impl Store {
         slot.value.contrary = contrary;
         slot.value.confirmed_by = successor.unwrap_or(self.me.node);
         if self.mutations.on(Mutation::ReleaseWinsTerm) {
-            slot.term = self.winner(check).map_or(0, |authored| authored.slot.term) + 1;
+            slot.term = self
+                .winning_slot(check)
+                .map_or(0, |authored| authored.slot.term)
+                + 1;
         }
-        Some(self.rewrite(slot))
+        Some(self.append_own_slot(slot))
     }
 
-    /// Declines a check with a slot of its own even if there was none, so that
-    /// others know not to wait for this node. It does not raise the term: it
-    /// competes only as far as an earlier slot of this node did.
-    pub fn decline(&mut self, check: CheckId, priority: u64, value: Value) -> Option<Head> {
-        if self.slot_of(self.me, check).is_some() {
-            return self.release(check, value.contrary, true, None);
+    /// Records that this node declines to probe `check`, so that other members do not wait for it.
+    /// Creates a slot with term 0 if this node has none. The term is never raised, so the slot
+    /// cannot win unless this node's earlier slot did.
+    pub fn decline_check(&mut self, check: CheckId, priority: u64, value: Value) -> Option<Head> {
+        if self.find_slot(self.me, check).is_some() {
+            return self.release_check(check, value.contrary, true, None);
         }
-        Some(self.rewrite(Slot {
+        Some(self.append_own_slot(Slot {
             check,
             seq: 0,
             term: 0,
@@ -290,144 +312,159 @@ impl Store {
         }))
     }
 
-    /// Collects this node's own released slots from the oldest on, as long as
-    /// `may` says so of each (is it old enough?), and raises the trim number.
-    /// The first that may not be collected ends the run, so that one number
-    /// tells others what went. A slot that wins may be passed over by
-    /// [`Collect::Renew`], which writes it anew behind the others.
-    pub fn collect(&mut self, mut may: impl FnMut(Slot, bool) -> Collect) -> Option<Head> {
+    /// Garbage-collects this node's released slots, oldest first, and advances the log's trim
+    /// point. Returns the new head if a slot was removed.
+    ///
+    /// The callback `select_action` receives each slot and whether it is the winning slot, and
+    /// selects an action. Collection stops at the first [`Collect::Keep`], so that the trim point
+    /// alone shows peers which slots were removed. [`Collect::Renew`] gets past a winning slot by
+    /// rewriting it at the end of the log.
+    pub fn garbage_collect_released(
+        &mut self,
+        mut select_action: impl FnMut(Slot, bool) -> Collect,
+    ) -> Option<Head> {
         let arena = &mut self.arena;
-        let me = arena.logs().get(self.me)?;
+        let me = arena.logs().index_of(self.me)?;
         let mut trim = 0;
         let mut renew = Vec::new();
-        let last = arena.log(me).seq;
-        while let Some(cell) = arena.first_released(me, last) {
-            let slot = arena.slot(cell);
-            match may(slot, arena.is_winner(cell)) {
+        let last = arena.log_at(me).seq;
+        while let Some(cell) = arena.oldest_released_cell(me, last) {
+            let slot = arena.slot_in_cell(cell);
+            match select_action(slot, arena.is_winner(cell)) {
                 Collect::Keep => break,
                 Collect::Drop => {}
                 Collect::Renew => renew.push(slot),
             }
-            arena.remove(cell);
+            arena.remove_slot(cell);
             trim = slot.seq;
         }
         if trim == 0 {
             return None;
         }
         if self.mutations.on(Mutation::CollectWithoutTrim) {
-            arena.logs_mut().change(me, |_| {});
+            arena.logs_mut().update_log(me, |_| {});
             return None;
         }
-        // The collection is a change like any other: it takes a number of its
-        // own, so that equal claims keep implying equal state.
-        arena.logs_mut().change(me, |log| {
+        // Garbage collection takes a sequence number like any other change, so that equal claims
+        // still imply equal state.
+        arena.logs_mut().update_log(me, |log| {
             log.trim = trim;
             log.seq += 1;
         });
         for slot in renew {
-            self.rewrite(slot);
+            self.append_own_slot(slot);
         }
-        Some(self.arena.log(me).head())
+        Some(self.arena.log_at(me).head())
     }
 
-    /// Forgets a departed actor and everything else that its node wrote below
-    /// the epoch after it; the floor keeps others from bringing it back. The
-    /// node's present life is untouched. Returns how many logs went.
+    /// Raises the minimum accepted epoch of `node` to `epoch` and deletes the node's logs with
+    /// lower epochs, which peers then cannot reintroduce. Never deletes this store's current log.
+    /// Returns the number of deleted logs.
     pub fn raise_floor(&mut self, node: NodeId, epoch: u64) -> usize {
-        let epoch = self.floors.raise(node, epoch);
+        let epoch = self.floors.raise_floor(node, epoch);
         let me = self.me;
-        self.drop_actors(node, |actor| actor.epoch < epoch && actor != me)
+        self.remove_logs_matching(node, |actor| actor.epoch < epoch && actor != me)
     }
 
-    /// Forgets all that a node wrote in all its lives, and takes nothing of it any
-    /// more until it is unbarred. Its floor goes too.
-    pub(super) fn bar(&mut self, node: NodeId) {
-        self.drop_actors(node, |_| true);
-        self.floors.bar(node);
+    /// Deletes all logs and the floor of `node`, and rejects its deltas until it is unblocked.
+    pub(super) fn block_node(&mut self, node: NodeId) {
+        self.remove_logs_matching(node, |_| true);
+        self.floors.block_node(node);
     }
 
-    fn drop_actors(&mut self, node: NodeId, which: impl Fn(Actor) -> bool) -> usize {
-        let lives = self.arena.logs().of_node(node);
-        let gone: Vec<Actor> = lives
+    fn remove_logs_matching(&mut self, node: NodeId, which: impl Fn(Actor) -> bool) -> usize {
+        let is_live = self.arena.logs().iter_for_node(node);
+        let gone: Vec<Actor> = is_live
             .map(|log| log.actor)
             .filter(|&actor| which(actor))
             .collect();
         for &actor in &gone {
-            self.arena.drop_log(actor);
+            self.arena.remove_log(actor);
         }
         gone.len()
     }
 
-    /// From now on this node writes as another life of itself. Its live slots
-    /// are written anew; what it wrote so far stays, as a departed life's.
-    pub fn become_actor(&mut self, me: Actor) {
-        let mine: Vec<Slot> = self.slots_by(self.me).collect();
+    /// Switches local writes to the log of the new actor `me`, and rewrites this node's live slots
+    /// there. The previous log remains, like that of any former agent instance.
+    pub fn switch_local_actor(&mut self, me: Actor) {
+        let mine: Vec<Slot> = self.slots_by_actor(self.me).collect();
         self.me = me;
-        self.fetched = 0;
+        self.own_seq_sent = 0;
         for slot in mine {
-            // Over its own earlier life's winner the term grows, as over any
-            // other's; a slot that did not win keeps its place.
+            // The previous actor counts as another author, so overwriting its winning slot raises
+            // the term. Released and declined slots stay in the previous log.
             if slot.hold == Hold::Live {
-                self.write(slot.check, slot.priority, slot.value);
+                self.write_slot(slot.check, slot.priority, slot.value);
             }
         }
-        // What lies below a floor is held by nobody else.
-        if let Some(floor) = self.floors.of(me.node) {
+        // Peers do not store logs below a floor, so delete the previous log if it is below one.
+        if let Some(floor) = self.floors.min_epoch(me.node) {
             self.raise_floor(me.node, floor);
         }
     }
 
-    /// Takes the checks whose slots changed since the last call, each once.
-    pub fn take_changed(&mut self) -> Vec<CheckId> {
-        self.arena.take_changed()
+    /// Returns the checks whose slots have changed since the last call, without duplicates.
+    pub fn take_changed_checks(&mut self) -> Vec<CheckId> {
+        self.arena.take_changed_checks()
     }
 
-    /// This check is configured here from now on, or is so no more.
-    pub fn configure(&mut self, check: CheckId, configured: bool) {
-        if self.arena.configure(check, configured) {
-            self.share.note(configured);
+    /// Sets whether `check` is configured on this node. Slots of unconfigured checks count against
+    /// their author's quota.
+    pub fn set_check_configured(&mut self, check: CheckId, configured: bool) {
+        if self.arena.set_configured(check, configured) {
+            self.quota.update_configured_count(configured);
         }
     }
 
-    /// Slots of one name on checks that are not configured here.
+    /// Returns the number of slots that all actors of `node` have for checks that are not
+    /// configured on this node.
     #[must_use]
-    pub fn foreign(&self, node: NodeId) -> usize {
-        foreign(&self.arena, node)
+    pub fn foreign_slot_count(&self, node: NodeId) -> usize {
+        count_foreign_slots(&self.arena, node)
     }
 
-    /// How many slots a name may have.
-    pub(super) const fn share(&self) -> &SlotQuota {
-        &self.share
+    /// Returns the quota that limits each node's slots for checks that are not configured on this
+    /// node.
+    pub(super) const fn slot_quota(&self) -> &SlotQuota {
+        &self.quota
     }
 
-    /// Applies a whole delta.
-    pub fn apply(&mut self, delta: &Delta) -> Applied {
-        let terms = Terms {
+    /// Validates `delta`, and merges it into the store either completely or not at all.
+    pub fn apply_delta(&mut self, delta: &Delta) -> Applied {
+        let merge_limits = MergeLimits {
             me: self.me,
             floors: &self.floors,
-            share: &self.share,
+            quota: &self.quota,
             term_max: self.term_max,
             mutations: self.mutations,
         };
-        join::apply(&mut self.arena, delta, &terms)
+        merge::apply_delta(&mut self.arena, delta, &merge_limits)
     }
 
-    /// The planted bug of applying the parts of a reply as they come.
-    pub(super) fn apply_part(&mut self, delta: &Delta, raise: bool) {
+    /// Implements the seeded bugs that apply each part of a reply as it arrives. If `raise` is set,
+    /// also advances the log's sequence number.
+    pub(super) fn apply_partial_delta(&mut self, delta: &Delta, raise: bool) {
         if delta.actor != self.me {
-            join::apply_part(&mut self.arena, delta, raise);
+            merge::apply_partial_delta(&mut self.arena, delta, raise);
         }
     }
 
-    /// Answers a pull: the claims, and within the range also the actors that
-    /// the requester does not know.
+    /// Builds the reply to a pull from `requester`. The reply contains the slots that are newer
+    /// than `claims`, and every log within `cover` that `claims` does not list.
     #[must_use]
-    pub fn answer(&self, requester: Actor, claims: &[Claim], cover: Option<Cover>) -> PullReply {
-        self.request(requester, claims, cover).answer()
+    pub fn build_pull_reply(
+        &self,
+        requester: Actor,
+        claims: &[Claim],
+        cover: Option<Cover>,
+    ) -> PullReply {
+        self.prepare_pull_request(requester, claims, cover)
+            .build_reply()
     }
 
-    /// A pull that can be answered from here.
-    pub(super) const fn request<'a>(
+    /// Combines a pull from `requester` with this store's state, so that a reply can be sized or
+    /// built.
+    pub(super) const fn prepare_pull_request<'a>(
         &'a self,
         requester: Actor,
         claims: &'a [Claim],
@@ -443,11 +480,12 @@ impl Store {
         }
     }
 
-    /// Up to `at_most` claims from this actor on, with the range that they
-    /// speak for. The range of the last ones ends after all actors.
+    /// Returns up to `at_most` claims, starting at the actor `first`, and the range of actors that
+    /// they describe completely. If no logs remain after them, the range ends at the greatest
+    /// possible actor.
     #[must_use]
-    pub fn claims_from(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
-        let mut logs = self.arena.logs().within(first..);
+    pub fn claims_starting_at(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
+        let mut logs = self.arena.logs().iter_range(first..);
         let claims = logs.by_ref().take(at_most).map(|log| Claim {
             actor: log.actor,
             seq: log.seq,
@@ -456,32 +494,34 @@ impl Store {
         let claims: Vec<Claim> = claims.collect();
         let last = match (logs.next(), claims.last()) {
             (Some(_), Some(claim)) => claim.actor,
-            _ => LAST,
+            _ => MAX_ACTOR,
         };
         (claims, Cover { first, last })
     }
 
-    /// This node's claim on one actor, for a pull.
+    /// Returns the claim to send in a pull for the log of `actor`. Its sequence number is 0 if the
+    /// log is not stored.
     #[must_use]
-    pub fn claim_on(&self, actor: Actor) -> Claim {
-        let (seq, digest) = self.claim(actor).unwrap_or((0, 0));
+    pub fn claim_for_actor(&self, actor: Actor) -> Claim {
+        let (seq, digest) = self.log_seq_and_digest(actor).unwrap_or((0, 0));
         Claim { actor, seq, digest }
     }
 
-    /// Sets a weight for the planted bug that judges by the reader's view.
-    pub fn set_view(&mut self, node: NodeId, weight: u64) {
-        self.arena.set_view(node, weight);
+    /// Sets the local weight of `node`. Has no effect unless the seeded bug `ViewPriority` is
+    /// enabled.
+    pub fn set_view_weight(&mut self, node: NodeId, weight: u64) {
+        self.arena.set_view_weight(node, weight);
     }
 
-    /// A fingerprint of everything that decides the future of this map, for
-    /// checkers that compare states.
+    /// Returns a hash of all state that affects the store's future behavior, so that a model
+    /// checker can detect equal states.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut bytes = Vec::with_capacity(256);
-        put_actor(&mut bytes, self.me);
+        append_actor_bytes(&mut bytes, self.me);
         bytes.extend_from_slice(&self.digest().to_le_bytes());
-        for log in self.arena.logs().within(..) {
-            put_actor(&mut bytes, log.actor);
+        for log in self.arena.logs().iter_range(..) {
+            append_actor_bytes(&mut bytes, log.actor);
             bytes.extend_from_slice(&log.digest().to_le_bytes());
             bytes.extend_from_slice(&log.seq.to_le_bytes());
         }
@@ -497,26 +537,26 @@ impl Store {
         self.mutations
     }
 
-    /// Places for slots, and checks that are known.
+    /// Returns the number of allocated cells and the number of tracked checks.
     #[cfg(test)]
-    pub(super) fn allocated(&self) -> (usize, usize) {
-        self.arena.allocated()
+    pub(super) fn allocation_counts(&self) -> (usize, usize) {
+        self.arena.allocation_counts()
     }
 
-    fn rewrite(&mut self, slot: Slot) -> Head {
-        let me = self.arena.logs_mut().open(self.me);
-        let at = self.arena.open_check(slot.check);
-        self.arena.append(me, at, slot)
+    fn append_own_slot(&mut self, slot: Slot) -> Head {
+        let me = self.arena.logs_mut().get_or_insert(self.me);
+        let at = self.arena.get_or_insert_check(slot.check);
+        self.arena.append_slot(me, at, slot)
     }
 }
 
-/// What [`Store::collect`] does with one released slot.
+/// The action that [`Store::garbage_collect_released`] takes for one released slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collect {
-    /// It stays, and so does all that was released after it.
+    /// Keeps the slot and stops collecting, so all slots released after it are also kept.
     Keep,
-    /// It goes.
+    /// Deletes the slot.
     Drop,
-    /// It is written anew, so that those behind it can go.
+    /// Rewrites the slot at the end of the log, so that the slots released after it can be deleted.
     Renew,
 }

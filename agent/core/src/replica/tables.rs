@@ -1,5 +1,5 @@
-//! The tables behind the [arena](super::arena): logs, checks and slots by their numbers. A
-//! number that is free is used again.
+//! The tables of logs, checks and cells behind the [arena](super::arena). Each table is addressed
+//! by a `u32` index, and reuses freed indices.
 
 use core::ops::{Index, IndexMut, RangeBounds};
 use std::collections::{BTreeMap, VecDeque};
@@ -10,15 +10,15 @@ use super::cells::{Cell, CheckCell, Log, NIL};
 use crate::compact::{self, CheckIndex};
 use crate::node_map::NodeMap;
 
-/// The logs of all actors.
+/// The table of all stored logs, addressed by index or by actor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Logs {
     all: Vec<Log>,
     by_actor: BTreeMap<Actor, u32>,
-    /// Of each node the log that was opened last: nearly always the one that is asked for.
+    /// The index of each node's most recently created log. Nearly all lookups are for that log.
     latest: NodeMap<u32>,
     free: Vec<u32>,
-    /// The sum of the digests of all.
+    /// The wrapping sum of the digests of all logs.
     digest: u64,
 }
 
@@ -31,48 +31,49 @@ impl Logs {
         self.by_actor.len()
     }
 
-    pub(super) fn get(&self, actor: Actor) -> Option<u32> {
+    pub(super) fn index_of(&self, actor: Actor) -> Option<u32> {
         let latest = self.latest.get(actor.node);
         let latest = latest.filter(|&&log| self[log].actor == actor);
         latest.or_else(|| self.by_actor.get(&actor)).copied()
     }
 
-    /// Those of the actors in a range, in order.
-    pub(super) fn within(&self, actors: impl RangeBounds<Actor>) -> impl Iterator<Item = &Log> {
+    /// Iterates over the logs of the actors in the range `actors`, sorted by actor.
+    pub(super) fn iter_range(&self, actors: impl RangeBounds<Actor>) -> impl Iterator<Item = &Log> {
         let logs = self.by_actor.range(actors);
         logs.map(|(_, &log)| &self[log])
     }
 
-    /// Those of all lives of a node.
-    pub(super) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Log> {
+    /// Iterates over the logs of all agent instances of `node`.
+    pub(super) fn iter_for_node(&self, node: NodeId) -> impl Iterator<Item = &Log> {
         let actor = |epoch, boot| Actor { node, epoch, boot };
-        self.within(actor(0, 0)..=actor(u64::MAX, u64::MAX))
+        self.iter_range(actor(0, 0)..=actor(u64::MAX, u64::MAX))
     }
 
-    /// The log of this actor, new if need be.
-    pub(super) fn open(&mut self, actor: Actor) -> u32 {
-        if let Some(log) = self.get(actor) {
+    /// Returns the index of the log of `actor`, and creates the log if necessary.
+    pub(super) fn get_or_insert(&mut self, actor: Actor) -> u32 {
+        if let Some(log) = self.index_of(actor) {
             return log;
         }
         let log = Log::new(actor);
         self.digest = self.digest.wrapping_add(log.digest());
-        let at = put(&mut self.all, &mut self.free, log);
+        let at = insert_reusing_free_index(&mut self.all, &mut self.free, log);
         self.by_actor.insert(actor, at);
         self.latest.insert(actor.node, at);
         at
     }
 
-    /// Changes what a log's own digest covers (its numbers), keeping the sum right.
-    pub(super) fn change(&mut self, log: u32, change: impl FnOnce(&mut Log)) {
+    /// Applies `change` to the log with index `log`, and updates both its digest and the table's
+    /// digest.
+    pub(super) fn update_log(&mut self, log: u32, change: impl FnOnce(&mut Log)) {
         let log = &mut self.all[log as usize];
         let before = log.digest();
         change(log);
-        log.hash_anew();
+        log.recompute_digest();
         self.digest = self.digest.wrapping_sub(before).wrapping_add(log.digest());
     }
 
-    /// Forgets a log without slots.
-    pub(super) fn close(&mut self, at: u32) {
+    /// Removes the log with index `at`, which must have no slots.
+    pub(super) fn remove_empty_log(&mut self, at: u32) {
         let log = &mut self.all[at as usize];
         debug_assert!(log.head == NIL);
         self.digest = self.digest.wrapping_sub(log.digest());
@@ -85,7 +86,7 @@ impl Logs {
     }
 }
 
-/// The checks that somebody has a slot on, and those that are configured here.
+/// The table of all checks that have a slot or are configured on this node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CheckCells {
     all: Vec<CheckCell>,
@@ -100,22 +101,22 @@ impl CheckCells {
         self.by_id.len()
     }
 
-    pub(super) fn get(&self, id: CheckId) -> Option<u32> {
+    pub(super) fn index_of(&self, id: CheckId) -> Option<u32> {
         self.by_id.get(id, |at| self[at].id)
     }
 
-    /// The number of this check, new if need be.
-    pub(super) fn open(&mut self, id: CheckId) -> u32 {
-        if let Some(at) = self.get(id) {
+    /// Returns the index of the check `id`, and creates its entry if necessary.
+    pub(super) fn get_or_insert(&mut self, id: CheckId) -> u32 {
+        if let Some(at) = self.index_of(id) {
             return at;
         }
-        let at = put(&mut self.all, &mut self.free, CheckCell::new(id));
+        let at = insert_reusing_free_index(&mut self.all, &mut self.free, CheckCell::new(id));
         self.by_id.insert(at, |at| self.all[at as usize].id);
         at
     }
 
-    /// The slots on it changed.
-    pub(super) fn note_changed(&mut self, at: u32) {
+    /// Records that the slots of the check with index `at` have changed.
+    pub(super) fn mark_changed(&mut self, at: u32) {
         let check = &mut self.all[at as usize];
         if !check.changed {
             check.changed = true;
@@ -123,20 +124,22 @@ impl CheckCells {
         }
     }
 
-    /// Those whose slots changed since the last call, each once.
-    pub(super) fn take_changed(&mut self) -> Vec<CheckId> {
+    /// Returns the checks whose slots have changed since the last call, without duplicates. Removes
+    /// the entries that are no longer used.
+    pub(super) fn take_changed_checks(&mut self) -> Vec<CheckId> {
         let changed = core::mem::take(&mut self.changed);
         let mut ids = Vec::with_capacity(changed.len());
         for at in changed {
             self[at].changed = false;
             ids.push(self[at].id);
-            self.forget_unused(at);
+            self.remove_if_unused(at);
         }
         ids
     }
 
-    /// Forgets a check that nobody has a slot on, and that is not configured here.
-    pub(super) fn forget_unused(&mut self, at: u32) {
+    /// Removes the check with index `at` if it has no slots, is not configured and has no
+    /// unreported change.
+    pub(super) fn remove_if_unused(&mut self, at: u32) {
         let check = &self.all[at as usize];
         if check.chain == NIL && !check.configured && !check.changed {
             self.by_id.remove(check.id, at);
@@ -145,11 +148,11 @@ impl CheckCells {
     }
 }
 
-/// The slots of all logs on all checks.
+/// The table of cells that store the slots of all logs.
 #[derive(Clone, Debug)]
 pub(super) struct Cells {
     all: Vec<Cell>,
-    /// The first free one; each names the next.
+    /// The head of the free list, which is linked through [`Cell::next`].
     free: u32,
     len: usize,
 }
@@ -163,14 +166,14 @@ impl Cells {
         }
     }
 
-    /// How many are in use.
+    /// Returns the number of cells in use.
     pub(super) const fn len(&self) -> usize {
         self.len
     }
 
-    /// How many there is room for.
+    /// Returns the number of allocated cells, including free ones.
     #[cfg(test)]
-    pub(super) const fn allocated(&self) -> usize {
+    pub(super) const fn allocated_count(&self) -> usize {
         self.all.len()
     }
 
@@ -195,8 +198,13 @@ impl Cells {
         self.len -= 1;
     }
 
-    /// The slots from this one on, each of which names the next.
-    pub(super) fn follow(&self, first: u32, next: fn(&Cell) -> u32) -> impl Iterator<Item = u32> {
+    /// Iterates over the indices of a linked list of cells, which starts at `first` and is linked
+    /// by `next`.
+    pub(super) fn iter_linked_list(
+        &self,
+        first: u32,
+        next: fn(&Cell) -> u32,
+    ) -> impl Iterator<Item = u32> {
         let mut at = first;
         core::iter::from_fn(move || {
             let cell = (at != NIL).then_some(at)?;
@@ -205,14 +213,14 @@ impl Cells {
         })
     }
 
-    /// This slot of this log is released, and still the one that had this number.
-    pub(super) fn is_released_at(&self, log: u32, seq: u64, cell: u32) -> bool {
+    /// Returns whether `cell` still holds the released slot of `log` with sequence number `seq`.
+    pub(super) fn holds_released_slot(&self, log: u32, seq: u64, cell: u32) -> bool {
         let cell = &self[cell];
         cell.log == log && cell.seq == seq && cell.hold.is_released()
     }
 }
 
-macro_rules! by_number {
+macro_rules! impl_index {
     ($table:ty, $row:ty) => {
         impl Index<u32> for $table {
             type Output = $row;
@@ -230,11 +238,11 @@ macro_rules! by_number {
     };
 }
 
-by_number!(Logs, Log);
-by_number!(CheckCells, CheckCell);
-by_number!(Cells, Cell);
+impl_index!(Logs, Log);
+impl_index!(CheckCells, CheckCell);
+impl_index!(Cells, Cell);
 
-fn put<T>(all: &mut Vec<T>, free: &mut Vec<u32>, row: T) -> u32 {
+fn insert_reusing_free_index<T>(all: &mut Vec<T>, free: &mut Vec<u32>, row: T) -> u32 {
     if let Some(at) = free.pop() {
         all[at as usize] = row;
         return at;

@@ -1,5 +1,5 @@
-//! Answering pulls: small answers in numbered datagrams, large ones over TCP by
-//! a token that works once.
+//! Builds and queues the replies to pulls. A small reply is split into numbered datagrams. A large
+//! reply is sent over TCP, after the requester presents a single-use token.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use super::output::Peer;
 use crate::io::ConnId;
 use crate::limits;
 
-/// A pull of another that has come and is to be answered.
+/// A peer's replication request that is queued for a reply.
 #[derive(Clone, Debug)]
 pub(super) struct WaitingPull {
     pub(super) at: Time,
@@ -21,19 +21,19 @@ pub(super) struct WaitingPull {
     pub(super) cover: Option<Cover>,
 }
 
-/// One frame of a bulk answer.
+/// One frame of a replication reply that is sent over TCP.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// On which stream.
+    /// The connection on which to send the frame.
     pub conn: ConnId,
-    /// What.
+    /// The replication message that the frame carries.
     pub body: Replica,
-    /// The stream is closed behind it.
+    /// Whether this is the reply's last frame, after which the connection is closed.
     pub last: bool,
 }
 
-/// The answers that go out on streams, each cut from one snapshot when its
-/// token was redeemed.
+/// The queued reply frames of each TCP connection. Each reply is built from one snapshot of the
+/// store when its request is accepted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServedStreams(VecDeque<(ConnId, VecDeque<Replica>)>);
 
@@ -46,11 +46,11 @@ impl ServedStreams {
         !self.0.is_empty()
     }
 
-    pub(super) fn serves(&self, conn: ConnId) -> bool {
+    pub(super) fn is_serving(&self, conn: ConnId) -> bool {
         self.0.iter().any(|(other, _)| *other == conn)
     }
 
-    pub(super) fn add(&mut self, conn: ConnId, parts: Vec<Replica>) {
+    pub(super) fn queue_reply(&mut self, conn: ConnId, parts: Vec<Replica>) {
         if !parts.is_empty() {
             self.0.push_back((conn, parts.into()));
         }
@@ -71,7 +71,8 @@ impl ServedStreams {
     }
 }
 
-/// What waits for its requester to come by TCP.
+/// An offer to send a pull's reply over TCP, which waits for the requester to connect and present
+/// `token`.
 #[derive(Clone, Debug)]
 pub(super) struct Offer {
     pub(super) to: Actor,
@@ -82,14 +83,14 @@ pub(super) struct Offer {
     pub(super) expires: Time,
 }
 
-/// The open offers, oldest first.
+/// The pending offers of TCP replies, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offers(VecDeque<Offer>);
 
 impl Offers {
-    /// Keeps an offer; an older one to the same peer, or the oldest of all at
-    /// the limit, is withdrawn.
-    pub(super) fn keep(&mut self, now: Time, offer: Offer) {
+    /// Stores `offer` and removes expired offers. At the per-peer limit, withdraws that peer's
+    /// oldest offer. At the total limit, withdraws the oldest offer of all.
+    pub(super) fn insert(&mut self, now: Time, offer: Offer) {
         self.0.retain(|old| old.expires > now);
         let mut others = self.0.iter().filter(|old| old.to == offer.to).count();
         self.0.retain(|old| {
@@ -103,8 +104,15 @@ impl Offers {
         self.0.push_back(offer);
     }
 
-    /// Redeems a token: once, by the one to whom it was given, in time.
-    pub(super) fn redeem(&mut self, now: Time, by: Actor, pull: u64, token: u64) -> Option<Offer> {
+    /// Removes and returns the offer with `token`, if it has not expired and was issued to the
+    /// actor `by` for `pull`. A token can therefore be used only once.
+    pub(super) fn redeem_token(
+        &mut self,
+        now: Time,
+        by: Actor,
+        pull: u64,
+        token: u64,
+    ) -> Option<Offer> {
         let at = self.0.iter().position(|offer| {
             offer.token == token && offer.pull == pull && offer.to == by && offer.expires > now
         })?;
@@ -112,9 +120,9 @@ impl Offers {
     }
 }
 
-/// Cuts an answer into numbered parts, or says nothing if it takes more than
-/// `max_parts` of them.
-pub(super) fn parts(
+/// Splits `answer` into numbered parts that carry the reply ID `id`. Returns `None` if it needs
+/// more than `max_parts` parts.
+pub(super) fn split_reply_into_parts(
     pull: u64,
     id: u64,
     answer: PullReply,
@@ -139,10 +147,13 @@ pub(super) fn parts(
             let fit = rest.len().min(room / limits::SLOT_BYTES);
             let (now, later) = rest.split_at(fit);
             room -= fit * limits::SLOT_BYTES;
-            bodies.last_mut().expect("begins with one").push(Delta {
-                slots: now.to_vec(),
-                ..without_slots(&delta)
-            });
+            bodies
+                .last_mut()
+                .expect("`bodies` starts with one part")
+                .push(Delta {
+                    slots: now.to_vec(),
+                    ..clone_delta_header(&delta)
+                });
             rest = later;
             if rest.is_empty() {
                 break;
@@ -175,7 +186,7 @@ pub(super) fn parts(
     )
 }
 
-const fn without_slots(delta: &Delta) -> Delta {
+const fn clone_delta_header(delta: &Delta) -> Delta {
     Delta {
         actor: delta.actor,
         lo: delta.lo,
@@ -194,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    fn actor(node: u64) -> Actor {
+    fn test_actor(node: u64) -> Actor {
         Actor {
             node: NodeId(node),
             epoch: 1,
@@ -202,9 +213,9 @@ mod tests {
         }
     }
 
-    fn offer(to: u64, token: u64, expires: Time) -> Offer {
+    fn test_offer(to: u64, token: u64, expires: Time) -> Offer {
         Offer {
-            to: actor(to),
+            to: test_actor(to),
             pull: token,
             token,
             claims: Vec::new(),
@@ -214,17 +225,32 @@ mod tests {
     }
 
     #[test]
-    fn a_token_works_once_in_time_and_for_its_peer_only() {
+    fn token_is_single_use_expires_and_is_bound_to_its_peer() {
         let now = Time::from_millis(10);
         let late = Time::from_millis(20);
         let mut offers = Offers::default();
-        offers.keep(now, offer(1, 5, late));
-        assert!(offers.redeem(now, actor(2), 5, 5).is_none(), "another peer");
-        assert!(offers.redeem(now, actor(1), 6, 5).is_none(), "another pull");
-        assert!(offers.redeem(now, actor(1), 5, 6).is_none(), "a guess");
-        assert!(offers.redeem(late, actor(1), 5, 5).is_none(), "too late");
-        assert!(offers.redeem(now, actor(1), 5, 5).is_some());
-        assert!(offers.redeem(now, actor(1), 5, 5).is_none(), "once");
+        offers.insert(now, test_offer(1, 5, late));
+        assert!(
+            offers.redeem_token(now, test_actor(2), 5, 5).is_none(),
+            "another peer"
+        );
+        assert!(
+            offers.redeem_token(now, test_actor(1), 6, 5).is_none(),
+            "another pull"
+        );
+        assert!(
+            offers.redeem_token(now, test_actor(1), 5, 6).is_none(),
+            "a wrong token"
+        );
+        assert!(
+            offers.redeem_token(late, test_actor(1), 5, 5).is_none(),
+            "too late"
+        );
+        assert!(offers.redeem_token(now, test_actor(1), 5, 5).is_some());
+        assert!(
+            offers.redeem_token(now, test_actor(1), 5, 5).is_none(),
+            "once"
+        );
     }
 
     #[test]
@@ -232,18 +258,21 @@ mod tests {
         let now = Time::ZERO;
         let mut offers = Offers::default();
         for token in 0..10 {
-            offers.keep(now, offer(1, token, Time::NEVER));
+            offers.insert(now, test_offer(1, token, Time::NEVER));
         }
         assert_eq!(offers.0.len(), limits::OFFERS_PER_PEER);
-        assert!(offers.redeem(now, actor(1), 9, 9).is_some(), "the newest");
+        assert!(
+            offers.redeem_token(now, test_actor(1), 9, 9).is_some(),
+            "the newest"
+        );
         for peer in 0..2 * limits::OFFERS as u64 {
-            offers.keep(now, offer(peer + 2, 100 + peer, Time::NEVER));
+            offers.insert(now, test_offer(peer + 2, 100 + peer, Time::NEVER));
         }
         assert_eq!(offers.0.len(), limits::OFFERS);
     }
 
     #[test]
-    fn parts_hold_everything_once_and_in_order() {
+    fn reply_parts_contain_every_slot_once_and_in_order() {
         let slot = |seq: u64| Slot {
             check: CheckId([1; 16]),
             seq,
@@ -262,7 +291,7 @@ mod tests {
             },
         };
         let delta = |node: u64, slots: u64| Delta {
-            actor: actor(node),
+            actor: test_actor(node),
             lo: 0,
             hi: slots,
             trim: 0,
@@ -274,7 +303,8 @@ mod tests {
             deltas: (1..).zip(sizes).map(|(node, n)| delta(node, n)).collect(),
             ..PullReply::default()
         };
-        let bodies = parts(9, 4, answer.clone(), 10, 10).expect("eight or so");
+        let bodies = split_reply_into_parts(9, 4, answer.clone(), 10, 10)
+            .expect("the reply fits in ten parts");
         assert!(bodies.len() >= 7);
         let mut slots: std::collections::BTreeMap<Actor, Vec<u64>> = Default::default();
         for (at, body) in (0..).zip(&bodies) {
@@ -302,8 +332,11 @@ mod tests {
             }
         }
         for (node, n) in (1..).zip(sizes) {
-            assert_eq!(slots[&actor(node)], (1..=n).collect::<Vec<_>>());
+            assert_eq!(slots[&test_actor(node)], (1..=n).collect::<Vec<_>>());
         }
-        assert!(parts(9, 4, answer, 10, 3).is_none(), "too large: a stream");
+        assert!(
+            split_reply_into_parts(9, 4, answer, 10, 3).is_none(),
+            "too large for three parts"
+        );
     }
 }
