@@ -1,11 +1,10 @@
-//! POP time: what ends decisions everywhere at the same moment, though one
-//! server's clock may be an hour off.
+//! Estimates POP time, which lets an override expire on all members at once even if one server's
+//! clock is wrong.
 //!
-//! It is this node's own monotonic clock plus the median of what the members'
-//! wall clocks are ahead of it. Acks carry them. Fewer than three clocks have no
-//! median worth the name: what was known before stays, and a node that never
-//! knew more goes by what there is, once it has heard all that there are, or
-//! after a minute.
+//! POP time is this node's monotonic clock plus the median offset of the members' wall clocks,
+//! which acks carry. A median of fewer than three clocks cannot identify a wrong one, so a node
+//! with too few clocks keeps its previous estimate. A node that has never had three clocks uses the
+//! available ones, once it has the clock of every live member or after one minute.
 
 use core::time::Duration;
 
@@ -13,159 +12,169 @@ use watchfire_wire::{NodeId, Time};
 
 use crate::node_map::NodeMap;
 
-/// Clocks from which a median tells which one is wrong.
-pub const CLOCKS: usize = 3;
+/// The minimum number of clocks whose median tolerates one wrong clock.
+pub const MIN_CLOCKS: usize = 3;
 
-/// A node that hears too few goes by what it has after this.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time after startup at which a node accepts an estimate from too few clocks.
+const CLOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A wall clock, as seen from this node.
+/// A wall clock, expressed as an offset from this node's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wall {
-    /// What it shows at this node's monotonic zero, milliseconds since 1970.
+    /// The wall-clock time at which this node's monotonic clock was zero, in milliseconds since
+    /// 1970.
     pub at_zero_ms: u64,
-    /// Something keeps it right.
+    /// Whether the kernel reports the clock as synchronised, for example by NTP.
     pub synchronised: bool,
 }
 
-/// POP time as one node knows it.
+/// One node's estimate of POP time, which is the median of the members' wall clocks.
 #[derive(Clone, Debug)]
 pub struct PopClock {
     own: Wall,
-    /// What members' clocks showed when they were last heard, and when that was.
-    heard: NodeMap<(Wall, Time)>,
+    /// The latest reading of each member's wall clock, and the time at which it was received.
+    peer_clocks: NodeMap<(Wall, Time)>,
     started: Time,
-    /// The POP's clock at this node's monotonic zero.
+    /// The POP time at which this node's monotonic clock was zero, or `None` until it is known.
     at_zero_ms: Option<u64>,
-    /// On how many clocks that rests.
+    /// The number of clocks from which `at_zero_ms` was computed.
     clocks: usize,
 }
 
 impl PopClock {
-    /// That of a node that starts now.
+    /// Creates the clock of a node that starts at `now` with the wall clock `own`. POP time is
+    /// initially unknown.
     #[must_use]
     pub fn new(own: Wall, now: Time) -> Self {
         Self {
             own,
-            heard: NodeMap::new(),
+            peer_clocks: NodeMap::new(),
             started: now,
             at_zero_ms: None,
             clocks: 0,
         }
     }
 
-    /// This node's own wall clock was set, or looked at again.
-    pub fn set_own(&mut self, own: Wall) {
+    /// Records a new reading of this node's own wall clock, and updates POP time.
+    pub fn set_own_wall_clock(&mut self, own: Wall) {
         self.own = own;
-        self.decide(None);
+        self.recompute_median(None);
     }
 
-    /// A member's wall clock shows this now.
-    pub fn hear(&mut self, now: Time, from: NodeId, wall_ms: u64, synchronised: bool) {
+    /// Records that the wall clock of the member `from` shows `wall_ms` at `now`, and updates POP
+    /// time.
+    pub fn record_peer_clock(&mut self, now: Time, from: NodeId, wall_ms: u64, synchronised: bool) {
         let wall = Wall {
             at_zero_ms: wall_ms.saturating_sub(now.as_millis()),
             synchronised,
         };
-        let before = self.heard.insert(from, (wall, now));
+        let before = self.peer_clocks.insert(from, (wall, now));
         if before.is_none_or(|(before, _)| before != wall) {
-            self.decide(None);
+            self.recompute_median(None);
         }
     }
 
-    /// These are the other living members; the clocks of others do not count.
-    pub fn set_living(&mut self, living: impl Fn(NodeId) -> bool) {
-        self.heard.retain(living);
-        self.decide(None);
+    /// Discards the clocks of the members for which `living` returns `false`, and updates POP time.
+    pub fn retain_live_members(&mut self, living: impl Fn(NodeId) -> bool) {
+        self.peer_clocks.retain(living);
+        self.recompute_median(None);
     }
 
-    /// Looks whether it must make do with what there is. `others`: how many
-    /// other members live, once this node knows who does.
-    pub fn settle(&mut self, now: Time, others: Option<usize>) {
+    /// If POP time is still unknown, computes it from the available clocks once every live member's
+    /// clock is known or one minute has passed. `others` is the number of other live members, or
+    /// `None` while this node is still joining.
+    pub fn fall_back_to_available_clocks(&mut self, now: Time, others: Option<usize>) {
         if self.at_zero_ms.is_some() {
             return;
         }
-        let waited = now.since(self.started) >= PATIENCE;
-        let all = others.is_some_and(|others| self.heard.len() >= others);
+        let waited = now.since(self.started) >= CLOCK_WAIT_TIMEOUT;
+        let all = others.is_some_and(|others| self.peer_clocks.len() >= others);
         if waited || all {
-            self.decide(Some(()));
+            self.recompute_median(Some(()));
         }
     }
 
-    /// The time in the POP, milliseconds since 1970, if it is known.
+    /// Returns POP time at `now` in milliseconds since 1970, or `None` if it is not known yet.
     #[must_use]
     pub fn now_ms(&self, now: Time) -> Option<u64> {
         self.at_zero_ms
             .map(|zero| zero.saturating_add(now.as_millis()))
     }
 
-    /// The same, or the best guess.
+    /// Returns POP time in milliseconds since 1970, or this node's wall-clock time if POP time is
+    /// not known yet.
     #[must_use]
-    pub fn guess_ms(&self, now: Time) -> u64 {
+    pub fn now_or_local_ms(&self, now: Time) -> u64 {
         let own = self.own.at_zero_ms.saturating_add(now.as_millis());
         self.now_ms(now).unwrap_or(own)
     }
 
-    /// The same, or what its own clock shows if something keeps that right.
+    /// Returns POP time in milliseconds since 1970. If it is not known yet, returns this node's
+    /// wall-clock time if that clock is synchronised, and `None` otherwise.
     #[must_use]
-    pub fn trusted_ms(&self, now: Time) -> Option<u64> {
-        let own = self.own.synchronised.then(|| self.guess_ms(now));
+    pub fn trusted_now_ms(&self, now: Time) -> Option<u64> {
+        let own = self.own.synchronised.then(|| self.now_or_local_ms(now));
         self.now_ms(now).or(own)
     }
 
-    /// When this node will see that POP time; [`Time::NEVER`] while it knows of
-    /// none.
+    /// Converts the POP time `pop_ms` to this node's monotonic time. Returns [`Time::NEVER`] if POP
+    /// time is not known yet.
     #[must_use]
-    pub fn when(&self, pop_ms: u64) -> Time {
+    pub fn to_monotonic_time(&self, pop_ms: u64) -> Time {
         self.at_zero_ms.map_or(Time::NEVER, |zero| {
             Time::from_millis(pop_ms.saturating_sub(zero))
         })
     }
 
-    /// When it makes do with what there is, if it still waits.
+    /// Returns the time at which this node stops waiting for more clocks, or [`Time::NEVER`] if POP
+    /// time is already known.
     #[must_use]
-    pub fn patience(&self) -> Time {
+    pub fn fallback_deadline(&self) -> Time {
         match self.at_zero_ms {
             Some(_) => Time::NEVER,
-            None => self.started + PATIENCE,
+            None => self.started + CLOCK_WAIT_TIMEOUT,
         }
     }
 
-    /// On how many clocks POP time rests.
+    /// Returns the number of clocks from which POP time was computed, or 0 if it is not known yet.
     #[must_use]
-    pub const fn clocks(&self) -> usize {
+    pub const fn source_clock_count(&self) -> usize {
         self.clocks
     }
 
-    /// By how much this node's own wall clock is off, milliseconds.
+    /// Returns how far this node's wall clock is ahead of POP time, in milliseconds. The result is
+    /// negative if the clock is behind.
     #[must_use]
-    pub fn own_error_ms(&self) -> i64 {
+    pub fn own_clock_offset_ms(&self) -> i64 {
         let zero = self.at_zero_ms.unwrap_or(self.own.at_zero_ms);
         i64::try_from(i128::from(self.own.at_zero_ms) - i128::from(zero)).unwrap_or(i64::MAX)
     }
 
-    /// By how much a member's wall clock is off, milliseconds, and when an ack of its
-    /// last told it; nothing if none did.
+    /// Returns how far the wall clock of `node` is ahead of POP time in milliseconds, and when that
+    /// reading was received. Returns `None` if there is no reading.
     #[must_use]
-    pub fn error_ms_of(&self, node: NodeId) -> Option<(i64, Time)> {
-        let (wall, at) = self.heard.get(node)?;
+    pub fn peer_clock_offset_ms(&self, node: NodeId) -> Option<(i64, Time)> {
+        let (wall, at) = self.peer_clocks.get(node)?;
         let zero = self.at_zero_ms.unwrap_or(self.own.at_zero_ms);
         let off = i128::from(wall.at_zero_ms) - i128::from(zero);
         Some((i64::try_from(off).unwrap_or(i64::MAX), *at))
     }
 
-    fn decide(&mut self, makes_do: Option<()>) {
-        let heard = || self.heard.values().map(|(wall, _)| wall);
-        let all = || heard().chain([&self.own]);
-        let kept = all().filter(|wall| wall.synchronised).count() >= CLOCKS;
-        let counted = all().filter(|wall| wall.synchronised || !kept);
-        let mut zeros = Vec::with_capacity(self.heard.len() + 1);
+    /// Recomputes POP time as the median of the known clocks. If `allow_too_few` is `Some`, fewer
+    /// than [`MIN_CLOCKS`] clocks suffice for a first estimate.
+    fn recompute_median(&mut self, allow_too_few: Option<()>) {
+        let peer_clocks = || self.peer_clocks.values().map(|(wall, _)| wall);
+        let all = || peer_clocks().chain([&self.own]);
+        let enough_synchronised = all().filter(|wall| wall.synchronised).count() >= MIN_CLOCKS;
+        let counted = all().filter(|wall| wall.synchronised || !enough_synchronised);
+        let mut zeros = Vec::with_capacity(self.peer_clocks.len() + 1);
         zeros.extend(counted.map(|wall| wall.at_zero_ms));
-        let known_by_few = self.at_zero_ms.is_some() && self.clocks < CLOCKS;
-        if zeros.len() < CLOCKS && makes_do.is_none() && !known_by_few {
+        let known_by_few = self.at_zero_ms.is_some() && self.clocks < MIN_CLOCKS;
+        if zeros.len() < MIN_CLOCKS && allow_too_few.is_none() && !known_by_few {
             return;
         }
-        // Too few say nothing against what enough have said.
-        if zeros.len() < CLOCKS && self.clocks >= CLOCKS {
+        // Never replace an estimate from enough clocks with one from too few.
+        if zeros.len() < MIN_CLOCKS && self.clocks >= MIN_CLOCKS {
             return;
         }
         zeros.sort_unstable();
@@ -183,7 +192,7 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
     const RIGHT: u64 = 100 * HOUR_MS;
 
-    fn clock(own_ms: u64, synchronised: bool) -> PopClock {
+    fn test_clock(own_ms: u64, synchronised: bool) -> PopClock {
         let own = Wall {
             at_zero_ms: own_ms - NOW.as_millis(),
             synchronised,
@@ -192,61 +201,72 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_that_is_an_hour_off_moves_nothing() {
+    fn one_wrong_clock_does_not_shift_pop_time() {
         for own in [RIGHT, RIGHT + HOUR_MS, RIGHT - HOUR_MS] {
-            let mut clock = clock(own, true);
+            let mut clock = test_clock(own, true);
             assert_eq!(clock.now_ms(NOW), None);
-            clock.hear(NOW, NodeId(1), RIGHT + 10, true);
-            assert_eq!(clock.now_ms(NOW), None, "two cannot tell");
-            clock.hear(NOW, NodeId(2), RIGHT, true);
+            clock.record_peer_clock(NOW, NodeId(1), RIGHT + 10, true);
+            assert_eq!(clock.now_ms(NOW), None, "two clocks are too few");
+            clock.record_peer_clock(NOW, NodeId(2), RIGHT, true);
             let now = clock.now_ms(NOW).unwrap();
             assert!(now.abs_diff(RIGHT) <= 10, "{now}");
-            assert_eq!(clock.clocks(), 3);
-            assert_eq!(clock.when(now + 7), Time::from_millis(5_007));
+            assert_eq!(clock.source_clock_count(), 3);
+            assert_eq!(clock.to_monotonic_time(now + 7), Time::from_millis(5_007));
         }
     }
 
     #[test]
-    fn clocks_that_nothing_keeps_right_do_not_count_where_others_do() {
-        let mut clock = clock(RIGHT, true);
+    fn unsynchronised_clocks_are_ignored_if_three_are_synchronised() {
+        let mut clock = test_clock(RIGHT, true);
         for node in 1..=4 {
-            clock.hear(NOW, NodeId(node), RIGHT + HOUR_MS, false);
+            clock.record_peer_clock(NOW, NodeId(node), RIGHT + HOUR_MS, false);
         }
-        assert_eq!(clock.now_ms(NOW), Some(RIGHT + HOUR_MS), "one alone");
-        clock.hear(NOW, NodeId(5), RIGHT, true);
-        clock.hear(NOW, NodeId(6), RIGHT, true);
+        assert_eq!(
+            clock.now_ms(NOW),
+            Some(RIGHT + HOUR_MS),
+            "only one clock is synchronised"
+        );
+        clock.record_peer_clock(NOW, NodeId(5), RIGHT, true);
+        clock.record_peer_clock(NOW, NodeId(6), RIGHT, true);
         assert_eq!(clock.now_ms(NOW), Some(RIGHT));
     }
 
     #[test]
-    fn few_clocks_wait_and_then_do() {
-        let mut alone = clock(RIGHT, true);
-        alone.settle(NOW, None);
+    fn too_few_clocks_are_used_only_after_waiting() {
+        let mut alone = test_clock(RIGHT, true);
+        alone.fall_back_to_available_clocks(NOW, None);
         assert_eq!(alone.now_ms(NOW), None);
-        alone.settle(NOW, Some(0));
-        assert_eq!((alone.now_ms(NOW), alone.clocks()), (Some(RIGHT), 1));
+        alone.fall_back_to_available_clocks(NOW, Some(0));
+        assert_eq!(
+            (alone.now_ms(NOW), alone.source_clock_count()),
+            (Some(RIGHT), 1)
+        );
 
-        let mut two = clock(RIGHT, true);
-        two.settle(NOW, Some(1));
-        assert_eq!(two.now_ms(NOW), None, "the other was not heard");
-        two.hear(NOW, NodeId(1), RIGHT + HOUR_MS, true);
-        two.settle(NOW, Some(1));
-        assert_eq!(two.now_ms(NOW), Some(RIGHT + HOUR_MS / 2), "together");
+        let mut two = test_clock(RIGHT, true);
+        two.fall_back_to_available_clocks(NOW, Some(1));
+        assert_eq!(two.now_ms(NOW), None, "the peer's clock is unknown");
+        two.record_peer_clock(NOW, NodeId(1), RIGHT + HOUR_MS, true);
+        two.fall_back_to_available_clocks(NOW, Some(1));
+        assert_eq!(
+            two.now_ms(NOW),
+            Some(RIGHT + HOUR_MS / 2),
+            "the mean of two clocks"
+        );
 
-        let mut cut = clock(RIGHT, true);
-        assert_eq!(cut.patience(), NOW + PATIENCE);
-        cut.settle(NOW + PATIENCE, Some(9));
+        let mut cut = test_clock(RIGHT, true);
+        assert_eq!(cut.fallback_deadline(), NOW + CLOCK_WAIT_TIMEOUT);
+        cut.fall_back_to_available_clocks(NOW + CLOCK_WAIT_TIMEOUT, Some(9));
         assert_eq!(cut.now_ms(NOW), Some(RIGHT));
     }
 
     #[test]
-    fn who_is_left_alone_goes_by_what_all_knew() {
-        let mut clock = clock(RIGHT + HOUR_MS, true);
-        clock.hear(NOW, NodeId(1), RIGHT, true);
-        clock.hear(NOW, NodeId(2), RIGHT, true);
-        clock.set_living(|_| false);
-        clock.settle(NOW + PATIENCE, Some(0));
+    fn node_keeps_its_estimate_after_losing_all_peers() {
+        let mut clock = test_clock(RIGHT + HOUR_MS, true);
+        clock.record_peer_clock(NOW, NodeId(1), RIGHT, true);
+        clock.record_peer_clock(NOW, NodeId(2), RIGHT, true);
+        clock.retain_live_members(|_| false);
+        clock.fall_back_to_available_clocks(NOW + CLOCK_WAIT_TIMEOUT, Some(0));
         assert_eq!(clock.now_ms(NOW), Some(RIGHT));
-        assert_eq!(clock.own_error_ms(), HOUR_MS as i64);
+        assert_eq!(clock.own_clock_offset_ms(), HOUR_MS as i64);
     }
 }

@@ -1,4 +1,5 @@
-//! What an operator decides, and how it is known from another decision.
+//! Defines an operator's override (a [`Decision`]), its ID, and the types for requesting and
+//! persisting it.
 
 use std::sync::Arc;
 
@@ -7,69 +8,75 @@ use watchfire_wire::limits::{NODE_NAME_BYTES, ORIGIN_NAME_BYTES, WHO_BYTES, WHY_
 pub use watchfire_wire::message::overrides::Op;
 use watchfire_wire::message::overrides::{self as wire, MEMBER_MARK};
 
-/// The name under which decisions about the POP itself are held: no origin's.
+/// The map key for overrides that apply to the whole POP. No origin can have this name.
 pub const POP: &str = "";
 
-/// The name under which decisions about a member are held.
+/// Returns the map key for overrides that apply to the member called `name`.
 #[must_use]
 pub fn member_key(name: &str) -> Arc<str> {
     format!("{MEMBER_MARK}{name}").into()
 }
 
-/// The member that decisions under this name are about.
+/// Returns the member name that the override map key `key` contains, or `None` if `key` does not
+/// refer to a member.
 #[must_use]
-pub fn member_of(key: &str) -> Option<&str> {
+pub fn member_name_from_key(key: &str) -> Option<&str> {
     key.strip_prefix(MEMBER_MARK)
 }
 
-/// Of two decisions about one name the one with the greater id counts.
+/// Identifies and orders overrides. Among the overrides for one target, the one with the greatest
+/// ID wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DecisionId {
-    /// Greater than all that its agent knew of, so what was decided knowing
-    /// something beats it.
+    /// A hybrid logical clock value that exceeds every counter the accepting agent had seen, so the
+    /// override supersedes all overrides known to that agent.
     pub counter: u64,
-    /// The agent that took it. Two that decide at once have equal counters.
+    /// The agent instance that accepted the override. It breaks the tie between concurrent
+    /// overrides with equal counters.
     pub by: Actor,
 }
 
-/// A decision of an operator, about one name or many. Ordered by its id; what
-/// else it says only decides between two that pretend to be the same.
+/// An operator's override, which applies to one or more targets. Overrides are ordered by ID; the
+/// other fields only break a tie between duplicate IDs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias = "Override")]
 pub struct Decision {
-    /// Its id.
+    /// The ID that orders this override relative to others for the same target.
     pub id: DecisionId,
-    /// What was decided.
+    /// The operation that the operator requested.
     pub op: Op,
-    /// When, POP time, milliseconds since 1970.
+    /// The POP time at which the override was created, in milliseconds since 1970.
     pub at_ms: u64,
-    /// When it ends, POP time, milliseconds since 1970.
+    /// The POP time at which the override expires, in milliseconds since 1970, or `None` if it
+    /// never expires.
     pub until_ms: Option<u64>,
-    /// Who decided it.
+    /// The name of the operator who created the override.
     pub who: Arc<str>,
-    /// Why.
+    /// The reason that the operator gave for the override.
     pub why: Arc<str>,
 }
 
 impl Decision {
-    /// From what a member or a file says; nothing if no agent can have said it.
+    /// Converts an override from its wire format. Returns `None` if the operator's name or the
+    /// reason is too long or contains a control character.
     #[must_use]
-    pub fn of_wire(said: &wire::Decision) -> Option<Self> {
-        let fits = said.who.len() <= WHO_BYTES && said.why.len() <= WHY_BYTES;
+    pub fn from_wire(wire_decision: &wire::Decision) -> Option<Self> {
+        let fits = wire_decision.who.len() <= WHO_BYTES && wire_decision.why.len() <= WHY_BYTES;
         let plain = |text: &str| !text.chars().any(char::is_control);
-        (fits && plain(&said.who) && plain(&said.why)).then(|| Self {
+        (fits && plain(&wire_decision.who) && plain(&wire_decision.why)).then(|| Self {
             id: DecisionId {
-                counter: said.counter,
-                by: said.by,
+                counter: wire_decision.counter,
+                by: wire_decision.by,
             },
-            op: said.op,
-            at_ms: said.at_ms,
-            until_ms: (said.until_ms > 0).then_some(said.until_ms),
-            who: said.who.as_str().into(),
-            why: said.why.as_str().into(),
+            op: wire_decision.op,
+            at_ms: wire_decision.at_ms,
+            until_ms: (wire_decision.until_ms > 0).then_some(wire_decision.until_ms),
+            who: wire_decision.who.as_str().into(),
+            why: wire_decision.why.as_str().into(),
         })
     }
 
-    /// As it is sent, about these names.
+    /// Converts this override to its wire format, with `names` as its targets.
     #[must_use]
     pub fn to_wire(&self, names: Vec<String>) -> wire::Decision {
         wire::Decision {
@@ -84,16 +91,16 @@ impl Decision {
         }
     }
 
-    /// Whether it can be about this name: the POP can be frozen, an origin not, and
-    /// only a member can be put out.
+    /// Returns whether `name` is a valid target for this override's operation. For example, only
+    /// the POP can be frozen and only a member can be evicted.
     #[must_use]
-    pub fn suits(&self, name: &str) -> bool {
-        let (text, most) = match member_of(name) {
+    pub fn is_valid_target(&self, name: &str) -> bool {
+        let (text, max_bytes) = match member_name_from_key(name) {
             Some(member) => (member, NODE_NAME_BYTES),
             None => (name, ORIGIN_NAME_BYTES),
         };
-        let plain = text.len() <= most && !text.chars().any(char::is_control);
-        let of_member = member_of(name).is_some();
+        let plain = text.len() <= max_bytes && !text.chars().any(char::is_control);
+        let of_member = member_name_from_key(name).is_some();
         let kind = match self.op {
             Op::Auto => !of_member,
             Op::Freeze => name == POP,
@@ -103,93 +110,96 @@ impl Decision {
         plain && kind
     }
 
-    /// Whether it has no say at this POP time; at an unknown one only what has
-    /// none at any time.
+    /// Returns whether this override has no effect at the POP time `pop_ms`, because it has expired
+    /// or only cancels an earlier override. If `pop_ms` is `None`, no override counts as expired.
     #[must_use]
-    pub fn is_over(&self, pop_ms: Option<u64>) -> bool {
+    pub fn is_inactive(&self, pop_ms: Option<u64>) -> bool {
         let ended = |until: u64| pop_ms.is_some_and(|now| until <= now);
         matches!(self.op, Op::Auto | Op::Forget) || self.until_ms.is_some_and(ended)
     }
 }
 
-/// What an operator asks of one agent.
+/// An operator's request to create an override, as submitted to one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecisionRequest {
-    /// What is decided.
+    /// The operation to apply to the targets.
     pub op: Op,
-    /// Of which names; [`POP`] for the POP.
+    /// The targets of the override: origin names, member keys, or [`POP`] for the whole POP.
     pub names: Vec<Arc<str>>,
-    /// For how long, milliseconds.
+    /// The duration of the override in milliseconds, or `None` if it never expires.
+    #[doc(alias = "duration_ms")]
     pub for_ms: Option<u64>,
-    /// Who decides.
+    /// The name of the operator who makes the request.
     pub who: String,
-    /// Why.
+    /// The reason that the operator gives for the override.
     pub why: String,
 }
 
-/// What became of it.
+/// The result of an accepted override request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
-    /// The decision.
+    /// The override that was created.
     pub decision: Arc<Decision>,
-    /// On how many clocks its end rests.
+    /// The number of clocks on which the POP time of the override's expiry is based.
     pub clocks: usize,
-    /// What has to be on disk for it to outlive this agent; see
-    /// [`KeptOverrides::version`].
+    /// The [`KeptOverrides::version`] that must be on disk for the override to survive a restart of
+    /// this agent.
     pub version: u64,
 }
 
-/// Why a request was refused. Nothing changed.
+/// The reason why an override request was rejected. A rejected request changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecisionError {
-    /// About nothing.
+    /// The request has no targets.
     #[error("the override names no origin")]
     Nothing,
-    /// More names than one decision may have.
-    #[error("one override can name at most {most} origins, but this one names {0}", most = crate::limits::NAMES_PER_DECISION)]
+    /// The request has this number of targets, which exceeds the limit for one override.
+    #[error("one override can name at most {max_bytes} origins, but this one names {0}", max_bytes = crate::limits::NAMES_PER_DECISION)]
     TooMany(usize),
-    /// No origin can have this name.
+    /// This name is not a valid target for the requested operation.
     #[error("\"{0}\" is not a valid origin name")]
     Name(String),
-    /// The reason is too long.
+    /// The reason has this length in bytes, which exceeds the limit.
     #[error("the reason is {0} bytes long; the limit is {WHY_BYTES} bytes")]
     Why(usize),
-    /// The reason cannot be printed.
+    /// The reason contains a control character.
     #[error("the reason contains a control character")]
     Unprintable,
-    /// It would last longer than anybody plans.
+    /// The requested duration exceeds the limit of ten years.
     #[error(
         "the duration is longer than ten years; omit the duration for an override that does not expire"
     )]
     Long,
-    /// This agent is out of the POP: nobody would hear of it before that ends, and then all.
+    /// This agent is evicted. Other members would not receive the override until the eviction ends,
+    /// and would then apply it unexpectedly.
     #[error("this agent is evicted from the POP; send the request to another member")]
     Evicted,
-    /// A member that lives and was not put out cannot be forgotten.
+    /// The request would forget this member, which is still alive and not evicted.
     #[error(
         "member \"{0}\" is still alive; use `watchfire member evict` to remove it from the POP"
     )]
     Lives(String),
-    /// The agent that was asked is this member.
+    /// The request would evict this member, which is the agent that received the request.
     #[error(
         "\"{0}\" is this agent's own name; send the request to another member, or stop this agent"
     )]
     Itself(String),
-    /// As many names as are remembered have a decision in force.
+    /// The number of targets with an active override would exceed the limit.
     #[error(
-        "the limit of {most} origins with active overrides is reached; clear some overrides first",
-        most = crate::limits::OVERRIDES
+        "the limit of {max_bytes} origins with active overrides is reached; clear some overrides first",
+        max_bytes = crate::limits::OVERRIDES
     )]
     Full,
 }
 
-/// Everything that must be on disk, to start from again.
+/// A snapshot of a node's overrides, which is written to disk and restored after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(alias = "PersistedOverrides")]
 pub struct KeptOverrides {
-    /// Grows with every change in one life of an agent.
+    /// A number that increases with every change. It restarts from 0 with each agent instance.
     pub version: u64,
-    /// The greatest counter ever seen.
+    /// The greatest override counter (logical timestamp) that the node has seen.
     pub counter: u64,
-    /// The last decision about each name.
+    /// Each stored override, with the targets for which it is the latest one.
     pub decisions: Vec<(Arc<Decision>, Vec<Arc<str>>)>,
 }

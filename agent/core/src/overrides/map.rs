@@ -1,11 +1,12 @@
-//! The last decision about each name: a map that converges whatever comes in
-//! whatever order, for joining is a maximum by id, name by name.
+//! A last-writer-wins map from each target name to its latest override.
 //!
-//! The last decision stays when it has ended, and `auto` is one like others:
-//! whatever is forgotten can come back from somebody who still holds what it
-//! ended. Only where the map is full the oldest ended ones go, by an order that
-//! all share; who was away and still holds what one of those ended brings it back
-//! then.
+//! Merging keeps the override with the greatest ID for each name, so the map converges regardless
+//! of the order of updates.
+//!
+//! Expired overrides and `auto` entries remain as tombstones. If a tombstone were deleted, a peer
+//! could bring back the override that it had ended. Only a full map deletes tombstones, oldest
+//! first, in an order that all members share. A member that was offline can then bring such an
+//! override back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,18 +17,19 @@ use super::decision::{Decision, DecisionId};
 use crate::limits::{OVERRIDE_BUCKETS, OVERRIDES};
 use crate::mutations::{Mutation, Mutations};
 
-/// The last decision about each name.
+/// A last-writer-wins map that stores the latest override for each target name.
 #[derive(Clone, Debug)]
 pub struct Map {
     entries: BTreeMap<Arc<str>, Latest>,
-    /// Who gives way first: what has ended, the oldest of it first.
+    /// The order in which a full map deletes entries: inactive before active, and then oldest
+    /// first.
     order: BTreeSet<(bool, DecisionId, Arc<str>)>,
-    /// What is still to end, by when.
-    ends: BTreeSet<(u64, Arc<str>)>,
+    /// The expiry time and target of each active override that expires, earliest first.
+    expiries: BTreeSet<(u64, Arc<str>)>,
     sums: [u64; OVERRIDE_BUCKETS],
-    /// Of the sums: every turn of a node asks for it.
+    /// The hash of `sums`. It is cached because the node reads it for every input.
     digest: u64,
-    greatest: u64,
+    greatest_counter: u64,
     limit: usize,
     mutations: Mutations,
 }
@@ -35,97 +37,98 @@ pub struct Map {
 #[derive(Clone, Debug)]
 struct Latest {
     decision: Arc<Decision>,
-    in_force: bool,
+    is_active: bool,
 }
 
-/// What joining a decision about one name came to.
+/// The result of merging an override for one target into the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Joined {
-    /// It was known, or a greater one is.
+pub enum MergeResult {
+    /// The map already has this override or a newer one for the target.
     Known,
-    /// It is the last one about its name from now on. With it, what had to make
-    /// room for it.
+    /// The override was stored as the target's latest one. The value is the name of the entry that
+    /// was deleted to make room, if any.
     Taken(Option<Arc<str>>),
-    /// There was no room: all others are in force, or newer.
+    /// The override was rejected because the map is full and every other entry is active or newer.
     Full,
 }
 
 impl Map {
-    /// An empty one.
+    /// Creates an empty override map.
     #[must_use]
     pub const fn new(mutations: Mutations) -> Self {
         Self {
             entries: BTreeMap::new(),
             order: BTreeSet::new(),
-            ends: BTreeSet::new(),
+            expiries: BTreeSet::new(),
             sums: [0; OVERRIDE_BUCKETS],
             digest: 0,
-            greatest: 0,
+            greatest_counter: 0,
             limit: OVERRIDES,
             mutations,
         }
     }
 
-    /// Takes a decision about a name, if it is greater than what is held.
-    pub fn join(
+    /// Stores `decision` for the target `name`, if it is newer than the stored override. `pop_ms`
+    /// is the current POP time, if known, and determines whether the override has already expired.
+    pub fn merge_override(
         &mut self,
         name: &Arc<str>,
         decision: &Arc<Decision>,
         pop_ms: Option<u64>,
-    ) -> Joined {
-        self.saw(decision.id.counter);
+    ) -> MergeResult {
+        self.observe_counter(decision.id.counter);
         if let Some(held) = self.entries.get(name)
-            && !self.beats(decision, &held.decision)
+            && !self.supersedes(decision, &held.decision)
         {
-            return Joined::Known;
+            return MergeResult::Known;
         }
-        let in_force = !decision.is_over(pop_ms);
+        let is_active = !decision.is_inactive(pop_ms);
         let was_held = self.entries.contains_key(name);
         self.remove(name);
-        if !in_force && self.mutations.on(Mutation::OverrideResurrected) {
+        if !is_active && self.mutations.on(Mutation::OverrideResurrected) {
             return if was_held {
-                Joined::Taken(None)
+                MergeResult::Taken(None)
             } else {
-                Joined::Known
+                MergeResult::Known
             };
         }
-        self.insert(name, decision, in_force);
+        self.insert(name, decision, is_active);
         if self.entries.len() <= self.limit {
-            return Joined::Taken(None);
+            return MergeResult::Taken(None);
         }
         let Some((_, _, least)) = self.order.first().cloned() else {
-            return Joined::Full;
+            return MergeResult::Full;
         };
         self.remove(&least);
         if least == *name {
-            return Joined::Full;
+            return MergeResult::Full;
         }
-        Joined::Taken(Some(least))
+        MergeResult::Taken(Some(least))
     }
 
-    /// Whether as many new names could be decided about without ending anything
-    /// that is in force.
+    /// Returns whether overrides for all `names` can be stored without deleting an active override.
     #[must_use]
-    pub fn has_room<'a>(&self, names: impl Iterator<Item = &'a Arc<str>>) -> bool {
+    pub fn has_room_for<'a>(&self, names: impl Iterator<Item = &'a Arc<str>>) -> bool {
         let new = names
             .filter(|name| !self.entries.contains_key(*name))
             .count();
-        let in_force = self.order.iter().rev().take_while(|(on, _, _)| *on).count();
-        in_force + new <= self.limit
+        let is_active = self.order.iter().rev().take_while(|(on, _, _)| *on).count();
+        is_active + new <= self.limit
     }
 
-    /// Ends what ends by this POP time, and says about which names.
-    pub fn end(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Decision>)> {
+    /// Deactivates the overrides that expire at or before the POP time `pop_ms`, and returns them
+    /// with their targets.
+    pub fn expire_overrides(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Decision>)> {
         let mut ended = Vec::new();
-        while let Some((until, name)) = self.ends.first().cloned() {
+        while let Some((until, name)) = self.expiries.first().cloned() {
             if until > pop_ms {
                 break;
             }
-            self.ends.pop_first();
+            self.expiries.pop_first();
             let Some(entry) = self.entries.get_mut(&name) else {
                 continue;
             };
-            entry.in_force = false;
+            entry.is_active = false;
             let decision = Arc::clone(&entry.decision);
             self.order.remove(&(true, decision.id, Arc::clone(&name)));
             self.order.insert((false, decision.id, Arc::clone(&name)));
@@ -137,92 +140,94 @@ impl Map {
         ended
     }
 
-    /// When the next one ends, POP time.
+    /// Returns the POP time at which the next active override expires, in milliseconds since 1970.
     #[must_use]
-    pub fn next_end(&self) -> Option<u64> {
-        self.ends.first().map(|(until, _)| *until)
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        self.expiries.first().map(|(until, _)| *until)
     }
 
-    /// The decision about a name that is in force.
+    /// Returns the active override for the target `name`, if there is one.
     #[must_use]
-    pub fn in_force(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
         let entry = self.entries.get(name)?;
-        entry.in_force.then_some(&entry.decision)
+        entry.is_active.then_some(&entry.decision)
     }
 
-    /// The last decision about a name, and whether it is in force.
+    /// Returns the latest override for the target `name`, and whether it is still active.
     #[must_use]
-    pub fn last(&self, name: &str) -> Option<(&Arc<Decision>, bool)> {
+    pub fn latest_override(&self, name: &str) -> Option<(&Arc<Decision>, bool)> {
         let entry = self.entries.get(name)?;
-        Some((&entry.decision, entry.in_force))
+        Some((&entry.decision, entry.is_active))
     }
 
-    /// The last decision about each name, and whether it is in force.
-    pub fn all(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Decision>, bool)> {
+    /// Iterates over each target name, its latest override and whether that override is active.
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Decision>, bool)> {
         self.entries
             .iter()
-            .map(|(name, entry)| (name, &entry.decision, entry.in_force))
+            .map(|(name, entry)| (name, &entry.decision, entry.is_active))
     }
 
-    /// Of all of it; 0 for nothing.
+    /// Returns a hash of all entries, or 0 if the map is empty.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// A sum over the decisions of each bucket of names.
+    /// Returns the hash of each bucket's entries. Two members compare these hashes to find the
+    /// buckets in which their maps differ.
     #[must_use]
-    pub const fn sums(&self) -> &[u64; OVERRIDE_BUCKETS] {
+    pub const fn bucket_hashes(&self) -> &[u64; OVERRIDE_BUCKETS] {
         &self.sums
     }
 
-    /// The bucket of a name.
+    /// Returns the index of the hash bucket to which the target `name` belongs.
     #[must_use]
-    pub fn bucket(name: &str) -> usize {
+    pub fn bucket_index(name: &str) -> usize {
         xxh3_64(name.as_bytes()) as usize % OVERRIDE_BUCKETS
     }
 
-    /// The greatest counter that was ever seen.
+    /// Returns the greatest override counter (logical timestamp) that this map has seen.
     #[must_use]
-    pub const fn greatest(&self) -> u64 {
-        self.greatest
+    pub const fn max_counter(&self) -> u64 {
+        self.greatest_counter
     }
 
-    /// Somebody had this counter.
-    pub fn saw(&mut self, counter: u64) {
-        self.greatest = self.greatest.max(counter);
+    /// Raises the greatest seen override counter (logical timestamp) to at least `counter`.
+    pub fn observe_counter(&mut self, counter: u64) {
+        self.greatest_counter = self.greatest_counter.max(counter);
     }
 
-    /// How many names it holds.
+    /// Returns the number of targets in the map, including those whose override has ended.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether nobody ever decided anything.
+    /// Returns whether the map has no overrides, not even ended ones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    fn beats(&self, new: &Arc<Decision>, held: &Arc<Decision>) -> bool {
+    fn supersedes(&self, new: &Arc<Decision>, held: &Arc<Decision>) -> bool {
         if self.mutations.on(Mutation::OverridesDiverge) {
             return new.id.counter > held.id.counter;
         }
         new > held
     }
 
-    fn insert(&mut self, name: &Arc<str>, decision: &Arc<Decision>, in_force: bool) {
-        self.order.insert((in_force, decision.id, Arc::clone(name)));
-        if let Some(until) = decision.until_ms.filter(|_| in_force) {
-            self.ends.insert((until, Arc::clone(name)));
+    fn insert(&mut self, name: &Arc<str>, decision: &Arc<Decision>, is_active: bool) {
+        self.order
+            .insert((is_active, decision.id, Arc::clone(name)));
+        if let Some(until) = decision.until_ms.filter(|_| is_active) {
+            self.expiries.insert((until, Arc::clone(name)));
         }
         let entry = Latest {
             decision: Arc::clone(decision),
-            in_force,
+            is_active,
         };
         self.entries.insert(Arc::clone(name), entry);
-        self.count(name, decision, u64::wrapping_add);
+        self.update_digest(name, decision, u64::wrapping_add);
     }
 
     fn remove(&mut self, name: &Arc<str>) {
@@ -230,16 +235,18 @@ impl Map {
             return;
         };
         let id = entry.decision.id;
-        self.order.remove(&(entry.in_force, id, Arc::clone(name)));
+        self.order.remove(&(entry.is_active, id, Arc::clone(name)));
         if let Some(until) = entry.decision.until_ms {
-            self.ends.remove(&(until, Arc::clone(name)));
+            self.expiries.remove(&(until, Arc::clone(name)));
         }
-        self.count(name, &entry.decision, u64::wrapping_sub);
+        self.update_digest(name, &entry.decision, u64::wrapping_sub);
     }
 
-    fn count(&mut self, name: &str, decision: &Decision, how: fn(u64, u64) -> u64) {
-        let sum = &mut self.sums[Self::bucket(name)];
-        *sum = how(*sum, hash(name, decision));
+    /// Combines the hash of one entry with its bucket's hash by `combine` (addition or
+    /// subtraction), and recomputes the digest.
+    fn update_digest(&mut self, name: &str, decision: &Decision, combine: fn(u64, u64) -> u64) {
+        let sum = &mut self.sums[Self::bucket_index(name)];
+        *sum = combine(*sum, hash_entry(name, decision));
         self.digest = if self.entries.is_empty() {
             0
         } else {
@@ -252,8 +259,8 @@ impl Map {
     }
 }
 
-/// Of one decision about one name, all that it says.
-fn hash(name: &str, decision: &Decision) -> u64 {
+/// Hashes the target `name` together with all fields of `decision`.
+fn hash_entry(name: &str, decision: &Decision) -> u64 {
     let mut hasher = Xxh3::new();
     for number in [
         decision.id.counter,
@@ -283,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    fn decision(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Decision> {
+    fn test_decision(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Decision> {
         Arc::new(Decision {
             id: DecisionId {
                 counter,
@@ -301,21 +308,21 @@ mod tests {
         })
     }
 
-    fn small(limit: usize) -> Map {
+    fn map_with_limit(limit: usize) -> Map {
         let mut map = Map::new(Mutations::NONE);
         map.limit = limit;
         map
     }
 
-    fn held(map: &Map) -> Vec<(Arc<str>, Arc<Decision>)> {
-        map.all()
+    fn stored_entries(map: &Map) -> Vec<(Arc<str>, Arc<Decision>)> {
+        map.iter()
             .map(|(name, decision, _)| (Arc::clone(name), Arc::clone(decision)))
             .collect()
     }
 
     #[test]
-    fn of_one_name_the_greatest_id_counts() {
-        // What is held, what comes, and whether it is taken.
+    fn greatest_id_wins_for_a_target() {
+        // Each case has the stored ID, the incoming ID and whether the incoming override wins.
         for (held, comes, taken) in [
             ((1, 1), (2, 1), true),
             ((2, 1), (1, 9), false),
@@ -323,104 +330,123 @@ mod tests {
             ((2, 2), (2, 1), false),
             ((2, 2), (2, 2), false),
         ] {
-            let mut map = small(4);
+            let mut map = map_with_limit(4);
             let name: Arc<str> = "shop".into();
-            map.join(&name, &decision(held.0, held.1, Op::Down, None), None);
-            let joined = map.join(&name, &decision(comes.0, comes.1, Op::Down, None), None);
-            assert_eq!(joined == Joined::Taken(None), taken, "{held:?} {comes:?}");
+            map.merge_override(&name, &test_decision(held.0, held.1, Op::Down, None), None);
+            let joined = map.merge_override(
+                &name,
+                &test_decision(comes.0, comes.1, Op::Down, None),
+                None,
+            );
+            assert_eq!(
+                joined == MergeResult::Taken(None),
+                taken,
+                "{held:?} {comes:?}"
+            );
         }
     }
 
     #[test]
-    fn what_has_ended_stays_and_keeps_the_older_out() {
-        let mut map = small(4);
+    fn tombstone_prevents_an_older_override_from_returning() {
+        let mut map = map_with_limit(4);
         let name: Arc<str> = "shop".into();
-        let down = decision(1, 1, Op::Down, Some(100));
-        map.join(&name, &down, Some(50));
-        assert_eq!((map.next_end(), map.end(99)), (Some(100), vec![]));
-        assert!(map.in_force("shop").is_some());
-        assert_eq!(map.end(100), [(Arc::clone(&name), Arc::clone(&down))]);
-        assert_eq!((map.in_force("shop"), map.next_end()), (None, None));
-        assert_eq!(map.join(&name, &down, Some(100)), Joined::Known);
-        map.join(&name, &decision(2, 1, Op::Auto, None), Some(101));
-        assert_eq!((map.len(), map.in_force("shop")), (1, None));
-        assert_eq!(map.join(&name, &down, None), Joined::Known);
+        let down = test_decision(1, 1, Op::Down, Some(100));
+        map.merge_override(&name, &down, Some(50));
+        assert_eq!(
+            (map.next_expiry_ms(), map.expire_overrides(99)),
+            (Some(100), vec![])
+        );
+        assert!(map.active_override("shop").is_some());
+        assert_eq!(
+            map.expire_overrides(100),
+            [(Arc::clone(&name), Arc::clone(&down))]
+        );
+        assert_eq!(
+            (map.active_override("shop"), map.next_expiry_ms()),
+            (None, None)
+        );
+        assert_eq!(
+            map.merge_override(&name, &down, Some(100)),
+            MergeResult::Known
+        );
+        map.merge_override(&name, &test_decision(2, 1, Op::Auto, None), Some(101));
+        assert_eq!((map.len(), map.active_override("shop")), (1, None));
+        assert_eq!(map.merge_override(&name, &down, None), MergeResult::Known);
     }
 
     #[test]
-    fn an_unknown_time_ends_nothing() {
-        let mut map = small(4);
-        map.join(&"a".into(), &decision(1, 1, Op::Up, Some(1)), None);
-        assert!(map.in_force("a").is_some());
-        assert_eq!(map.end(2).len(), 1);
+    fn overrides_do_not_expire_while_pop_time_is_unknown() {
+        let mut map = map_with_limit(4);
+        map.merge_override(&"a".into(), &test_decision(1, 1, Op::Up, Some(1)), None);
+        assert!(map.active_override("a").is_some());
+        assert_eq!(map.expire_overrides(2).len(), 1);
     }
 
     #[test]
-    fn where_it_is_full_the_oldest_that_ended_goes_and_nothing_in_force() {
-        let mut map = small(2);
+    fn full_map_deletes_the_oldest_tombstone_and_keeps_active_overrides() {
+        let mut map = map_with_limit(2);
         let names: Vec<Arc<str>> = ["a", "b", "c"].map(Into::into).into();
-        map.join(&names[0], &decision(1, 1, Op::Auto, None), None);
-        map.join(&names[1], &decision(2, 1, Op::Down, None), None);
-        assert!(map.has_room([&names[2]].into_iter()));
-        let joined = map.join(&names[2], &decision(3, 1, Op::Down, None), None);
-        assert_eq!(joined, Joined::Taken(Some(Arc::clone(&names[0]))));
-        assert!(!map.has_room([&"d".into()].into_iter()));
-        let joined = map.join(&names[0], &decision(4, 1, Op::Auto, None), None);
-        assert_eq!(joined, Joined::Full);
-        assert_eq!(map.greatest(), 4);
+        map.merge_override(&names[0], &test_decision(1, 1, Op::Auto, None), None);
+        map.merge_override(&names[1], &test_decision(2, 1, Op::Down, None), None);
+        assert!(map.has_room_for([&names[2]].into_iter()));
+        let joined = map.merge_override(&names[2], &test_decision(3, 1, Op::Down, None), None);
+        assert_eq!(joined, MergeResult::Taken(Some(Arc::clone(&names[0]))));
+        assert!(!map.has_room_for([&"d".into()].into_iter()));
+        let joined = map.merge_override(&names[0], &test_decision(4, 1, Op::Auto, None), None);
+        assert_eq!(joined, MergeResult::Full);
+        assert_eq!(map.max_counter(), 4);
     }
 
     fn any_decision() -> impl Strategy<Value = (u8, Arc<Decision>)> {
         let op = prop::sample::select(vec![Op::Auto, Op::Up, Op::Down, Op::Drain]);
         (0_u8..6, 1_u64..9, 1_u64..4, op)
-            .prop_map(|(name, counter, node, op)| (name, decision(counter, node, op, None)))
+            .prop_map(|(name, counter, node, op)| (name, test_decision(counter, node, op, None)))
     }
 
     proptest! {
-        /// The law that all rests on: whatever comes in whatever order and as
-        /// often as it likes leads to the same, and equal digests mean equal
-        /// maps.
+        /// The CRDT law: any order and repetition of the same overrides yields the same map and the
+        /// same digest.
         #[test]
-        fn order_and_repetition_do_not_matter(
+        fn merging_is_commutative_and_idempotent(
             mut all in prop::collection::vec(any_decision(), 0..40),
             seed in any::<u64>(),
         ) {
-            let mut first = small(6);
-            let mut second = small(6);
-            // An id is one decision: a name has one of it.
+            let mut first = map_with_limit(6);
+            let mut second = map_with_limit(6);
+            // For each name, an ID must identify exactly one override.
             let mut known = BTreeMap::new();
             for (name, decision) in &mut all {
                 *decision = Arc::clone(known.entry((*name, decision.id)).or_insert_with(|| Arc::clone(decision)));
             }
             let name = |name: u8| Arc::from(format!("origin-{name}"));
             for (of, decision) in &all {
-                first.join(&name(*of), decision, None);
+                first.merge_override(&name(*of), decision, None);
             }
             let mut mixed = all.clone();
             mixed.sort_by_key(|(of, decision)| {
                 xxh3_64(&[seed.to_le_bytes(), decision.id.counter.to_le_bytes(), [*of; 8]].concat())
             });
             for (of, decision) in mixed.iter().chain(&all) {
-                second.join(&name(*of), decision, None);
+                second.merge_override(&name(*of), decision, None);
             }
-            prop_assert_eq!(held(&first), held(&second));
+            prop_assert_eq!(stored_entries(&first), stored_entries(&second));
             prop_assert_eq!(first.digest(), second.digest());
-            prop_assert_eq!(first.sums(), second.sums());
+            prop_assert_eq!(first.bucket_hashes(), second.bucket_hashes());
         }
 
-        /// At the limit nothing that ended outlasts what is in force.
+        /// A full map never deletes an active override in favor of an ended one.
         #[test]
-        fn the_limit_holds(all in prop::collection::vec(any_decision(), 0..40)) {
-            let mut map = small(3);
+        fn map_stays_within_its_size_limit(all in prop::collection::vec(any_decision(), 0..40)) {
+            let mut map = map_with_limit(3);
             for (of, decision) in &all {
                 let name = Arc::from(format!("origin-{of}"));
-                let in_force = |map: &Map| map.all().filter(|(_, _, on)| *on).count();
-                let before = in_force(&map);
-                let was_on = map.in_force(&name).is_some();
-                map.join(&name, decision, None);
+                let is_active = |map: &Map| map.iter().filter(|(_, _, on)| *on).count();
+                let before = is_active(&map);
+                let was_on = map.active_override(&name).is_some();
+                map.merge_override(&name, decision, None);
                 prop_assert!(map.len() <= 3);
-                let ends = was_on && decision.op == Op::Auto;
-                prop_assert!(in_force(&map) + usize::from(ends) >= before);
+                let expiries = was_on && decision.op == Op::Auto;
+                prop_assert!(is_active(&map) + usize::from(expiries) >= before);
             }
         }
     }

@@ -1,15 +1,19 @@
-//! Operators' decisions, as one node of the POP holds and spreads them.
+//! Stores and replicates operators' overrides, which the code calls *decisions*.
 //!
-//! A small convergent [map](Map) of its own: it belongs to names and to nobody's
-//! log, so it outlives whoever decided. News of a decision is pushed along the
-//! tree that news of logs takes; what is lost is found by its digest, which is
-//! mixed into the one that pings carry. In the calm it costs no byte.
+//! Overrides are stored in a last-writer-wins [map](Map), keyed by the name of their target: an
+//! origin, a member or the POP. The map is separate from the replication logs, so an override
+//! outlives the agent that accepted it.
+//!
+//! A new override is pushed along the broadcast tree that replication also uses. The map's digest
+//! is mixed into the digest on every ping, which detects lost pushes. Overrides cause no traffic
+//! while all members agree.
 
 pub(crate) mod clock;
 pub(crate) mod decision;
+mod deprecated;
 mod map;
+mod push;
 mod repair;
-mod tell;
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -19,18 +23,20 @@ use std::sync::Arc;
 use rkyv::rancor::Failure;
 use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
 use watchfire_wire::message::overrides::{
-    ArchivedOverridesBody, Decision as Said, OverridesBody as Body,
+    ArchivedOverridesBody, Decision as WireDecision, OverridesBody as Body,
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-pub use self::clock::{CLOCKS, PopClock, Wall};
+pub use self::clock::{MIN_CLOCKS, PopClock, Wall};
 pub use self::decision::{
     Decided, Decision, DecisionError, DecisionId, DecisionRequest, KeptOverrides, Op, POP,
-    member_key, member_of,
+    member_key, member_name_from_key,
 };
-pub use self::map::{Joined, Map};
+#[allow(deprecated)]
+pub use self::deprecated::{CLOCKS, Joined, Send, member_of};
+pub use self::map::{Map, MergeResult};
+pub use self::push::OutgoingMessage;
 use self::repair::Repair;
-pub use self::tell::Send;
 use crate::budget::Class;
 use crate::io::{Event, Output};
 use crate::limits::{
@@ -40,11 +46,11 @@ use crate::mutations::Mutations;
 use crate::replica::output::Peer;
 use crate::rng::Rng;
 
-/// What others decided is written to disk at most so often.
-const KEEP_EVERY: Duration = Duration::from_secs(1);
+/// The minimum interval between two writes of received overrides to disk.
+const PERSIST_INTERVAL: Duration = Duration::from_secs(1);
 
 crate::counters::counters! {
-    /// What is counted.
+    /// Counts the overrides that a node has accepted, received and dropped since it started.
     pub struct OverrideCounters as "overrides_" {
         /// Overrides and other operator commands that were submitted to this agent for replication
         /// to the POP.
@@ -61,42 +67,45 @@ crate::counters::counters! {
     }
 }
 
-/// What an operator decided while this node knew of no clock to go by.
+/// An override that was accepted before this node had a trusted clock. Its timestamps are corrected
+/// once POP time is known.
 #[derive(Clone, Debug)]
-struct Early {
+struct EarlyOverride {
     decision: Arc<Decision>,
     names: Vec<Arc<str>>,
     given: Time,
 }
 
-/// The decisions of operators that a node holds.
+/// One node's copy of the operators' overrides, and the state needed to replicate, expire and
+/// persist them.
 #[derive(Clone, Debug)]
 pub struct Overrides {
     map: Map,
     clock: PopClock,
-    news: tell::DecisionPushes,
+    pushes: push::DecisionPushes,
     peers: Vec<Peer>,
     datagram_bytes: usize,
     repair: Repair,
-    /// The map changed, and the disk does not know.
-    unkept: bool,
-    next_keep: Time,
+    /// Whether the map has changed since it was last persisted.
+    is_dirty: bool,
+    next_persist: Time,
     version: u64,
-    /// The shell knows what is in force without end.
-    began: bool,
-    /// The shell knows all that is in force: POP time is known, or nothing rests
-    /// on it.
-    settled: bool,
-    /// Members whose decisions changed since the node last looked.
+    /// Whether the active overrides without an expiry time have been published to the caller.
+    published_untimed: bool,
+    /// Whether all active overrides have been published to the caller. This requires POP time if
+    /// any of them has an expiry time.
+    published_all: bool,
+    /// The keys of the members whose overrides have changed since the last `take_member_changes`.
     members: Vec<Arc<str>>,
-    early: Vec<Early>,
+    early: Vec<EarlyOverride>,
     rng: Rng,
-    out: Vec<Send>,
+    out: Vec<OutgoingMessage>,
     counters: OverrideCounters,
 }
 
 impl Overrides {
-    /// That of a node that starts now, from what was on its disk.
+    /// Creates the state of a node that starts at `now`, from the persisted overrides `kept` and
+    /// the node's `own` wall clock.
     #[must_use]
     pub fn new(
         kept: &KeptOverrides,
@@ -107,27 +116,27 @@ impl Overrides {
         rng: Rng,
     ) -> Self {
         let mut map = Map::new(mutations);
-        map.saw(kept.counter);
+        map.observe_counter(kept.counter);
         for (decision, names) in &kept.decisions {
-            for name in names.iter().filter(|name| decision.suits(name)) {
-                map.join(name, decision, None);
+            for name in names.iter().filter(|name| decision.is_valid_target(name)) {
+                map.merge_override(name, decision, None);
             }
         }
         Self {
             clock: PopClock::new(own, now),
-            news: tell::DecisionPushes::default(),
+            pushes: push::DecisionPushes::default(),
             peers: Vec::new(),
             datagram_bytes,
             repair: Repair::new(now),
-            unkept: false,
-            next_keep: now,
+            is_dirty: false,
+            next_persist: now,
             version: 0,
-            began: false,
-            settled: false,
+            published_untimed: false,
+            published_all: false,
             members: map
-                .all()
+                .iter()
                 .map(|(name, _, _)| Arc::clone(name))
-                .filter(|name| member_of(name).is_some())
+                .filter(|name| member_name_from_key(name).is_some())
                 .collect(),
             map,
             early: Vec::new(),
@@ -137,52 +146,53 @@ impl Overrides {
         }
     }
 
-    /// The decisions.
+    /// Returns the map that holds the latest override for each target.
     #[must_use]
     pub const fn map(&self) -> &Map {
         &self.map
     }
 
-    /// POP time.
+    /// Returns this node's estimate of POP time, by which overrides expire.
     #[must_use]
     pub const fn clock(&self) -> &PopClock {
         &self.clock
     }
 
-    /// POP time, to be told of clocks.
+    /// Returns the POP clock, for recording wall-clock readings.
     pub const fn clock_mut(&mut self) -> &mut PopClock {
         &mut self.clock
     }
 
-    /// What it counted.
+    /// Returns the override counters since the start.
     #[must_use]
     pub const fn counters(&self) -> &OverrideCounters {
         &self.counters
     }
 
-    /// It is known what is in force.
+    /// Returns whether all active overrides have been published. Overrides with an expiry time are
+    /// withheld until POP time is known.
     #[must_use]
-    pub const fn is_settled(&self) -> bool {
-        self.settled
+    pub const fn is_fully_published(&self) -> bool {
+        self.published_all
     }
 
-    /// Of all decisions; 0 for none.
+    /// Returns a hash of all stored overrides, or 0 if there are none.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.map.digest()
     }
 
-    /// Everything that must be on disk.
+    /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
-    pub fn kept(&self) -> KeptOverrides {
+    pub fn snapshot_for_disk(&self) -> KeptOverrides {
         let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, decision, _) in self.map.all() {
+        for (name, decision, _) in self.map.iter() {
             let names = by_decision.entry(decision).or_default();
             names.push(Arc::clone(name));
         }
         KeptOverrides {
             version: self.version,
-            counter: self.map.greatest(),
+            counter: self.map.max_counter(),
             decisions: by_decision
                 .into_iter()
                 .map(|(decision, names)| (Arc::clone(decision), names))
@@ -190,38 +200,42 @@ impl Overrides {
         }
     }
 
-    /// Members about whom something was decided or ended, by their keys, each with
-    /// the last decision and whether it is in force.
-    pub fn take_members(&mut self) -> Vec<(Arc<str>, Arc<Decision>, bool)> {
+    /// Returns the members whose overrides have changed or expired since the last call. Each entry
+    /// has the member's key, its latest override and whether that override is active.
+    pub fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Decision>, bool)> {
         let changed = core::mem::take(&mut self.members);
         let with = |name: Arc<str>| {
-            let (decision, in_force) = self.map.last(&name)?;
-            Some((name, Arc::clone(decision), in_force))
+            let (decision, is_active) = self.map.latest_override(&name)?;
+            Some((name, Arc::clone(decision), is_active))
         };
         changed.into_iter().filter_map(with).collect()
     }
 
-    /// The body that tells a member of the decision about it.
+    /// Builds the message that notifies the member with map key `key` of the override `decision`
+    /// about it.
     #[must_use]
-    pub fn telling(&self, key: &Arc<str>, decision: &Arc<Decision>) -> Option<Body> {
+    pub fn build_member_notice(&self, key: &Arc<str>, decision: &Arc<Decision>) -> Option<Body> {
         let names = core::slice::from_ref(key);
-        let bodies = tell::pack([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
+        let bodies =
+            push::pack_into_messages([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
         bodies.into_iter().next()
     }
 
-    /// Takes the living members, in order of their ids.
+    /// Sets the other live members. `peers` must be sorted by node ID.
     pub fn set_peers(&mut self, peers: Vec<Peer>) {
         self.peers = peers;
         let peers = &self.peers;
         let lives = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
-        self.clock.set_living(|node| lives(node).is_ok());
+        self.clock.retain_live_members(|node| lives(node).is_ok());
     }
 
-    /// An operator decides, at the node that is this actor now.
+    /// Validates and applies an operator's override `request` on this node, whose agent instance is
+    /// `me`. The override is then persisted and replicated.
     ///
     /// # Errors
-    /// What cannot be decided; then nothing changed.
-    pub fn decide(
+    /// Returns an error if the request is invalid or the map is full. Nothing is changed in that
+    /// case.
+    pub fn apply_request(
         &mut self,
         now: Time,
         me: Actor,
@@ -240,8 +254,8 @@ impl Overrides {
         if for_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_LONGEST) {
             return Err(DecisionError::Long);
         }
-        let pop_ms = self.clock.guess_ms(now);
-        let trusted_ms = self.clock.trusted_ms(now);
+        let pop_ms = self.clock.now_or_local_ms(now);
+        let trusted_ms = self.clock.trusted_now_ms(now);
         let decision = Decision {
             id: DecisionId {
                 counter: self.next_counter(trusted_ms),
@@ -250,7 +264,7 @@ impl Overrides {
             op,
             at_ms: pop_ms,
             until_ms: for_ms.map(|lasts| pop_ms.saturating_add(lasts)),
-            who: printable(&who, WHO_BYTES).into(),
+            who: truncate_to_printable(&who, WHO_BYTES).into(),
             why: why.as_str().into(),
         };
         if names.is_empty() {
@@ -259,7 +273,7 @@ impl Overrides {
         if names.len() > NAMES_PER_DECISION {
             return Err(DecisionError::TooMany(names.len()));
         }
-        if let Some(name) = names.iter().find(|name| !decision.suits(name)) {
+        if let Some(name) = names.iter().find(|name| !decision.is_valid_target(name)) {
             return Err(DecisionError::Name(name.to_string()));
         }
         if why.len() > WHY_BYTES {
@@ -268,42 +282,42 @@ impl Overrides {
         if why.chars().any(char::is_control) {
             return Err(DecisionError::Unprintable);
         }
-        if !self.map.has_room(names.iter()) {
+        if !self.map.has_room_for(names.iter()) {
             return Err(DecisionError::Full);
         }
         self.counters.given += 1;
         let decision = Arc::new(decision);
         if trusted_ms.is_none() && self.early.len() < EARLY_DECISIONS {
-            self.early.push(Early {
+            self.early.push(EarlyOverride {
                 decision: Arc::clone(&decision),
                 names: names.clone(),
                 given: now,
             });
         }
-        self.take(now, &decision, names, 0, out);
-        self.keep(now, out);
+        self.merge_and_forward(now, &decision, names, 0, out);
+        self.persist_overrides(now, out);
         Ok(Decided {
             decision,
-            clocks: self.clock.clocks().max(1),
+            clocks: self.clock.source_clock_count().max(1),
             version: self.version,
         })
     }
 
-    /// Above all that this node knows of, and above what it has not heard of yet
-    /// if that was decided earlier: who was away, or was killed before others'
-    /// decisions were on its disk, is not overruled by the past.
+    /// Returns the hybrid logical clock value for a new override. It exceeds every counter that
+    /// this node has seen and is at least `pop_ms`. A new override thus also supersedes earlier
+    /// ones that this node missed while offline, or lost in a crash.
     fn next_counter(&self, pop_ms: Option<u64>) -> u64 {
-        let after = self.map.greatest().saturating_add(1);
+        let after = self.map.max_counter().saturating_add(1);
         after.max(pop_ms.unwrap_or(0))
     }
 
-    /// What was decided before POP time was known takes its place in it, under a
-    /// new id: one above all that this life of the agent has given.
-    fn stamp_early(&mut self, now: Time, me: Actor, out: &mut VecDeque<Output>) {
+    /// Reissues the overrides that were accepted before POP time was known, with timestamps in POP
+    /// time. Each gets a new ID above those of all such overrides.
+    fn restamp_early_overrides(&mut self, now: Time, me: Actor, out: &mut VecDeque<Output>) {
         let counters = self.early.iter().map(|early| early.decision.id.counter);
         let given = counters.max().unwrap_or(0);
         let mut last = given;
-        for Early {
+        for EarlyOverride {
             decision,
             names,
             given: at,
@@ -325,12 +339,13 @@ impl Overrides {
                     .map(|until| at_ms.saturating_add(lasts(until))),
                 ..Decision::clone(&decision)
             };
-            self.take(now, &Arc::new(stamped), names, 0, out);
+            self.merge_and_forward(now, &Arc::new(stamped), names, 0, out);
         }
     }
 
-    /// A living member speaks, from its own address.
-    pub fn handle(
+    /// Handles an override message from the live member `from`. The caller must have verified that
+    /// it came from that member's address.
+    pub fn handle_message(
         &mut self,
         now: Time,
         from: Peer,
@@ -339,8 +354,10 @@ impl Overrides {
     ) {
         match body {
             ArchivedOverridesBody::Digest { digest } => {
-                if digest.to_native() != self.map.digest() && self.repair.take_answer(now) {
-                    self.compare(from, false);
+                if digest.to_native() != self.map.digest()
+                    && self.repair.try_acquire_reply_permit(now)
+                {
+                    self.send_bucket_hashes(from, false);
                 }
             }
             ArchivedOverridesBody::Compare { sums, answer } => {
@@ -349,50 +366,51 @@ impl Overrides {
                     for (sum, sent) in theirs.iter_mut().zip(sums.iter()) {
                         *sum = sent.to_native();
                     }
-                    self.compared(now, from, &theirs, *answer);
+                    self.on_bucket_hashes_received(now, from, &theirs, *answer);
                 }
             }
             ArchivedOverridesBody::Decisions { hops, decisions } => {
-                let Ok(decisions) = rkyv::deserialize::<Vec<Said>, Failure>(decisions) else {
+                let Ok(decisions) = rkyv::deserialize::<Vec<WireDecision>, Failure>(decisions)
+                else {
                     return;
                 };
-                for said in decisions {
-                    self.hear(now, &said, *hops, out);
+                for wire_decision in decisions {
+                    self.on_override_received(now, &wire_decision, *hops, out);
                 }
             }
         }
     }
 
-    /// A living member's digest of its whole state came, and is this node's or
-    /// not.
-    pub fn peer_digest(&mut self, now: Time, from: Peer, equal: bool) {
-        if self.repair.hear(now, equal) {
+    /// Handles the state digest of the live member `from`; `equal` is whether it matches this
+    /// node's. Starts a comparison of overrides if the digests have differed for long enough.
+    pub fn on_peer_digest(&mut self, now: Time, from: Peer, equal: bool) {
+        if self.repair.on_peer_digest(now, equal) {
             self.counters.compared += 1;
             let digest = self.map.digest();
-            self.send(Class::Pull, from.addr, Body::Digest { digest });
+            self.queue_message(Class::Pull, from.addr, Body::Digest { digest });
         }
     }
 
-    /// When there is something to do.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let end = self.map.next_end();
-        let ends = end.map_or(Time::NEVER, |end| self.clock.when(end));
+        let end = self.map.next_expiry_ms();
+        let ends = end.map_or(Time::NEVER, |end| self.clock.to_monotonic_time(end));
         let waits = if end.is_some() {
-            self.clock.patience()
+            self.clock.fallback_deadline()
         } else {
             Time::NEVER
         };
-        let keeps = if self.unkept {
-            self.next_keep
+        let keeps = if self.is_dirty {
+            self.next_persist
         } else {
             Time::NEVER
         };
-        self.news.next_timeout().min(ends).min(waits).min(keeps)
+        self.pushes.next_timeout().min(ends).min(waits).min(keeps)
     }
 
-    /// Does what is due. `others`: how many other members live, once this node
-    /// knows who does.
+    /// Expires, publishes, persists and pushes the overrides that are due. `others` is the number
+    /// of other live members, or `None` while this node is still joining.
     pub fn tick(
         &mut self,
         now: Time,
@@ -400,50 +418,66 @@ impl Overrides {
         others: Option<usize>,
         out: &mut VecDeque<Output>,
     ) {
-        self.clock.settle(now, others);
+        self.clock.fall_back_to_available_clocks(now, others);
         if let Some(pop_ms) = self.clock.now_ms(now) {
-            self.stamp_early(now, me, out);
-            self.end(pop_ms, out);
+            self.restamp_early_overrides(now, me, out);
+            self.expire_overrides(pop_ms, out);
         }
-        self.settle(out);
-        if self.unkept && now >= self.next_keep {
-            self.keep(now, out);
+        self.publish_initial_overrides(out);
+        if self.is_dirty && now >= self.next_persist {
+            self.persist_overrides(now, out);
         }
-        if self.news.next_timeout() <= now {
+        if self.pushes.next_timeout() <= now {
             let bytes = self.datagram_bytes;
             let (peers, rng) = (&self.peers, &mut self.rng);
-            self.news
-                .flush(now, me.node, peers, bytes, rng, &mut self.out);
+            self.pushes
+                .send_due_pushes(now, me.node, peers, bytes, rng, &mut self.out);
         }
     }
 
-    /// What is to be sent.
-    pub fn take_sends(&mut self) -> Vec<Send> {
+    /// Removes and returns the messages that are queued for other members.
+    pub fn take_outgoing_messages(&mut self) -> Vec<OutgoingMessage> {
         core::mem::take(&mut self.out)
     }
 
-    /// Somebody says that this node was put out.
-    pub fn hear_own(&mut self, now: Time, said: &Said, out: &mut VecDeque<Output>) {
-        self.hear(now, said, HOPS - 1, out);
+    /// Applies `wire_decision`, an override that evicts this node, without forwarding it to other
+    /// members.
+    pub fn on_own_eviction_received(
+        &mut self,
+        now: Time,
+        wire_decision: &WireDecision,
+        out: &mut VecDeque<Output>,
+    ) {
+        self.on_override_received(now, wire_decision, HOPS - 1, out);
     }
 
-    /// A member says that this was decided.
-    fn hear(&mut self, now: Time, said: &Said, hops: u8, out: &mut VecDeque<Output>) {
-        let bound = self.clock.guess_ms(now).saturating_add(COUNTER_AHEAD_MS);
-        let plausible = said.counter <= bound;
-        let decision = Decision::of_wire(said).filter(|_| plausible);
+    /// Validates and applies `wire_decision`, an override received from a peer after `hops` hops.
+    fn on_override_received(
+        &mut self,
+        now: Time,
+        wire_decision: &WireDecision,
+        hops: u8,
+        out: &mut VecDeque<Output>,
+    ) {
+        let bound = self
+            .clock
+            .now_or_local_ms(now)
+            .saturating_add(COUNTER_AHEAD_MS);
+        let plausible = wire_decision.counter <= bound;
+        let decision = Decision::from_wire(wire_decision).filter(|_| plausible);
         let Some(decision) = decision.map(Arc::new) else {
             self.counters.refused += 1;
             return;
         };
-        let names = said.names.iter().map(String::as_str);
-        let suits = |name: &&str| decision.suits(name);
+        let names = wire_decision.names.iter().map(String::as_str);
+        let suits = |name: &&str| decision.is_valid_target(name);
         let names: Vec<Arc<str>> = names.filter(suits).map(Into::into).collect();
-        self.take(now, &decision, names, hops, out);
+        self.merge_and_forward(now, &decision, names, hops, out);
     }
 
-    /// Joins a decision about these names, and tells of what is new.
-    fn take(
+    /// Merges `decision` into the map for each of `names`. Publishes the entries that changed, and
+    /// queues them for forwarding.
+    fn merge_and_forward(
         &mut self,
         now: Time,
         decision: &Arc<Decision>,
@@ -454,15 +488,15 @@ impl Overrides {
         let pop_ms = self.clock.now_ms(now);
         let mut taken = Vec::new();
         for name in names {
-            match self.map.join(&name, decision, pop_ms) {
-                Joined::Known => continue,
-                Joined::Full => self.counters.forgotten += 1,
-                Joined::Taken(gone) => {
+            match self.map.merge_override(&name, decision, pop_ms) {
+                MergeResult::Known => continue,
+                MergeResult::Full => self.counters.forgotten += 1,
+                MergeResult::Taken(gone) => {
                     self.counters.forgotten += u64::from(gone.is_some());
                     if let Some(gone) = gone {
-                        self.show(&gone, out);
+                        self.publish_override(&gone, out);
                     }
-                    self.show(&name, out);
+                    self.publish_override(&name, out);
                     taken.push(name);
                 }
             }
@@ -470,43 +504,44 @@ impl Overrides {
         if taken.is_empty() {
             return;
         }
-        self.unkept = true;
+        self.is_dirty = true;
         self.version += 1;
         self.counters.heard += if hops > 0 { taken.len() as u64 } else { 0 };
-        self.repair.hurry(now);
-        // What is over is no news to who was away.
-        if hops < HOPS || !decision.is_over(pop_ms) {
+        self.repair.expedite_next_comparison(now);
+        // Do not report an override that has already ended if it arrives through a repair.
+        if hops < HOPS || !decision.is_inactive(pop_ms) {
             out.push_back(Output::Event(Event::Decided {
                 decision: Arc::clone(decision),
                 names: taken.clone(),
             }));
         }
-        self.news.learn(now, decision, taken, hops);
+        self.pushes.queue_push(now, decision, taken, hops);
     }
 
-    /// Tells the shell what is in force of a name, as far as that is known.
-    fn show(&mut self, name: &Arc<str>, out: &mut VecDeque<Output>) {
-        if member_of(name).is_some() {
+    /// Publishes the active override for `name` to `out`, unless it has an expiry time and POP time
+    /// is unknown. If `name` is a member's key, queues it for `take_member_changes` instead.
+    fn publish_override(&mut self, name: &Arc<str>, out: &mut VecDeque<Output>) {
+        if member_name_from_key(name).is_some() {
             self.members.push(Arc::clone(name));
             return;
         }
-        let what = self.map.in_force(name).cloned();
+        let what = self.map.active_override(name).cloned();
         let timed = what.as_ref().is_some_and(|what| what.until_ms.is_some());
-        if timed && self.clock.clocks() == 0 {
-            // It may have ended long ago.
-            self.settled = false;
+        if timed && self.clock.source_clock_count() == 0 {
+            // Without POP time, this node cannot determine whether the override has expired.
+            self.published_all = false;
             return;
         }
         let name = Arc::clone(name);
         out.push_back(Output::Override { name, what });
     }
 
-    /// Ends what has lasted for as long as it was meant to.
-    fn end(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
-        let ended = self.map.end(pop_ms);
+    /// Expires the overrides that end at or before `pop_ms`, and publishes the changes.
+    fn expire_overrides(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
+        let ended = self.map.expire_overrides(pop_ms);
         let mut names: BTreeMap<Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision) in ended {
-            self.show(&name, out);
+            self.publish_override(&name, out);
             names.entry(decision).or_default().push(name);
         }
         for (decision, names) in names {
@@ -514,66 +549,44 @@ impl Overrides {
         }
     }
 
-    /// Says, as soon as it is known, all that is in force.
-    fn settle(&mut self, out: &mut VecDeque<Output>) {
-        let unknown = self.clock.clocks() == 0;
-        let waits = unknown && self.map.next_end().is_some();
-        if self.settled || waits && self.began {
+    /// Publishes all active overrides of origins and of the POP after startup. Overrides with an
+    /// expiry time are published once POP time is known.
+    fn publish_initial_overrides(&mut self, out: &mut VecDeque<Output>) {
+        let unknown = self.clock.source_clock_count() == 0;
+        let waits = unknown && self.map.next_expiry_ms().is_some();
+        if self.published_all || waits && self.published_untimed {
             return;
         }
-        let of_origins = |name: &Arc<str>| member_of(name).is_none();
-        for (name, decision, in_force) in self.map.all().filter(|it| of_origins(it.0)) {
+        let of_origins = |name: &Arc<str>| member_name_from_key(name).is_none();
+        for (name, decision, is_active) in self.map.iter().filter(|it| of_origins(it.0)) {
             let known = decision.until_ms.is_none() || !unknown;
-            if in_force && known {
+            if is_active && known {
                 out.push_back(Output::Override {
                     name: Arc::clone(name),
                     what: Some(Arc::clone(decision)),
                 });
             }
         }
-        self.began = true;
+        self.published_untimed = true;
         if !waits {
-            self.settled = true;
+            self.published_all = true;
             out.push_back(Output::OverridesSettled);
         }
     }
 
-    fn keep(&mut self, now: Time, out: &mut VecDeque<Output>) {
-        self.unkept = false;
-        self.next_keep = now + KEEP_EVERY;
-        out.push_back(Output::KeepOverrides(Arc::new(self.kept())));
+    fn persist_overrides(&mut self, now: Time, out: &mut VecDeque<Output>) {
+        self.is_dirty = false;
+        self.next_persist = now + PERSIST_INTERVAL;
+        out.push_back(Output::KeepOverrides(Arc::new(self.snapshot_for_disk())));
     }
 
-    fn compare(&mut self, to: Peer, answer: bool) {
-        let sums = self.map.sums().to_vec();
-        self.send(Class::Pull, to.addr, Body::Compare { sums, answer });
+    fn queue_message(&mut self, class: Class, to: SocketAddr, body: Body) {
+        self.out.push(OutgoingMessage { class, to, body });
     }
 
-    /// Gives a peer what it may lack, and asks for what it may have.
-    fn compared(&mut self, now: Time, from: Peer, theirs: &[u64; OVERRIDE_BUCKETS], answer: bool) {
-        let differs = |bucket: usize| theirs[bucket] != self.map.sums()[bucket];
-        if !(0..OVERRIDE_BUCKETS).any(differs) {
-            return;
-        }
-        if !answer {
-            if !self.repair.take_answer(now) {
-                return;
-            }
-            self.compare(from, true);
-        }
-        let bytes = self.datagram_bytes;
-        for body in repair::lacking(&self.map, theirs, bytes, &mut self.rng) {
-            self.send(Class::Pull, from.addr, body);
-        }
-    }
-
-    fn send(&mut self, class: Class, to: SocketAddr, body: Body) {
-        self.out.push(Send { class, to, body });
-    }
-
-    /// Who a member is to this room, by its node.
+    /// Returns the live member with ID `node`, if there is one.
     #[must_use]
-    pub fn peer(&self, node: NodeId) -> Option<Peer> {
+    pub fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
         let at = self
             .peers
             .binary_search_by_key(&node, |peer| peer.actor.node);
@@ -581,11 +594,11 @@ impl Overrides {
     }
 }
 
-/// As much of a text as fits and can be printed.
-fn printable(text: &str, most: usize) -> String {
+/// Returns `text` without control characters, truncated to `max_bytes` bytes.
+fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
     let mut printed = String::new();
     for char in text.chars().filter(|char| !char.is_control()) {
-        if printed.len() + char.len_utf8() > most {
+        if printed.len() + char.len_utf8() > max_bytes {
             break;
         }
         printed.push(char);

@@ -1,4 +1,4 @@
-//! Finding decisions that one of two members lacks, by their digests.
+//! Anti-entropy for overrides, which uses digests to find the overrides that a peer lacks.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,30 +9,33 @@ use watchfire_wire::message::overrides::OverridesBody as Body;
 
 use super::decision::Decision;
 use super::map::Map;
-use super::tell;
+use super::{Overrides, push};
+use crate::budget::Class;
 use crate::limits::{HOPS, OVERRIDE_BUCKETS, OVERRIDE_DATAGRAMS};
+use crate::replica::output::Peer;
 use crate::rng::Rng;
 
-/// A difference of digests that has lasted so long may be one of decisions:
-/// words on checks are mostly on their way.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// The time for which the state digests must differ before overrides are compared. A shorter
+/// difference usually comes from verdict updates that are still propagating.
+const MISMATCH_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
-/// From one comparison to the next.
-const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// The normal interval between two comparisons of overrides.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same while comparisons bring something, and for the first few, for a comparison
-/// is three datagrams and any of them may be lost.
-const COMPARE_ON: Duration = Duration::from_millis(100);
+/// The interval between comparisons while they yield new overrides, and for the first few attempts.
+/// A comparison takes three datagrams, any of which can be lost.
+const FAST_COMPARE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// So many comparisons follow each other soon.
-const COMPARED_SOON: u8 = 5;
+/// The number of initial comparisons that use the short interval.
+const FAST_COMPARISONS: u8 = 5;
 
-/// When to compare, and when to answer those who do.
+/// Rate-limits the comparisons of overrides that this node starts, and its replies to peers'
+/// comparisons.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repair {
-    /// Since when a peer's state differs from this node's.
+    /// The time since which every digest received from a peer has differed from this node's.
     differs_since: Option<Time>,
-    /// Comparisons since then, up to [`COMPARED_SOON`].
+    /// The number of comparisons since `differs_since`, up to [`FAST_COMPARISONS`].
     compared: u8,
     next_compare: Time,
     next_answer: Time,
@@ -48,42 +51,82 @@ impl Repair {
         }
     }
 
-    /// A living member's digest of its whole state came, and is this node's or
-    /// not. True if decisions are to be compared with it.
-    pub(super) fn hear(&mut self, now: Time, equal: bool) -> bool {
+    /// Records whether a peer's state digest is `equal` to this node's. Returns `true` if this node
+    /// should compare overrides with that peer.
+    pub(super) fn on_peer_digest(&mut self, now: Time, equal: bool) -> bool {
         if equal {
             self.differs_since = None;
             self.compared = 0;
             return false;
         }
         let since = *self.differs_since.get_or_insert(now);
-        if now.since(since) < PATIENCE || now < self.next_compare {
+        if now.since(since) < MISMATCH_GRACE_PERIOD || now < self.next_compare {
             return false;
         }
-        let soon = self.compared < COMPARED_SOON;
+        let soon = self.compared < FAST_COMPARISONS;
         self.compared += u8::from(soon);
-        self.next_compare = now + if soon { COMPARE_ON } else { COMPARE_EVERY };
+        self.next_compare = now
+            + if soon {
+                FAST_COMPARE_INTERVAL
+            } else {
+                COMPARE_INTERVAL
+            };
         true
     }
 
-    /// A comparison brought something: the next may come soon.
-    pub(super) fn hurry(&mut self, now: Time) {
-        self.next_compare = self.next_compare.min(now + COMPARE_ON);
+    /// Brings the next comparison forward, because this node has received a new override.
+    pub(super) fn expedite_next_comparison(&mut self, now: Time) {
+        self.next_compare = self.next_compare.min(now + FAST_COMPARE_INTERVAL);
     }
 
-    /// Whether there is an answer for another now; then there is none for a moment.
-    pub(super) fn take_answer(&mut self, now: Time) -> bool {
+    /// Returns whether the rate limit allows a reply to a peer's comparison. If it does, counts the
+    /// reply against the limit.
+    pub(super) fn try_acquire_reply_permit(&mut self, now: Time) -> bool {
         let may = now >= self.next_answer;
         if may {
-            self.next_answer = now + COMPARE_ON / 10;
+            self.next_answer = now + FAST_COMPARE_INTERVAL / 10;
         }
         may
     }
 }
 
-/// What of the map a peer may lack, whose buckets have these sums. Where not all fits, each
-/// time another part of it goes first.
-pub(super) fn lacking(
+impl Overrides {
+    pub(super) fn send_bucket_hashes(&mut self, to: Peer, answer: bool) {
+        let sums = self.map.bucket_hashes().to_vec();
+        self.queue_message(Class::Pull, to.addr, Body::Compare { sums, answer });
+    }
+
+    /// Handles the bucket hashes `theirs` of the peer `from`, and sends it the overrides in the
+    /// buckets that differ. Unless the message was itself an `answer`, also sends this node's
+    /// bucket hashes.
+    pub(super) fn on_bucket_hashes_received(
+        &mut self,
+        now: Time,
+        from: Peer,
+        theirs: &[u64; OVERRIDE_BUCKETS],
+        answer: bool,
+    ) {
+        let differs = |bucket: usize| theirs[bucket] != self.map.bucket_hashes()[bucket];
+        if !(0..OVERRIDE_BUCKETS).any(differs) {
+            return;
+        }
+        if !answer {
+            if !self.repair.try_acquire_reply_permit(now) {
+                return;
+            }
+            self.send_bucket_hashes(from, true);
+        }
+        let bytes = self.datagram_bytes;
+        for body in pack_differing_buckets(&self.map, theirs, bytes, &mut self.rng) {
+            self.queue_message(Class::Pull, from.addr, body);
+        }
+    }
+}
+
+/// Packs the overrides of all buckets whose hashes differ from `theirs` into at most
+/// [`OVERRIDE_DATAGRAMS`] messages. The starting point is random, so that repeated calls eventually
+/// cover what does not fit.
+fn pack_differing_buckets(
     map: &Map,
     theirs: &[u64; OVERRIDE_BUCKETS],
     datagram_bytes: usize,
@@ -92,13 +135,13 @@ pub(super) fn lacking(
     let first = rng.below(OVERRIDE_BUCKETS);
     let rank = |bucket: usize| (bucket + OVERRIDE_BUCKETS - first) % OVERRIDE_BUCKETS;
     let all = map
-        .all()
-        .map(|(name, decision, _)| (Map::bucket(name), name, decision));
+        .iter()
+        .map(|(name, decision, _)| (Map::bucket_index(name), name, decision));
     let mut names: Vec<_> = all
-        .filter(|(bucket, _, _)| theirs[*bucket] != map.sums()[*bucket])
+        .filter(|(bucket, _, _)| theirs[*bucket] != map.bucket_hashes()[*bucket])
         .collect();
     names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
-    // A datagram holds less than this many of the shortest names.
+    // Each name takes at least 8 bytes, so more names than this cannot fit.
     names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
     let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
     for (_, name, decision) in names {
@@ -108,7 +151,7 @@ pub(super) fn lacking(
     let all = by_decision
         .iter()
         .map(|(decision, names)| (*decision, names.as_slice()));
-    let mut bodies = tell::pack(all, HOPS, datagram_bytes);
+    let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
     let first = rng.below(bodies.len().max(1));
     bodies.rotate_left(first);
     bodies.truncate(OVERRIDE_DATAGRAMS);

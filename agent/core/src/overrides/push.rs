@@ -1,4 +1,4 @@
-//! Telling others of decisions, in datagrams of bounded size.
+//! Pushes new overrides to other members, in datagrams of bounded size.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use watchfire_wire::limits::BUFFER_ALIGN;
 use watchfire_wire::message::overrides::{
-    ArchivedDecision, ArchivedOverridesBody, Decision as Said, OverridesBody as Body,
+    ArchivedDecision, ArchivedOverridesBody, Decision as WireDecision, OverridesBody as Body,
 };
 use watchfire_wire::message::{self};
 use watchfire_wire::{NodeId, Time};
@@ -14,34 +14,34 @@ use watchfire_wire::{NodeId, Time};
 use super::decision::Decision;
 use crate::budget::Class;
 use crate::limits::{HOPS, OVERRIDES_TOLD};
-use crate::replica::{Peer, children};
+use crate::replica::{Peer, broadcast_tree_children};
 use crate::rng::Rng;
 
-/// Something to send, if its class may.
+/// An override message to send in a datagram, if the send budget allows it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Send {
-    /// What gives way before it and after it.
+pub struct OutgoingMessage {
+    /// The traffic class, which sets the datagram's priority when the send budget is low.
     pub class: Class,
-    /// Where to.
+    /// The destination address.
     pub to: SocketAddr,
-    /// What.
+    /// The override message to send.
     pub body: Body,
 }
 
-/// Rounds in which news is told: along the tree, and twice more to one random
-/// peer, against loss.
+/// The number of times that an override is pushed: once along the broadcast tree, and twice more to
+/// a random peer to compensate for packet loss.
 const ROUNDS: u8 = 3;
 
-/// From the first round to the second; twice that to the third.
-const ECHO: Duration = Duration::from_millis(60);
+/// The delay between an override's first and second push. The third follows after twice this delay.
+const REPEAT_DELAY: Duration = Duration::from_millis(60);
 
-/// News of more datagrams is told once, and gives way like any news: it is an
-/// operator's glob, and what is lost of it digests find.
-const FEW: usize = 2;
+/// The maximum number of datagrams for which a push is repeated and has a high priority. A larger
+/// override, such as one from a glob, is pushed only once, and digest comparison repairs any loss.
+const SMALL_PUSH_DATAGRAMS: usize = 2;
 
-/// A decision that is still being told.
+/// An override that has pushes remaining.
 #[derive(Clone, Debug)]
-struct Telling {
+struct PendingPush {
     decision: Arc<Decision>,
     names: Vec<Arc<str>>,
     hops: u8,
@@ -49,23 +49,24 @@ struct Telling {
     due: Time,
 }
 
-/// Decisions that are still being told.
+/// The queue of overrides that this node is pushing to other members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DecisionPushes {
-    told: Vec<Telling>,
+    pending: Vec<PendingPush>,
 }
 
 impl DecisionPushes {
-    /// These names were learnt of, by news that has travelled so far.
-    pub(super) fn learn(
+    /// Queues `decision` to be pushed for `names`. `hops` is the number of hops that it has already
+    /// travelled. Has no effect at the hop limit or if the queue is full.
+    pub(super) fn queue_push(
         &mut self,
         now: Time,
         decision: &Arc<Decision>,
         names: Vec<Arc<str>>,
         hops: u8,
     ) {
-        if hops < HOPS && self.told.len() < OVERRIDES_TOLD && !names.is_empty() {
-            self.told.push(Telling {
+        if hops < HOPS && self.pending.len() < OVERRIDES_TOLD && !names.is_empty() {
+            self.pending.push(PendingPush {
                 decision: Arc::clone(decision),
                 names,
                 hops,
@@ -76,53 +77,53 @@ impl DecisionPushes {
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        let due = self.told.iter().map(|telling| telling.due);
+        let due = self.pending.iter().map(|push| push.due);
         due.min().unwrap_or(Time::NEVER)
     }
 
-    /// Tells what is due.
-    pub(super) fn flush(
+    /// Appends the messages of all pushes that are due to `out`.
+    pub(super) fn send_due_pushes(
         &mut self,
         now: Time,
         me: NodeId,
         peers: &[Peer],
         datagram_bytes: usize,
         rng: &mut Rng,
-        out: &mut Vec<Send>,
+        out: &mut Vec<OutgoingMessage>,
     ) {
         if peers.is_empty() {
-            // Whoever comes compares digests.
-            self.told.clear();
+            // A member that joins later gets the overrides through digest comparison.
+            self.pending.clear();
         }
-        for telling in &mut self.told {
-            if telling.due > now {
+        for push in &mut self.pending {
+            if push.due > now {
                 continue;
             }
-            let all = [(&telling.decision, telling.names.as_slice())];
-            let bodies = pack(all.into_iter(), telling.hops + 1, datagram_bytes);
-            let few = bodies.len() <= FEW;
+            let all = [(&push.decision, push.names.as_slice())];
+            let bodies = pack_into_messages(all.into_iter(), push.hops + 1, datagram_bytes);
+            let few = bodies.len() <= SMALL_PUSH_DATAGRAMS;
             let mut tell = |peer: usize, class: Class| {
                 let to = peers[peer].addr;
                 let sends = bodies.iter().cloned();
-                out.extend(sends.map(|body| Send { class, to, body }));
+                out.extend(sends.map(|body| OutgoingMessage { class, to, body }));
             };
-            if telling.round == 0 {
+            if push.round == 0 {
                 let class = if few { Class::Opinion } else { Class::News };
-                for child in children(me, telling.decision.id.by.node, peers) {
+                for child in broadcast_tree_children(me, push.decision.id.by.node, peers) {
                     tell(child, class);
                 }
             }
             let class = if few { Class::News } else { Class::Echo };
             tell(rng.below(peers.len()), class);
-            telling.due = now + ECHO * (1 << telling.round);
-            telling.round += if few { 1 } else { ROUNDS };
+            push.due = now + REPEAT_DELAY * (1 << push.round);
+            push.round += if few { 1 } else { ROUNDS };
         }
-        self.told.retain(|telling| telling.round < ROUNDS);
+        self.pending.retain(|push| push.round < ROUNDS);
     }
 }
 
-/// Decisions, cut into as many datagrams as they need.
-pub(super) fn pack<'a>(
+/// Packs each override in `all`, with its target names, into messages that fit in `datagram_bytes`.
+pub(super) fn pack_into_messages<'a>(
     all: impl Iterator<Item = (&'a Arc<Decision>, &'a [Arc<str>])>,
     hops: u8,
     datagram_bytes: usize,
@@ -130,17 +131,17 @@ pub(super) fn pack<'a>(
     let fixed = message::PACKET_BYTES + size_of::<ArchivedOverridesBody>() + 2 * BUFFER_ALIGN;
     let room = datagram_bytes.saturating_sub(fixed);
     let mut bodies = Vec::new();
-    let mut decisions: Vec<Said> = Vec::new();
+    let mut decisions: Vec<WireDecision> = Vec::new();
     let mut used = 0;
     for (decision, names) in all {
-        let head = head_bytes(decision);
-        let mut said = decision.to_wire(Vec::new());
+        let head = encoded_header_bytes(decision);
+        let mut wire_decision = decision.to_wire(Vec::new());
         for name in names {
-            let first = said.names.is_empty();
-            let more = name_bytes(name) + if first { head } else { 0 };
+            let first = wire_decision.names.is_empty();
+            let more = encoded_name_bytes(name) + if first { head } else { 0 };
             if used + more > room && (!first || !decisions.is_empty()) {
                 let rest = decision.to_wire(Vec::new());
-                let full = core::mem::replace(&mut said, rest);
+                let full = core::mem::replace(&mut wire_decision, rest);
                 decisions.extend((!first).then_some(full));
                 let decisions = core::mem::take(&mut decisions);
                 bodies.push(Body::Decisions { hops, decisions });
@@ -148,11 +149,11 @@ pub(super) fn pack<'a>(
             } else if first {
                 used += head;
             }
-            used += name_bytes(name);
-            said.names.push(name.to_string());
+            used += encoded_name_bytes(name);
+            wire_decision.names.push(name.to_string());
         }
-        if !said.names.is_empty() {
-            decisions.push(said);
+        if !wire_decision.names.is_empty() {
+            decisions.push(wire_decision);
         }
     }
     if !decisions.is_empty() {
@@ -161,13 +162,14 @@ pub(super) fn pack<'a>(
     bodies
 }
 
-fn head_bytes(decision: &Decision) -> usize {
-    // Its texts stand before it, and its names after them begin anew.
+fn encoded_header_bytes(decision: &Decision) -> usize {
+    // The strings precede the struct, and both it and the list of names may need padding.
     size_of::<ArchivedDecision>() + decision.who.len() + decision.why.len() + 2 * BUFFER_ALIGN
 }
 
-/// A short string lies in its own pointer, a longer one before it.
-const fn name_bytes(name: &str) -> usize {
+/// Returns the encoded size of `name`. The archive stores a string of up to 8 bytes inline, and a
+/// longer one out of line.
+const fn encoded_name_bytes(name: &str) -> usize {
     let outside = if name.len() > 8 { name.len() } else { 0 };
     size_of::<rkyv::string::ArchivedString>() + outside
 }
@@ -184,7 +186,7 @@ mod tests {
     use crate::gate::{Gate, Sealing};
     use crate::rng::Rng;
 
-    fn decision(counter: u64, words: usize) -> Arc<Decision> {
+    fn test_decision(counter: u64, words: usize) -> Arc<Decision> {
         let by = Actor {
             node: NodeId(1),
             epoch: 2,
@@ -202,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_packed_fits_and_is_there_once(
+        fn packed_messages_fit_and_contain_each_name_once(
             words in prop::collection::vec(0_usize..=200, 1..6),
             lengths in prop::collection::vec(1_usize..=255, 1..120),
             datagram_bytes in prop::sample::select(vec![1_000, 1_400, 8_900]),
@@ -214,18 +216,18 @@ mod tests {
                     let names = lengths.iter().skip(counter).enumerate();
                     let names: Vec<Arc<str>> =
                         names.map(|(n, &length)| format!("{n:0length$}").into()).collect();
-                    (decision(counter as u64, words), names)
+                    (test_decision(counter as u64, words), names)
                 })
                 .collect();
-            let bodies = pack(all.iter().map(|(d, names)| (d, names.as_slice())), 1, datagram_bytes);
+            let bodies = pack_into_messages(all.iter().map(|(d, names)| (d, names.as_slice())), 1, datagram_bytes);
             let mut seen = Vec::new();
             for body in bodies {
                 let Body::Decisions { decisions, .. } = &body else {
                     panic!("decisions are packed");
                 };
-                for said in decisions {
-                    prop_assert!(!said.names.is_empty());
-                    seen.extend(said.names.iter().map(|name| (said.counter, name.clone())));
+                for wire_decision in decisions {
+                    prop_assert!(!wire_decision.names.is_empty());
+                    seen.extend(wire_decision.names.iter().map(|name| (wire_decision.counter, name.clone())));
                 }
                 let from = Actor { node: NodeId(1), epoch: 2, boot: 3 };
                 let packet = Packet { from, body: AnyBody::Overrides(body), rumors: Vec::new() };
