@@ -1,18 +1,20 @@
-//! Holdings: which member configures which of this node's checks.
+//! Tracks which of this node's checks each other member has configured.
 //!
-//! Each member says the hash of its set of checks ([`Profile::checks`]). Equal
-//! hashes are equal sets, hash 0 is the empty one, and the sets that this node
-//! itself had of late are known by content. Any other hash is asked about once,
-//! whoever bears it: the question carries the sum of each bucket, the answers
-//! the checks in the buckets that differ. Until that is known such a member may
-//! configure anything: silence is never a no. While all hashes are equal nothing
-//! is looked up.
+//! Each member advertises the hash of its set of checks ([`Profile::checks`]). Equal hashes mean
+//! equal sets, and hash 0 means the empty set. This node remembers the content of its own recent
+//! sets. It resolves any other hash once, by querying one of the members that advertise it. The
+//! request carries the hash of each bucket, and the replies list the checks in the buckets that
+//! differ.
 //!
-//! What is known of a set is kept as its difference to this node's present one,
-//! and follows each change of that.
+//! Until a member's set is resolved, the member is assumed to have every check, so a missing reply
+//! never excludes it. No requests are sent while all hashes are equal.
+//!
+//! A resolved set is stored as its difference from this node's current set, and is updated whenever
+//! that set changes.
 //!
 //! [`Profile::checks`]: watchfire_wire::message::swim::Profile::checks
 
+mod deprecated;
 mod set;
 
 use core::time::Duration;
@@ -22,7 +24,7 @@ use std::hash::BuildHasherDefault;
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::{CheckId, NodeId, Time};
 
-use self::set::{OwnSet, bucket};
+use self::set::{OwnSet, bucket_index};
 use crate::hasher::CheckHasher;
 use crate::limits::{
     SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_ASKED, SETS_OWN,
@@ -30,19 +32,25 @@ use crate::limits::{
 };
 use crate::rate::Rate;
 
-/// The waits of holdings.
+/// The delays for advertising this node's set of checks and for querying other members' sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldingsConfig {
-    /// Changes of this node's set are told together, so long after the first.
+    /// The delay from a change of this node's set until its new hash is advertised. Further changes
+    /// within the delay are batched.
+    #[doc(alias = "advertise_delay")]
     pub gather: Duration,
-    /// A hash must have stood so long before it is asked about.
+    /// The time for which an unknown hash must have been advertised before this node queries its
+    /// set.
+    #[doc(alias = "query_delay")]
     pub settle: Duration,
-    /// From one question of a series to the next.
+    /// The delay between a partial reply and the request for the next part of the same set.
+    #[doc(alias = "request_interval")]
     pub pace: Duration,
-    /// An unanswered question is repeated after this, and then after twice as
-    /// long each time.
+    /// The initial timeout of a request for a set. It doubles with each retry.
+    #[doc(alias = "retry_timeout")]
     pub repeat: Duration,
-    /// The longest of these times.
+    /// The upper limit of the timeout of a request for a set.
+    #[doc(alias = "max_retry_timeout")]
     pub repeat_max: Duration,
 }
 
@@ -58,31 +66,32 @@ impl Default for HoldingsConfig {
     }
 }
 
-/// What this node knows of who configures what.
+/// Tracks this node's set of configured checks, and how each other member's set differs from it.
 #[derive(Clone, Debug)]
 pub struct Holdings {
     config: HoldingsConfig,
     me: NodeId,
     own: OwnSet,
-    /// The hash that others were told, and when to tell the present one.
-    told: u64,
-    tell_at: Time,
-    /// A change of this node's set is under way, for so long at most: it neither tells
-    /// nor asks before it knows what it has itself.
+    /// The set hash that this node currently advertises. It is updated at `advertise_at`.
+    advertised: u64,
+    advertise_at: Time,
+    /// The deadline for the next batch of a configuration change that is in progress. Until the
+    /// change is complete, this node neither advertises a new hash nor sends requests.
     changing_until: Time,
-    /// The hashes of the other living members.
+    /// The set hash that each other live member advertises.
     members: BTreeMap<NodeId, u64>,
-    /// How many of them differ from the present own one.
-    unlike: usize,
-    /// All configure the same again, which nobody has been told yet.
-    alike_again: bool,
+    /// The number of other live members whose hash differs from that of this node's current set.
+    differing_members: usize,
+    /// Whether all members' sets have become identical since the last `take_became_identical`.
+    became_identical: bool,
     known: BTreeMap<u64, Difference>,
-    /// The known ones that this node had itself, the latest last.
-    had: VecDeque<u64>,
-    asked: BTreeMap<u64, Asked>,
+    /// The hashes in `known` that belong to this node's own previous sets, oldest first.
+    own_previous: VecDeque<u64>,
+    asked: BTreeMap<u64, SetQuery>,
     answers: Rate,
-    /// Sets that somebody turned out to have: the order of the checks that they lack has changed.
-    /// Many members come to one set at a time, and those are looked at once for all of them.
+    /// The hashes of the resolved sets that a member has newly been found to have. The checks that
+    /// such a set lacks must be ranked again. Many members adopt the same set at once, so the work
+    /// is tracked per set.
     moved: BTreeSet<u64>,
     all_moved: bool,
     out: Vec<(NodeId, Replica)>,
@@ -90,7 +99,7 @@ pub struct Holdings {
 }
 
 crate::counters::counters! {
-    /// Counters of holdings, since the start.
+    /// Counts the requests and replies about members' sets of configured checks since the start.
     pub struct HoldingsCounters as "" {
         /// Requests sent to find out which checks a member with a different configuration has.
         pub questions: u64 as "set_questions",
@@ -106,7 +115,8 @@ crate::counters::counters! {
     }
 }
 
-/// How a set differs from this node's present one, by prefixes of ids.
+/// The difference between a member's set of checks and this node's current set, as check ID
+/// prefixes.
 #[derive(Clone, Debug, Default)]
 struct Difference {
     lacks: Prefixes,
@@ -120,47 +130,47 @@ impl Difference {
         self.lacks.len() + self.extra.len()
     }
 
-    fn own_added(&mut self, prefix: u64) {
+    fn on_own_check_added(&mut self, prefix: u64) {
         if !self.extra.remove(&prefix) {
             self.lacks.insert(prefix);
         }
     }
 
-    fn own_removed(&mut self, prefix: u64) {
+    fn on_own_check_removed(&mut self, prefix: u64) {
         if !self.lacks.remove(&prefix) {
             self.extra.insert(prefix);
         }
     }
 }
 
-/// A set that is being asked about.
+/// The state of a query for the content of another member's set of checks.
 #[derive(Clone, Debug)]
-struct Asked {
+struct SetQuery {
     next: Time,
     tries: u32,
-    /// Up to here, not included, the answers are in.
+    /// The first check ID prefix that the replies have not covered yet.
     from: u64,
-    /// This node's set when the series began; another one begins it anew.
+    /// The hash of this node's set when the query started. The query restarts if that set changes.
     base: u64,
     found: Difference,
 }
 
 impl Holdings {
-    /// Nothing is configured, and nobody else known.
+    /// Creates the tracker for the node `me`, with no configured checks and no other members.
     #[must_use]
     pub fn new(config: HoldingsConfig, me: NodeId) -> Self {
         Self {
             config,
             me,
             own: OwnSet::default(),
-            told: 0,
-            tell_at: Time::NEVER,
+            advertised: 0,
+            advertise_at: Time::NEVER,
             changing_until: Time::ZERO,
             members: BTreeMap::new(),
-            unlike: 0,
-            alike_again: false,
+            differing_members: 0,
+            became_identical: false,
             known: BTreeMap::new(),
-            had: VecDeque::new(),
+            own_previous: VecDeque::new(),
             asked: BTreeMap::new(),
             answers: Rate::new(SET_ANSWERS_PER_S, SET_ANSWERS_BURST),
             moved: BTreeSet::new(),
@@ -170,37 +180,37 @@ impl Holdings {
         }
     }
 
-    /// What was counted.
+    /// Returns the counters of set requests and replies since the start.
     #[must_use]
     pub const fn counters(&self) -> HoldingsCounters {
         self.counters
     }
 
-    /// The hash of this node's set as others are to be told it now.
+    /// Returns the hash of this node's set of checks to advertise at `now`. After a change, returns
+    /// the previous hash until the batching delay has passed.
     #[must_use]
-    pub fn to_tell(&mut self, now: Time) -> u64 {
-        if self.told != 0 && now < self.changing_until {
-            return self.told;
+    pub fn advertised_hash(&mut self, now: Time) -> u64 {
+        if self.advertised != 0 && now < self.changing_until {
+            return self.advertised;
         }
-        // The first set is told at once: until then this node counts for
-        // nothing.
-        if self.tell_at <= now || self.told == 0 {
-            self.told = self.own.hash();
-            self.tell_at = Time::NEVER;
+        // Advertise the first set immediately, because a node with hash 0 cannot own any check.
+        if self.advertise_at <= now || self.advertised == 0 {
+            self.advertised = self.own.hash();
+            self.advertise_at = Time::NEVER;
         }
-        self.told
+        self.advertised
     }
 
-    /// Every living member configures what this node does.
+    /// Returns whether every live member has the same set of checks as this node.
     #[must_use]
-    pub const fn all_alike(&self) -> bool {
-        self.unlike == 0
+    pub const fn are_all_sets_identical(&self) -> bool {
+        self.differing_members == 0
     }
 
-    /// May this member configure the check, which this node does? Only a
-    /// certain no is a no.
+    /// Returns `false` if `node` is known not to have `check` configured, and `true` otherwise.
+    /// `check` must be configured on this node.
     #[must_use]
-    pub fn may_hold(&self, node: NodeId, check: CheckId) -> bool {
+    pub fn may_have_check(&self, node: NodeId, check: CheckId) -> bool {
         if node == self.me {
             return true;
         }
@@ -215,16 +225,18 @@ impl Holdings {
             .is_none_or(|set| !set.lacks.contains(&check.prefix()))
     }
 
-    /// Has this member said that it configures the check, which this node does?
+    /// Returns whether `node` is known to have `check` configured. `check` must be configured on
+    /// this node.
     #[must_use]
-    pub fn says_that_it_holds(&self, node: NodeId, check: CheckId) -> bool {
+    pub fn is_known_to_have_check(&self, node: NodeId, check: CheckId) -> bool {
         let hash = self.members.get(&node).copied().unwrap_or(0);
         let known = hash == self.own.hash() || self.known.contains_key(&hash);
-        known && self.may_hold(node, check)
+        known && self.may_have_check(node, check)
     }
 
-    /// What changes next is not yet all that changes, or is.
-    pub fn expect_more(&mut self, now: Time, more: bool) {
+    /// Sets whether `more` batches will follow the next change of this node's checks. The new hash
+    /// is not advertised while more batches are expected.
+    pub fn set_more_changes_expected(&mut self, now: Time, more: bool) {
         self.changing_until = if more {
             now + SET_CHANGES_WITHIN
         } else {
@@ -232,20 +244,20 @@ impl Holdings {
         };
     }
 
-    /// This node's set changes.
-    pub fn change(&mut self, now: Time, add: &[CheckId], remove: &[CheckId]) {
+    /// Adds the checks in `add` to this node's set, and removes those in `remove`.
+    pub fn update_own_checks(&mut self, now: Time, add: &[CheckId], remove: &[CheckId]) {
         let before = self.own.hash();
-        // A set that nobody was told of is nobody's.
-        if before != 0 && before == self.told && !self.known.contains_key(&before) {
+        // Remember the previous set only if it was advertised, which skips intermediate states.
+        if before != 0 && before == self.advertised && !self.known.contains_key(&before) {
             self.known.insert(before, Difference::default());
-            self.had.push_back(before);
+            self.own_previous.push_back(before);
         }
         for &check in remove {
             if self.own.remove(check) {
                 let prefix = check.prefix();
                 self.known
                     .values_mut()
-                    .for_each(|set| set.own_removed(prefix));
+                    .for_each(|set| set.on_own_check_removed(prefix));
             }
         }
         for &check in add {
@@ -253,24 +265,27 @@ impl Holdings {
                 let prefix = check.prefix();
                 self.known
                     .values_mut()
-                    .for_each(|set| set.own_added(prefix));
+                    .for_each(|set| set.on_own_check_added(prefix));
             }
         }
-        self.own.repack_after(add.len());
+        self.own.repack_after_bulk_insert(add.len());
         if self.own.hash() == before {
             return;
         }
-        while self.had.len() > SETS_OWN {
-            self.had.pop_front().map(|hash| self.known.remove(&hash));
+        while self.own_previous.len() > SETS_OWN {
+            self.own_previous
+                .pop_front()
+                .map(|hash| self.known.remove(&hash));
         }
-        self.bound_known();
-        self.tell_at = self.tell_at.min(now + self.config.gather);
-        self.count_unlike();
-        self.look_for_unknown(now);
+        self.enforce_prefix_limit();
+        self.advertise_at = self.advertise_at.min(now + self.config.gather);
+        self.recount_differing_members();
+        self.schedule_unknown_set_queries(now);
     }
 
-    /// A member lives and says this of its set; `None` if it is gone.
-    pub fn set_member(&mut self, now: Time, node: NodeId, hash: Option<u64>) {
+    /// Records the set `hash` that the live member `node` advertises, or removes the member if
+    /// `hash` is `None`.
+    pub fn set_member_hash(&mut self, now: Time, node: NodeId, hash: Option<u64>) {
         if node == self.me {
             return;
         }
@@ -281,64 +296,67 @@ impl Holdings {
         if before == hash {
             return;
         }
-        self.count_unlike();
+        self.recount_differing_members();
         let Some(hash) = hash else { return };
-        // Who comes without anything takes no part yet; who loses all makes
-        // room everywhere.
+        // A new member without checks changes no ranking. A member that loses all of its checks can
+        // change the ranking of every check.
         self.all_moved |= hash == 0 && before.is_some();
         if self.known.contains_key(&hash) {
             self.moved.insert(hash);
         } else {
-            self.look_for_unknown(now);
+            self.schedule_unknown_set_queries(now);
         }
     }
 
-    /// The checks for which somebody turned out not to be a candidate since the
-    /// last time; `None` if that may be any of them.
-    pub fn take_moved(&mut self) -> Option<Vec<CheckId>> {
+    /// Returns the checks that some member has been found to lack since the last call, so that they
+    /// can be ranked again. Returns `None` if all checks must be ranked again.
+    pub fn take_checks_to_rerank(&mut self) -> Option<Vec<CheckId>> {
         let moved = core::mem::take(&mut self.moved);
         if core::mem::take(&mut self.all_moved) {
             return None;
         }
         let sets = moved.iter().filter_map(|hash| self.known.get(hash));
         let lacks = sets.flat_map(|set| &set.lacks);
-        let mut checks: Vec<CheckId> = lacks.filter_map(|&it| self.own.check(it)).collect();
-        // In order, so that one seed gives one history.
+        let mut checks: Vec<CheckId> = lacks
+            .filter_map(|&it| self.own.find_by_prefix(it))
+            .collect();
+        // Sort the checks so that the simulation stays deterministic.
         checks.sort_unstable();
         checks.dedup();
         Some(checks)
     }
 
-    /// Since the last time this was asked all have come to configure the same.
-    pub const fn take_alike_again(&mut self) -> bool {
-        core::mem::replace(&mut self.alike_again, false)
+    /// Returns whether all members' sets of checks have become identical since the last call.
+    pub const fn take_became_identical(&mut self) -> bool {
+        core::mem::replace(&mut self.became_identical, false)
     }
 
-    /// The messages that are to be sent now.
-    pub fn take_out(&mut self) -> Vec<(NodeId, Replica)> {
+    /// Removes and returns the queued messages, each with its destination.
+    pub fn take_outgoing_messages(&mut self) -> Vec<(NodeId, Replica)> {
         core::mem::take(&mut self.out)
     }
 
-    /// When [`tick`](Self::tick) is due, or the hash is to be told.
+    /// Returns the time at which [`tick`](Self::tick) is due or a new hash must be advertised.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let asks = self.asked.values().map(|asked| asked.next).min();
-        let next = asks.unwrap_or(Time::NEVER).min(self.tell_at);
+        let next = asks.unwrap_or(Time::NEVER).min(self.advertise_at);
         next.max(self.changing_until)
     }
 
-    /// Time has passed: puts the questions that are due.
+    /// Queues the set requests that are due, and forgets the sets that no member advertises any
+    /// more.
     pub fn tick(&mut self, now: Time) {
         if now < self.changing_until {
             return;
         }
-        let borne: BTreeSet<u64> = self.members.values().copied().collect();
+        let advertised_hashes: BTreeSet<u64> = self.members.values().copied().collect();
         let own = self.own.hash();
         self.asked
-            .retain(|hash, _| borne.contains(hash) && *hash != own);
-        let had = &self.had;
+            .retain(|hash, _| advertised_hashes.contains(hash) && *hash != own);
+        let own_previous = &self.own_previous;
         self.known
-            .retain(|hash, _| borne.contains(hash) || had.contains(hash));
+            .retain(|hash, _| advertised_hashes.contains(hash) || own_previous.contains(hash));
         let due: Vec<u64> = self
             .asked
             .iter()
@@ -346,11 +364,11 @@ impl Holdings {
             .map(|(&hash, _)| hash)
             .collect();
         for hash in due {
-            self.ask(now, hash);
+            self.send_set_request(now, hash);
         }
     }
 
-    fn ask(&mut self, now: Time, set: u64) {
+    fn send_set_request(&mut self, now: Time, set: u64) {
         let holders: Vec<NodeId> = self
             .members
             .iter()
@@ -366,7 +384,7 @@ impl Holdings {
             asked.from = 0;
             asked.found = Difference::default();
         }
-        // Askers spread over the holders, and each goes on to another one.
+        // Spread the requesters over the members that have the set, and rotate on each retry.
         let at = (self.me.0 as usize).wrapping_add(asked.tries as usize) % holders.len().max(1);
         let Some(&holder) = holders.get(at) else {
             return;
@@ -376,15 +394,24 @@ impl Holdings {
         asked.tries += 1;
         let from = asked.from;
         self.counters.questions += 1;
-        let sums = self.own.sums().to_vec();
+        let sums = self.own.bucket_sums().to_vec();
         self.out.push((holder, Replica::SetAsk { set, from, sums }));
     }
 
-    /// A member asks about this node's set. At most `most` prefixes fit one
-    /// answer; the asker comes back for the rest.
-    pub fn asked(&mut self, now: Time, by: NodeId, set: u64, from: u64, sums: &[u64], most: usize) {
-        // It speaks of a set that this node no longer has: its news is on its
-        // way.
+    /// Replies to a request from the member `by` for this node's `set`. The reply lists up to
+    /// `max_prefixes` check ID prefixes, starting at `from`, from the buckets whose hashes differ
+    /// from `sums`. The requester sends another request for the rest.
+    pub fn on_set_request(
+        &mut self,
+        now: Time,
+        by: NodeId,
+        set: u64,
+        from: u64,
+        sums: &[u64],
+        max_prefixes: usize,
+    ) {
+        // Ignore a request for a set that this node no longer has. The requester will receive the
+        // new hash.
         if set != self.own.hash() || sums.len() != SET_BUCKETS {
             return;
         }
@@ -393,23 +420,23 @@ impl Holdings {
             return;
         }
         let mut differ = 0_u64;
-        for (bucket, (&theirs, &ours)) in sums.iter().zip(self.own.sums()).enumerate() {
+        for (bucket, (&theirs, &ours)) in sums.iter().zip(self.own.bucket_sums()).enumerate() {
             differ |= u64::from(theirs != ours) << bucket;
         }
         let mut prefixes = Vec::new();
         let mut last = u64::MAX;
-        for number in bucket(from)..SET_BUCKETS {
+        for number in bucket_index(from)..SET_BUCKETS {
             if differ & (1 << number) == 0 {
                 continue;
             }
-            let (low, high) = bounds(number);
+            let (low, high) = bucket_prefix_range(number);
             prefixes.extend(
                 self.own
-                    .within(low.max(from), high)
-                    .take(most + 1 - prefixes.len()),
+                    .prefixes_in_range(low.max(from), high)
+                    .take(max_prefixes + 1 - prefixes.len()),
             );
-            if prefixes.len() > most {
-                prefixes.truncate(most);
+            if prefixes.len() > max_prefixes {
+                prefixes.truncate(max_prefixes);
                 last = prefixes.last().copied().unwrap_or(from);
                 break;
             }
@@ -425,8 +452,10 @@ impl Holdings {
         self.out.push((by, part));
     }
 
-    /// A member answers a question of this node's.
-    pub fn answered(
+    /// Handles a reply that describes `set` for the prefixes from `from` to `last` inclusive.
+    /// `differ` is a bitmap of the buckets that differ, and `prefixes` lists the set's checks in
+    /// those buckets.
+    pub fn on_set_reply(
         &mut self,
         now: Time,
         set: u64,
@@ -447,12 +476,12 @@ impl Holdings {
             .copied()
             .filter(|&prefix| prefix >= from && prefix <= last)
             .collect();
-        for number in bucket(from)..=bucket(last) {
+        for number in bucket_index(from)..=bucket_index(last) {
             if differ & (1 << number) == 0 {
                 continue;
             }
-            let (low, high) = bounds(number);
-            let ours = self.own.within(low.max(from), high.min(last));
+            let (low, high) = bucket_prefix_range(number);
+            let ours = self.own.prefixes_in_range(low.max(from), high.min(last));
             asked
                 .found
                 .lacks
@@ -477,24 +506,24 @@ impl Holdings {
             self.moved.insert(set);
             self.known.insert(set, asked.found);
             self.counters.resolved += 1;
-            self.bound_known();
+            self.enforce_prefix_limit();
         }
     }
 
-    fn count_unlike(&mut self) {
+    fn recount_differing_members(&mut self) {
         let own = self.own.hash();
-        let unlike = self.members.values().filter(|&&hash| hash != own).count();
-        let before = core::mem::replace(&mut self.unlike, unlike);
-        self.alike_again = unlike == 0 && (self.alike_again || before > 0);
+        let differing_members = self.members.values().filter(|&&hash| hash != own).count();
+        let before = core::mem::replace(&mut self.differing_members, differing_members);
+        self.became_identical = differing_members == 0 && (self.became_identical || before > 0);
     }
 
-    /// Begins to ask about the hashes that nothing is known of.
-    fn look_for_unknown(&mut self, now: Time) {
+    /// Schedules a query for each advertised hash whose set is unknown.
+    fn schedule_unknown_set_queries(&mut self, now: Time) {
         let own = self.own.hash();
         for &hash in self.members.values() {
             let open = hash != 0 && hash != own && !self.known.contains_key(&hash);
             if open && self.asked.len() < SETS_ASKED && !self.asked.contains_key(&hash) {
-                let asked = Asked {
+                let asked = SetQuery {
                     next: now + self.config.settle,
                     tries: 0,
                     from: 0,
@@ -506,20 +535,22 @@ impl Holdings {
         }
     }
 
-    /// Forgets what differs most, until the rest is within the limit.
-    fn bound_known(&mut self) {
+    /// Discards the stored sets that differ most, until the total number of prefixes is at most
+    /// [`SETS_PREFIXES`].
+    fn enforce_prefix_limit(&mut self) {
         while self.known.values().map(Difference::len).sum::<usize>() > SETS_PREFIXES {
             let most = self.known.iter().max_by_key(|(_, set)| set.len());
             let Some((&hash, _)) = most else { return };
             self.known.remove(&hash);
-            self.had.retain(|&had| had != hash);
+            self.own_previous
+                .retain(|&own_previous| own_previous != hash);
             self.counters.given_up += 1;
         }
     }
 }
 
-/// The first and the last prefix of a bucket.
-const fn bounds(number: usize) -> (u64, u64) {
+/// Returns the first and the last check ID prefix of the bucket with index `number`.
+const fn bucket_prefix_range(number: usize) -> (u64, u64) {
     let shift = u64::BITS - SET_BUCKETS.trailing_zeros();
     let low = (number as u64) << shift;
     (low, low | ((1 << shift) - 1))

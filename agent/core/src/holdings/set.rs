@@ -1,8 +1,8 @@
-//! The set of checks that this node configures, and its hash.
+//! The set of checks that are configured on this node, and its hash.
 //!
-//! The hash is a sum, so it is kept up by each change alone and does not depend
-//! on the order of changes. Checks fall into buckets by the first bits of their
-//! ids; with the sum of each bucket two nodes find where their sets differ.
+//! The hash is a sum, so it can be updated incrementally and does not depend on the order of
+//! changes. The leading bits of a check's ID prefix select its bucket. Two nodes compare the sums
+//! of their buckets to find where their sets differ.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::SET_BUCKETS;
 
-/// The checks that this node configures.
+/// The set of checks that are configured on this node, with an incrementally updated hash.
 #[derive(Clone, Debug)]
 pub(super) struct OwnSet {
     sums: [u64; SET_BUCKETS],
-    /// The second half of each ID, by its first half.
+    /// Maps the first 8 bytes of each check ID to its last 8 bytes.
     by_prefix: BTreeMap<u64, [u8; 8]>,
 }
 
@@ -29,36 +29,36 @@ impl Default for OwnSet {
 }
 
 impl OwnSet {
-    /// False if it was there already.
+    /// Adds `check` to the set. Returns `false` if it was already present.
     pub(super) fn insert(&mut self, check: CheckId) -> bool {
         let suffix = *check.0.last_chunk().expect("8 of 16 bytes");
         let new = self.by_prefix.insert(check.prefix(), suffix).is_none();
         if new {
-            let sum = &mut self.sums[bucket(check.prefix())];
-            *sum = sum.wrapping_add(mix(check));
+            let sum = &mut self.sums[bucket_index(check.prefix())];
+            *sum = sum.wrapping_add(hash_check_id(check));
         }
         new
     }
 
-    /// False if it was not there.
+    /// Removes `check` from the set. Returns `false` if it was not present.
     pub(super) fn remove(&mut self, check: CheckId) -> bool {
         let known = self.by_prefix.remove(&check.prefix()).is_some();
         if known {
-            let sum = &mut self.sums[bucket(check.prefix())];
-            *sum = sum.wrapping_sub(mix(check));
+            let sum = &mut self.sums[bucket_index(check.prefix())];
+            *sum = sum.wrapping_sub(hash_check_id(check));
         }
         known
     }
 
     /// Rebuilds the tree with full nodes if `added` checks are a large part of it. Insertions in
     /// random order leave a third of each node empty.
-    pub(super) fn repack_after(&mut self, added: usize) {
+    pub(super) fn repack_after_bulk_insert(&mut self, added: usize) {
         if added > self.by_prefix.len() / 4 {
             self.by_prefix = core::mem::take(&mut self.by_prefix).into_iter().collect();
         }
     }
 
-    /// The hash of the set: 0 if and only if it is empty.
+    /// Returns the hash of the set, which is 0 if and only if the set is empty.
     pub(super) fn hash(&self) -> u64 {
         if self.by_prefix.is_empty() {
             return 0;
@@ -70,8 +70,8 @@ impl OwnSet {
         sum.max(1)
     }
 
-    /// The sum of each bucket.
-    pub(super) const fn sums(&self) -> &[u64; SET_BUCKETS] {
+    /// Returns the sum of the check hashes in each bucket.
+    pub(super) const fn bucket_sums(&self) -> &[u64; SET_BUCKETS] {
         &self.sums
     }
 
@@ -79,26 +79,26 @@ impl OwnSet {
         self.by_prefix.contains_key(&prefix)
     }
 
-    pub(super) fn check(&self, prefix: u64) -> Option<CheckId> {
+    pub(super) fn find_by_prefix(&self, prefix: u64) -> Option<CheckId> {
         let halves = [prefix.to_le_bytes(), *self.by_prefix.get(&prefix)?];
         halves.as_flattened().try_into().ok().map(CheckId)
     }
 
-    /// The prefixes within a range, in order.
-    pub(super) fn within(&self, from: u64, last: u64) -> impl Iterator<Item = u64> + '_ {
+    /// Iterates over the check ID prefixes from `from` to `last` inclusive, in ascending order.
+    pub(super) fn prefixes_in_range(&self, from: u64, last: u64) -> impl Iterator<Item = u64> + '_ {
         self.by_prefix.range(from..=last).map(|(&prefix, _)| prefix)
     }
 }
 
-/// The bucket of the checks with this prefix. Buckets are in the order of
+/// Returns the index of the bucket for the check ID `prefix`. Buckets cover consecutive ranges of
 /// prefixes.
-pub(super) const fn bucket(prefix: u64) -> usize {
+pub(super) const fn bucket_index(prefix: u64) -> usize {
     (prefix >> (u64::BITS - SET_BUCKETS.trailing_zeros())) as usize
 }
 
-/// Ids are chosen by whoever writes checks, so that a sum of the bare ids could
-/// be aimed at.
-fn mix(check: CheckId) -> u64 {
+/// Hashes the ID of `check` for use in a bucket's sum. The author of a check controls its ID, and
+/// could otherwise construct sets with colliding sums.
+fn hash_check_id(check: CheckId) -> u64 {
     xxh3_64(&check.0)
 }
 
@@ -108,32 +108,32 @@ mod tests {
 
     use super::*;
 
-    fn check(n: u16) -> CheckId {
+    fn check_id(n: u16) -> CheckId {
         CheckId::of_canonical(&n.to_le_bytes())
     }
 
     proptest! {
         #[test]
-        fn the_hash_depends_on_the_set_alone(changes in prop::collection::vec((any::<bool>(), 0_u16..40), 0..200)) {
+        fn hash_is_independent_of_the_order_of_changes(changes in prop::collection::vec((any::<bool>(), 0_u16..40), 0..200)) {
             let mut by_changes = OwnSet::default();
             let mut present = std::collections::BTreeSet::new();
             for (add, n) in changes {
                 if add {
-                    prop_assert_eq!(by_changes.insert(check(n)), present.insert(n));
+                    prop_assert_eq!(by_changes.insert(check_id(n)), present.insert(n));
                 } else {
-                    prop_assert_eq!(by_changes.remove(check(n)), present.remove(&n));
+                    prop_assert_eq!(by_changes.remove(check_id(n)), present.remove(&n));
                 }
             }
             let mut at_once = OwnSet::default();
             for &n in present.iter().rev() {
-                at_once.insert(check(n));
+                at_once.insert(check_id(n));
             }
             for &n in &present {
-                prop_assert_eq!(by_changes.check(check(n).prefix()), Some(check(n)));
+                prop_assert_eq!(by_changes.find_by_prefix(check_id(n).prefix()), Some(check_id(n)));
             }
             prop_assert_eq!(by_changes.hash(), at_once.hash());
             prop_assert_eq!(by_changes.hash() == 0, present.is_empty());
-            at_once.insert(check(40));
+            at_once.insert(check_id(40));
             prop_assert_ne!(by_changes.hash(), at_once.hash());
         }
     }
