@@ -7,13 +7,13 @@ use watchfire_wire::{CheckId, Time};
 
 use crate::limits::{REPORT_HOLDOFF_DOUBLINGS, REPORT_MEMORY, REPORTED_CHECKS};
 
-/// The accepted reports about one check, up to a pause of [`REPORT_MEMORY`].
+/// A run of accepted failure reports about one check. A pause of [`REPORT_MEMORY`] ends the series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReportSeries<T> {
-    /// When the first report was accepted.
+    /// The time at which the first report of the series was accepted.
     pub first_at: Time,
-    /// When the last report was accepted.
+    /// The time at which the latest report of the series was accepted.
     pub last_at: Time,
     /// The number of accepted reports.
     pub count: u32,
@@ -21,12 +21,12 @@ pub struct ReportSeries<T> {
     pub last: T,
 }
 
-/// Why a report was not accepted.
+/// The reason why a failure report was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
     /// The check's hold-off has not ended.
     HeldOff,
-    /// [`REPORTED_CHECKS`] other checks have a series.
+    /// The limit of [`REPORTED_CHECKS`] tracked checks is reached.
     Full,
 }
 
@@ -39,7 +39,8 @@ pub(super) struct Holdoffs<T> {
 }
 
 impl<T> Holdoffs<T> {
-    /// Creates a set whose first hold-off is `first`. It stays constant unless `backs_off` is set.
+    /// Creates a tracker whose initial hold-off is `first`. The hold-off doubles only if
+    /// `backs_off` is set.
     pub(super) const fn new(first: Duration, backs_off: bool) -> Self {
         Self {
             first,
@@ -52,23 +53,23 @@ impl<T> Holdoffs<T> {
         }
     }
 
-    /// Returns whether a report about `check` would be accepted at `now`.
-    pub(super) fn admits(&self, now: Time, check: CheckId) -> Result<(), Rejection> {
+    /// Returns `Ok` if a report about `check` would be accepted at `now`, and the reason otherwise.
+    pub(super) fn check_admission(&self, now: Time, check: CheckId) -> Result<(), Rejection> {
         match self.series.get(&check) {
             None if self.series.len() >= REPORTED_CHECKS => Err(Rejection::Full),
-            Some(series) if now.since(series.last_at) < self.holdoff(series.count) => {
+            Some(series) if now.since(series.last_at) < self.holdoff_duration(series.count) => {
                 Err(Rejection::HeldOff)
             }
             _ => Ok(()),
         }
     }
 
-    fn holdoff(&self, count: u32) -> Duration {
+    fn holdoff_duration(&self, count: u32) -> Duration {
         self.first * (1 << (count - 1).min(self.doublings))
     }
 
-    /// Records a report that [`admits`](Self::admits) has allowed.
-    pub(super) fn accept(&mut self, now: Time, check: CheckId, last: T) {
+    /// Records a report that [`check_admission`](Self::check_admission) has allowed.
+    pub(super) fn record_accepted_report(&mut self, now: Time, check: CheckId, last: T) {
         let earlier = self.get(now, check).map(|it| (it.first_at, it.count));
         let (first_at, count) = earlier.unwrap_or((now, 0));
         let series = ReportSeries {
@@ -81,7 +82,7 @@ impl<T> Holdoffs<T> {
     }
 
     pub(super) fn get(&self, now: Time, check: CheckId) -> Option<&ReportSeries<T>> {
-        self.series.get(&check).filter(|it| it.is_current(now))
+        self.series.get(&check).filter(|it| it.is_unexpired(now))
     }
 
     pub(super) fn get_mut(&mut self, check: CheckId) -> Option<&mut ReportSeries<T>> {
@@ -90,19 +91,19 @@ impl<T> Holdoffs<T> {
 
     pub(super) fn iter(&self, now: Time) -> impl Iterator<Item = (CheckId, &ReportSeries<T>)> {
         let all = self.series.iter().map(|(check, series)| (*check, series));
-        all.filter(move |(_, series)| series.is_current(now))
+        all.filter(move |(_, series)| series.is_unexpired(now))
     }
 
     /// Starts a new series for `check` if it has one, so that its hold-off is short again.
-    pub(super) fn restart(&mut self, check: CheckId) {
+    pub(super) fn reset_holdoff(&mut self, check: CheckId) {
         if let Some(series) = self.series.get_mut(&check) {
             (series.first_at, series.count) = (series.last_at, 1);
         }
     }
 
-    /// Removes the series that have ended.
-    pub(super) fn expire(&mut self, now: Time) {
-        self.series.retain(|_, series| series.is_current(now));
+    /// Removes each series that has had no report for [`REPORT_MEMORY`].
+    pub(super) fn remove_expired(&mut self, now: Time) {
+        self.series.retain(|_, series| series.is_unexpired(now));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -111,7 +112,7 @@ impl<T> Holdoffs<T> {
 }
 
 impl<T> ReportSeries<T> {
-    fn is_current(&self, now: Time) -> bool {
+    fn is_unexpired(&self, now: Time) -> bool {
         now.since(self.last_at) < REPORT_MEMORY
     }
 }
@@ -121,12 +122,15 @@ mod tests {
     use super::*;
 
     /// Offers a report every 100 ms in `seconds`, and returns the seconds of the accepted ones.
-    fn accepted(holdoffs: &mut Holdoffs<()>, seconds: core::ops::Range<u64>) -> Vec<u64> {
+    fn accepted_report_seconds(
+        holdoffs: &mut Holdoffs<()>,
+        seconds: core::ops::Range<u64>,
+    ) -> Vec<u64> {
         let check = CheckId([1; 16]);
         let times = (seconds.start * 10..seconds.end * 10).map(|it| Time::from_millis(it * 100));
         let accept = |now: Time| {
-            holdoffs.admits(now, check).ok()?;
-            holdoffs.accept(now, check, ());
+            holdoffs.check_admission(now, check).ok()?;
+            holdoffs.record_accepted_report(now, check, ());
             Some(now.as_millis() / 1_000)
         };
         times.filter_map(accept).collect()
@@ -135,10 +139,16 @@ mod tests {
     #[test]
     fn the_holdoff_doubles_up_to_its_limit_and_a_pause_resets_it() {
         let mut holdoffs = Holdoffs::new(Duration::from_secs(1), true);
-        assert_eq!(accepted(&mut holdoffs, 0..40), [0, 1, 3, 7, 15, 23, 31, 39]);
-        assert_eq!(accepted(&mut holdoffs, 100..104), [100, 101, 103]);
-        holdoffs.restart(CheckId([1; 16]));
-        assert_eq!(accepted(&mut holdoffs, 104..107), [104, 106]);
+        assert_eq!(
+            accepted_report_seconds(&mut holdoffs, 0..40),
+            [0, 1, 3, 7, 15, 23, 31, 39]
+        );
+        assert_eq!(
+            accepted_report_seconds(&mut holdoffs, 100..104),
+            [100, 101, 103]
+        );
+        holdoffs.reset_holdoff(CheckId([1; 16]));
+        assert_eq!(accepted_report_seconds(&mut holdoffs, 104..107), [104, 106]);
     }
 
     #[test]
@@ -146,11 +156,14 @@ mod tests {
         let mut holdoffs = Holdoffs::new(Duration::from_secs(1), true);
         let check = |n: usize| CheckId((n as u128).to_le_bytes());
         for n in 0..REPORTED_CHECKS {
-            holdoffs.accept(Time::ZERO, check(n), ());
+            holdoffs.record_accepted_report(Time::ZERO, check(n), ());
         }
         let (other, later) = (check(REPORTED_CHECKS), Time::ZERO + REPORT_MEMORY);
-        assert_eq!(holdoffs.admits(Time::ZERO, other), Err(Rejection::Full));
-        holdoffs.expire(later);
-        assert_eq!(holdoffs.admits(later, other), Ok(()));
+        assert_eq!(
+            holdoffs.check_admission(Time::ZERO, other),
+            Err(Rejection::Full)
+        );
+        holdoffs.remove_expired(later);
+        assert_eq!(holdoffs.check_admission(later, other), Ok(()));
     }
 }

@@ -24,7 +24,7 @@ use crate::rate::Rate;
 /// The time between two datagrams when their rate limit is reached.
 const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PER_SECOND as u64);
 
-/// The time between two removals of ended series.
+/// The interval between two sweeps that remove expired series of reports.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(REPORT_MEMORY.as_secs() / 6);
 
 /// The longest mean time between the accepted reports of a series that counts as persistent.
@@ -66,7 +66,7 @@ pub struct Trigger {
     pub reporter: NodeId,
     /// Whether the probe failed, or `None` if it has no result.
     pub failed: Option<bool>,
-    /// The probe failed, and no later probe has passed.
+    /// Whether the probe failed and no later probe has passed.
     pub is_failing: bool,
 }
 
@@ -75,7 +75,7 @@ pub struct Trigger {
 pub struct FailureReports {
     forwarded: Holdoffs<NodeId>,
     triggered: Holdoffs<Trigger>,
-    /// One datagram per prober, oldest first.
+    /// The reports that wait to be forwarded, grouped into one datagram per prober, oldest first.
     queue: VecDeque<(NodeId, Vec<CheckId>)>,
     send_rate: Rate,
     trigger_rate: Rate,
@@ -133,18 +133,23 @@ impl FailureReports {
     }
 
     /// Records a report of the local proxy. Returns `false` if it is dropped.
-    pub(crate) fn accept_local(&mut self, now: Time, check: CheckId, prober: NodeId) -> bool {
-        if let Err(rejection) = self.forwarded.admits(now, check) {
-            self.count(rejection);
+    pub(crate) fn try_accept_local_report(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        prober: NodeId,
+    ) -> bool {
+        if let Err(rejection) = self.forwarded.check_admission(now, check) {
+            self.count_rejection(rejection);
             return false;
         }
-        self.forwarded.accept(now, check, prober);
+        self.forwarded.record_accepted_report(now, check, prober);
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         true
     }
 
     /// Queues `check` for `prober`. One datagram holds `capacity` checks.
-    pub(crate) fn enqueue(&mut self, prober: NodeId, check: CheckId, capacity: usize) {
+    pub(crate) fn enqueue_for_prober(&mut self, prober: NodeId, check: CheckId, capacity: usize) {
         let has_room = self.queue.len() < REPORT_QUEUE_PROBERS;
         match self.queue.iter_mut().find(|(node, _)| *node == prober) {
             Some((_, checks)) if checks.len() < capacity => checks.push(check),
@@ -166,9 +171,14 @@ impl FailureReports {
     }
 
     /// Records a report about a check that this node probes. Returns whether it triggers a probe.
-    pub(crate) fn accept_trigger(&mut self, now: Time, check: CheckId, reporter: NodeId) -> bool {
-        if let Err(rejection) = self.triggered.admits(now, check) {
-            self.count(rejection);
+    pub(crate) fn try_accept_probe_trigger(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        reporter: NodeId,
+    ) -> bool {
+        if let Err(rejection) = self.triggered.check_admission(now, check) {
+            self.count_rejection(rejection);
             return false;
         }
         if !self.trigger_rate.take(now) {
@@ -180,14 +190,14 @@ impl FailureReports {
             failed: None,
             is_failing: false,
         };
-        self.triggered.accept(now, check, trigger);
+        self.triggered.record_accepted_report(now, check, trigger);
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         self.counters.triggered += 1;
         true
     }
 
     /// Records the result of a triggered probe.
-    pub(crate) fn record_result(&mut self, check: CheckId, failed: bool) {
+    pub(crate) fn record_triggered_probe_result(&mut self, check: CheckId, failed: bool) {
         if let Some(series) = self.triggered.get_mut(check) {
             (series.last.failed, series.last.is_failing) = (Some(failed), failed);
             self.counters.confirmed += u64::from(failed);
@@ -196,16 +206,17 @@ impl FailureReports {
     }
 
     /// Records that a probe of `check` has passed.
-    pub(crate) fn record_pass(&mut self, check: CheckId) {
+    pub(crate) fn record_passed_probe(&mut self, check: CheckId) {
         if let Some(series) = self.triggered.get_mut(check) {
             series.last.is_failing = false;
         }
     }
 
-    /// Resets the backoff of a check that is Down, because its reports were right.
+    /// Resets the hold-offs of `check`. Call it when the check becomes Down, which confirms its
+    /// reports.
     pub(crate) fn reset_backoff(&mut self, check: CheckId) {
-        self.forwarded.restart(check);
-        self.triggered.restart(check);
+        self.forwarded.reset_holdoff(check);
+        self.triggered.reset_holdoff(check);
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
@@ -216,13 +227,13 @@ impl FailureReports {
         }
     }
 
-    /// Removes the series that have ended, if that is due.
-    pub(crate) fn expire(&mut self, now: Time) {
+    /// Removes the expired series of reports, if the periodic sweep is due.
+    pub(crate) fn remove_expired_series(&mut self, now: Time) {
         if self.expire_at > now {
             return;
         }
-        self.forwarded.expire(now);
-        self.triggered.expire(now);
+        self.forwarded.remove_expired(now);
+        self.triggered.remove_expired(now);
         self.expire_at = if self.forwarded.is_empty() && self.triggered.is_empty() {
             Time::NEVER
         } else {
@@ -230,7 +241,7 @@ impl FailureReports {
         };
     }
 
-    const fn count(&mut self, rejection: Rejection) {
+    const fn count_rejection(&mut self, rejection: Rejection) {
         match rejection {
             Rejection::HeldOff => self.counters.held_off += 1,
             Rejection::Full => self.counters.limited += 1,
@@ -242,7 +253,7 @@ impl FailureReports {
 mod tests {
     use super::*;
 
-    fn check(n: u8) -> CheckId {
+    fn check_id(n: u8) -> CheckId {
         CheckId([n; 16])
     }
 
@@ -253,13 +264,13 @@ mod tests {
             let now = Time::from_millis(second * 1_000);
             for (n, every) in [(1, 1), (2, 30)] {
                 if second.is_multiple_of(every) {
-                    reports.accept_local(now, check(n), NodeId(1));
+                    reports.try_accept_local_report(now, check_id(n), NodeId(1));
                 }
             }
             reports.persistent(now).map(|it| it.0).collect::<Vec<_>>()
         };
         assert!((0..60).all(|second| persistent_at(second).is_empty()));
-        assert_eq!((60..200).map(persistent_at).last().unwrap(), [check(1)]);
+        assert_eq!((60..200).map(persistent_at).last().unwrap(), [check_id(1)]);
     }
 
     #[test]
@@ -269,13 +280,13 @@ mod tests {
             Time::from_millis(5_000),
         );
         for n in 0..200 {
-            reports.enqueue(NodeId(u64::from(n) % 40), check(n), 4);
+            reports.enqueue_for_prober(NodeId(u64::from(n) % 40), check_id(n), 4);
         }
         // Eight probers exceed the queue, and the fifth check of each other exceeds its datagram.
         assert_eq!(reports.counters.limited, 8 * 5 + 32);
         let sent: Vec<_> = core::iter::from_fn(|| reports.take_datagram(now)).collect();
         assert_eq!(sent.len(), 20);
-        assert_eq!(sent[1], (NodeId(1), [1, 41, 81, 121].map(check).into()));
+        assert_eq!(sent[1], (NodeId(1), [1, 41, 81, 121].map(check_id).into()));
         assert_eq!(reports.next_timeout(), now + SEND_GAP);
         assert!(reports.take_datagram(now + SEND_GAP).is_some());
     }
