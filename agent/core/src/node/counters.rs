@@ -1,7 +1,7 @@
-//! What a node itself counts; its parts count for themselves.
+//! Defines the counters of the node and its transport. Other components define their own.
 
 crate::counters::counters! {
-    /// What went out and came in.
+    /// Counts the gossip traffic that a node has sent and received.
     pub struct TransportCounters as "" {
         /// Bytes received in gossip datagrams, including invalid datagrams.
         pub bytes_in: u64,
@@ -23,7 +23,7 @@ crate::counters::counters! {
 }
 
 crate::counters::counters! {
-    /// What the node did with it.
+    /// Counts a node's dropped messages, epoch changes and garbage-collected logs.
     pub struct NodeCounters as "" {
         /// Authenticated replication messages that were dropped because the sender is not a live
         /// member.

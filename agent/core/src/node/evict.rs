@@ -1,10 +1,11 @@
-//! Members that operators put out of the POP.
+//! Tracks the members that operators have removed from the POP.
 //!
-//! What they send is dropped behind the gate, whatever it is, and nothing that
-//! others say of them counts; their slots are forgotten. A name that is to be
-//! forgotten is put out for a moment, so that nobody who has not heard of it yet
-//! brings it back. Whoever holds a key can still speak in another's name: against
-//! that only other keys help.
+//! A node drops every authenticated message from an evicted member, ignores rumors about it, and
+//! deletes its slots. A member that an operator *forgets* is blocked in the same manner for a short
+//! time, so that peers that have not received the override yet cannot reintroduce it.
+//!
+//! Eviction does not revoke the gossip key. Any holder of the key can still send messages under
+//! another member's name, and only a key rotation prevents that.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -13,69 +14,72 @@ use std::sync::Arc;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::message::Body;
-use watchfire_wire::message::overrides::{ArchivedOverridesBody, Decision as Said};
+use watchfire_wire::message::overrides::{ArchivedOverridesBody, Decision as WireDecision};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::bar::Bar;
+use super::blocked::BlockedMember;
 use super::transport::Datagram;
 use crate::budget::Class;
 use crate::mutations::{Mutation, Mutations};
 use crate::overrides::{
-    Decision, DecisionError, DecisionRequest, Op, Overrides, member_key, member_of,
+    Decision, DecisionError, DecisionRequest, Op, Overrides, member_key, member_name_from_key,
 };
 use crate::swim::Membership;
 
-/// A name that is forgotten is put out for so long: by then all have heard of it.
-const FORGETTING: Duration = Duration::from_secs(10);
+/// The time for which a forgotten member is blocked. It is long enough for the override to reach
+/// all members.
+const FORGET_BLOCK_DURATION: Duration = Duration::from_secs(10);
 
-/// From one notice to an evicted member that it is to the next.
-const TOLD_EVERY: Duration = Duration::from_secs(2);
+/// The minimum interval between two eviction notices to the same member.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Who is out of the POP, or being forgotten.
+/// Tracks which members, including this node, are evicted from the POP or are being forgotten.
 #[derive(Clone, Debug)]
 pub struct Evictions {
-    bars: BTreeMap<NodeId, Bar>,
+    blocked: BTreeMap<NodeId, BlockedMember>,
     own: Option<Arc<Decision>>,
     mutations: Mutations,
 }
 
-/// What the node's other parts are to do about a member.
-pub(super) enum BarChange {
-    /// Forget it and hear nothing of it, once it was sent this.
-    Out(NodeId, Option<Datagram>),
-    /// Hear it again.
-    Back(NodeId),
+/// A change of a member's blocked state, which the node must apply to membership and replication.
+pub(super) enum BlockChange {
+    /// Send the eviction notice, if there is one. Then delete the member's state and ignore its
+    /// messages.
+    Block(NodeId, Option<Datagram>),
+    /// Accept the member's messages again.
+    Unblock(NodeId),
 }
 
 impl Evictions {
     pub(super) const fn new(mutations: Mutations) -> Self {
         Self {
-            bars: BTreeMap::new(),
+            blocked: BTreeMap::new(),
             own: None,
             mutations,
         }
     }
 
-    /// Those of other members.
+    /// Returns the other members that are evicted or are being forgotten.
     #[must_use]
-    pub const fn others(&self) -> &BTreeMap<NodeId, Bar> {
-        &self.bars
+    pub const fn blocked_members(&self) -> &BTreeMap<NodeId, BlockedMember> {
+        &self.blocked
     }
 
-    /// The decision by which this node itself was put out, as far as it knows.
+    /// Returns the override that evicts this node itself, if this node has received one.
     #[must_use]
-    pub const fn own(&self) -> Option<&Arc<Decision>> {
+    pub const fn own_eviction(&self) -> Option<&Arc<Decision>> {
         self.own.as_ref()
     }
 
-    /// When a forgetting ends.
+    /// Returns the earliest time at which the block of a forgotten member ends.
     pub(super) fn next_timeout(&self) -> Time {
-        let ends = self.bars.values().filter_map(|bar| bar.until);
+        let ends = self.blocked.values().filter_map(|bar| bar.until);
         ends.min().unwrap_or(Time::NEVER)
     }
 
-    /// Whether this can be decided here.
-    pub(super) fn may_decide(
+    /// Rejects `request` if this node is evicted, or if the request would evict this node or forget
+    /// a live member.
+    pub(super) fn validate_request(
         &self,
         request: &DecisionRequest,
         swim: &Membership,
@@ -83,7 +87,11 @@ impl Evictions {
         if self.own.is_some() {
             return Err(DecisionError::Evicted);
         }
-        for name in request.names.iter().filter_map(|key| member_of(key)) {
+        for name in request
+            .names
+            .iter()
+            .filter_map(|key| member_name_from_key(key))
+        {
             let node = NodeId::of_name(name);
             let is_me = node == swim.actor().node;
             if request.op == Op::Evict && is_me {
@@ -96,101 +104,117 @@ impl Evictions {
         Ok(())
     }
 
-    /// Takes what was decided about members since the last time, and ends what is over.
-    pub(super) fn update(
+    /// Applies the overrides of members that have changed since the last call, and ends expired
+    /// blocks. Returns the resulting changes.
+    pub(super) fn apply_override_changes(
         &mut self,
         now: Time,
         overrides: &mut Overrides,
         swim: &Membership,
-    ) -> Vec<BarChange> {
+    ) -> Vec<BlockChange> {
         let (me, mut changes) = (swim.actor(), Vec::new());
-        for (key, decision, in_force) in overrides.take_members() {
-            let Some(node) = member_of(&key).map(NodeId::of_name) else {
+        for (key, decision, is_active) in overrides.take_member_changes() {
+            let Some(node) = member_name_from_key(&key).map(NodeId::of_name) else {
                 continue;
             };
-            // Whoever hears of it later does nothing: the name may be in use again.
+            // Ignore a `forget` that arrives late, because the name may be in use again.
             let passed = overrides
                 .clock()
-                .guess_ms(now)
+                .now_or_local_ms(now)
                 .saturating_sub(decision.at_ms);
-            let left = FORGETTING.saturating_sub(Duration::from_millis(passed));
+            let left = FORGET_BLOCK_DURATION.saturating_sub(Duration::from_millis(passed));
             let forgets = decision.op == Op::Forget && !left.is_zero();
-            let evicts = decision.op == Op::Evict && in_force;
+            let evicts = decision.op == Op::Evict && is_active;
             if node == me.node {
                 self.own = evicts.then_some(decision);
             } else if !evicts && !forgets {
-                changes.extend(self.bars.remove(&node).map(|_| BarChange::Back(node)));
+                changes.extend(
+                    self.blocked
+                        .remove(&node)
+                        .map(|_| BlockChange::Unblock(node)),
+                );
             } else if !self.mutations.on(Mutation::EvictedIsHeard) {
                 let addr = swim.member(node).map(|member| member.addr);
-                let bar = Bar {
+                let bar = BlockedMember {
                     key,
                     decision,
                     until: forgets.then(|| now + left),
-                    addr: addr.or(self.bars.get(&node).and_then(|bar| bar.addr)),
-                    next_told: now,
+                    addr: addr.or(self.blocked.get(&node).and_then(|bar| bar.addr)),
+                    next_notice: now,
                 };
-                self.bars.insert(node, bar);
-                let notice = addr.and_then(|addr| self.remind(now, me, (node, addr), overrides));
-                changes.push(BarChange::Out(node, notice.map(|(notice, _)| notice)));
+                self.blocked.insert(node, bar);
+                let notice = addr
+                    .and_then(|addr| self.build_eviction_notice(now, me, (node, addr), overrides));
+                changes.push(BlockChange::Block(node, notice.map(|(notice, _)| notice)));
             }
         }
         if self.next_timeout() <= now {
-            self.bars.retain(|&node, bar| {
+            self.blocked.retain(|&node, bar| {
                 let is_over = bar.until.is_some_and(|until| until <= now);
-                changes.extend(is_over.then_some(BarChange::Back(node)));
+                changes.extend(is_over.then_some(BlockChange::Unblock(node)));
                 !is_over
             });
         }
         changes
     }
 
-    /// Nothing of this sender is heard: it was put out, or is where one was that
-    /// was put out and where no member is.
-    pub(super) fn bars(&self, sender: NodeId, from: SocketAddr, swim: &Membership) -> bool {
+    /// Returns whether to drop a message because `sender` is blocked, or because `from` is the
+    /// address of a blocked member and no live member uses it.
+    pub(super) fn is_sender_blocked(
+        &self,
+        sender: NodeId,
+        from: SocketAddr,
+        swim: &Membership,
+    ) -> bool {
         let is_taken = || {
             swim.members()
                 .any(|it| it.addr == from && it.state.is_living())
         };
-        self.bars.contains_key(&sender)
-            || (self.bars.values().any(|bar| bar.addr == Some(from)) && !is_taken())
+        self.blocked.contains_key(&sender)
+            || (self.blocked.values().any(|bar| bar.addr == Some(from)) && !is_taken())
     }
 
-    /// What tells a member at this address that it was put out, now and then; and whether
-    /// that is where it is known to be.
-    pub(super) fn remind(
+    /// Builds a datagram that notifies `node` at the address `to` of its eviction, and returns it
+    /// with whether `to` is the member's known address. Returns `None` if `node` is not evicted or
+    /// was notified within [`NOTICE_INTERVAL`].
+    pub(super) fn build_eviction_notice(
         &mut self,
         now: Time,
         me: Actor,
         (node, to): (NodeId, SocketAddr),
         overrides: &Overrides,
     ) -> Option<(Datagram, bool)> {
-        let bar = self.bars.get_mut(&node)?;
-        if !bar.is_eviction() || bar.next_told > now {
+        let bar = self.blocked.get_mut(&node)?;
+        if !bar.is_eviction() || bar.next_notice > now {
             return None;
         }
-        bar.next_told = now + TOLD_EVERY;
+        bar.next_notice = now + NOTICE_INTERVAL;
         let notice = Datagram {
             from: me,
             to,
             class: Class::Opinion,
-            body: Body::Overrides(overrides.telling(&bar.key, &bar.decision)?),
+            body: Body::Overrides(overrides.build_member_notice(&bar.key, &bar.decision)?),
             rumors: Vec::new(),
         };
         Some((notice, bar.addr == Some(to)))
     }
 }
 
-/// The evictions of this name among what a message holds. That is all that a node takes from
-/// somebody who is no member to it, for once it is out nobody else answers.
-pub(super) fn evictions_of(name: &str, body: &ArchivedOverridesBody) -> Vec<Said> {
+/// Extracts the overrides in `body` that evict the member called `name`. A node accepts only these
+/// overrides from a sender that it does not know as a live member, because an evicted node no
+/// longer sees any live peers.
+pub(super) fn extract_own_evictions(name: &str, body: &ArchivedOverridesBody) -> Vec<WireDecision> {
     let ArchivedOverridesBody::Decisions { decisions, .. } = body else {
         return Vec::new();
     };
     let key = member_key(name).to_string();
-    let mut decisions = rkyv::deserialize::<Vec<Said>, Failure>(decisions).unwrap_or_default();
-    decisions.retain(|said| said.op == Op::Evict && said.names.contains(&key));
-    for said in &mut decisions {
-        said.names = vec![key.clone()];
+    let mut decisions =
+        rkyv::deserialize::<Vec<WireDecision>, Failure>(decisions).unwrap_or_default();
+    decisions.retain(|wire_decision| {
+        wire_decision.op == Op::Evict && wire_decision.names.contains(&key)
+    });
+    for wire_decision in &mut decisions {
+        wire_decision.names = vec![key.clone()];
     }
     decisions
 }

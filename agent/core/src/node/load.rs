@@ -1,8 +1,8 @@
-//! Whether this node is late with its own work.
+//! Detects when this node runs behind schedule.
 //!
-//! A node that is late sees everything late: acks, refutations, its own probes.
-//! What it would conclude from silence is then more likely its own doing, so it
-//! suspects and takes over more slowly until it has been on time for a while.
+//! A node that is late processes acks, refutations and its own probe results late. A missing
+//! message is then more likely caused by the node itself than by a peer. The node therefore
+//! suspects members and takes over checks more slowly, until it has been on time for a while.
 
 use core::time::Duration;
 
@@ -10,32 +10,32 @@ use watchfire_wire::Time;
 
 use crate::limits::{LATE, LATE_HOLD, LATE_LONG};
 
-/// This node's own lateness.
+/// Tracks the episodes in which this node runs behind schedule.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadMeter {
     late_until: Option<Time>,
     late_since: Time,
-    /// When the first of that was due which came late since then.
+    /// The earliest scheduled time of any work that was delayed in the current episode.
     behind_since: Time,
-    /// When health was last worsened for it.
+    /// The time at which a delay last counted against this node's local health.
     counted: Option<Time>,
     episodes: u64,
 }
 
 impl LoadMeter {
-    /// Something of this node's own was late by so much: a timer, a turn, a
-    /// datagram in the socket, a probe. True if that is to count against its
-    /// health now, at most once in [`LATE_HOLD`].
-    pub(super) fn note(&mut self, now: Time, by: Duration) -> bool {
-        if by < LATE {
+    /// Records that a timer, loop iteration, received datagram or probe was handled `delay` behind
+    /// schedule. Returns `true` if the delay should count against local health, which happens at
+    /// most once per [`LATE_HOLD`].
+    pub(super) fn record_delay(&mut self, now: Time, delay: Duration) -> bool {
+        if delay < LATE {
             return false;
         }
-        if !self.is_late(now) {
+        if !self.is_behind_schedule(now) {
             self.episodes += 1;
             self.late_since = now;
             self.behind_since = now;
         }
-        self.behind_since = self.behind_since.min(now - by);
+        self.behind_since = self.behind_since.min(now - delay);
         self.late_until = Some(now + LATE_HOLD);
         let due = self
             .counted
@@ -46,32 +46,35 @@ impl LoadMeter {
         due
     }
 
-    /// It was late within the last [`LATE_HOLD`].
-    pub(super) fn is_late(&self, now: Time) -> bool {
+    /// Returns whether a delay of at least [`LATE`] was recorded within the last [`LATE_HOLD`].
+    pub(super) fn is_behind_schedule(&self, now: Time) -> bool {
         self.late_until.is_some_and(|until| until > now)
     }
 
-    /// Since when it has not kept up; now if it does.
-    pub(super) fn behind_since(&self, now: Time) -> Time {
-        if self.is_late(now) {
+    /// Returns the time at which the earliest delayed work of the current episode was due, or `now`
+    /// if this node is on time.
+    pub(super) fn backlog_start_time(&self, now: Time) -> Time {
+        if self.is_behind_schedule(now) {
             self.behind_since
         } else {
             now
         }
     }
 
-    /// Since when it knows that; now if it keeps up.
-    pub(super) fn late_since(&self, now: Time) -> Time {
-        if self.is_late(now) {
+    /// Returns the time at which the current episode of delays was detected, or `now` if this node
+    /// is on time.
+    pub(super) fn late_episode_start(&self, now: Time) -> Time {
+        if self.is_behind_schedule(now) {
             self.late_since
         } else {
             now
         }
     }
 
-    /// 0: on time; 1: late; 2: late for [`LATE_LONG`] or longer.
-    pub(super) fn level(&self, now: Time) -> u32 {
-        if !self.is_late(now) {
+    /// Returns 0 if this node is on time, 1 if it is late, and 2 if it has been late for at least
+    /// [`LATE_LONG`].
+    pub(super) fn lateness_level(&self, now: Time) -> u32 {
+        if !self.is_behind_schedule(now) {
             0
         } else if now.since(self.late_since) < LATE_LONG {
             1
@@ -80,8 +83,8 @@ impl LoadMeter {
         }
     }
 
-    /// How many times it began to be late.
-    pub(super) const fn episodes(&self) -> u64 {
+    /// Returns the number of times that this node has started to run behind schedule.
+    pub(super) const fn late_episode_count(&self) -> u64 {
         self.episodes
     }
 }
@@ -91,24 +94,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lateness_lasts_a_while_and_counts_once_in_it() {
+    fn lateness_persists_and_counts_once_per_hold_period() {
         let mut load = LoadMeter::default();
         let at = Time::from_millis;
-        assert!(!load.note(at(0), LATE - Duration::from_micros(1)));
-        assert!(!load.is_late(at(0)));
-        assert!(load.note(at(10), LATE));
-        assert!(!load.note(at(20), LATE), "counted already");
-        assert!(load.is_late(at(20) + LATE_HOLD - Duration::from_micros(1)));
-        assert!(!load.is_late(at(20) + LATE_HOLD));
-        assert!(load.note(at(20) + LATE_HOLD, LATE));
-        assert_eq!(load.episodes(), 2);
+        assert!(!load.record_delay(at(0), LATE - Duration::from_micros(1)));
+        assert!(!load.is_behind_schedule(at(0)));
+        assert!(load.record_delay(at(10), LATE));
+        assert!(
+            !load.record_delay(at(20), LATE),
+            "already counted in this hold period"
+        );
+        assert!(load.is_behind_schedule(at(20) + LATE_HOLD - Duration::from_micros(1)));
+        assert!(!load.is_behind_schedule(at(20) + LATE_HOLD));
+        assert!(load.record_delay(at(20) + LATE_HOLD, LATE));
+        assert_eq!(load.late_episode_count(), 2);
     }
 
     #[test]
-    fn after_a_stall_it_is_behind_for_long_and_late_from_now_on() {
+    fn stall_backdates_the_backlog_but_not_the_late_episode() {
         let (mut load, now) = (LoadMeter::default(), Time::from_millis(5_000));
-        load.note(now, Duration::from_secs(3));
-        assert_eq!(load.behind_since(now), Time::from_millis(2_000));
-        assert_eq!(load.late_since(now), now);
+        load.record_delay(now, Duration::from_secs(3));
+        assert_eq!(load.backlog_start_time(now), Time::from_millis(2_000));
+        assert_eq!(load.late_episode_start(now), now);
     }
 }

@@ -1,22 +1,22 @@
-//! The node: gate, membership, replication and ownership as one state machine.
+//! Combines frame authentication, membership, replication and ownership into one state machine.
 //!
-//! [`Node::handle`] takes what happened, [`Node::poll_output`] gives what to do
-//! about it, [`Node::next_timeout`] says when to come back with nothing but the
-//! time. The same inputs with the same seed give the same outputs. The shell
-//! polls until nothing is left after every input.
+//! [`Node::handle`] consumes an input, [`Node::poll_output`] returns the resulting actions, and
+//! [`Node::next_timeout`] returns the time of the next timer. After every input, the caller must
+//! poll until no output is left. The same inputs and the same seed always produce the same outputs.
 
-mod arrival;
-mod bar;
+mod blocked;
 mod config;
-mod counted;
 mod counters;
-mod courier;
+mod deprecated;
+mod dispatch;
 mod evict;
-mod joining;
+mod inbound;
 mod load;
+mod metrics;
+mod outbound;
 mod reports;
 mod retention;
-mod settle;
+mod startup;
 mod transport;
 
 use core::time::Duration;
@@ -27,13 +27,15 @@ use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::swim::Profile;
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured, frame};
 
-pub use self::bar::Bar;
+pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
 pub use self::counters::{NodeCounters, TransportCounters};
+#[allow(deprecated)]
+pub use self::deprecated::Bar;
 pub use self::evict::Evictions;
-use self::joining::Startup;
 use self::load::LoadMeter;
 use self::retention::Collector;
+use self::startup::Startup;
 use self::transport::SealedTransport;
 use crate::budget::Budget;
 use crate::gate::{Gate, Sealing};
@@ -48,7 +50,8 @@ use crate::reports::FailureReports;
 use crate::rng::Rng;
 use crate::swim::{self, Member, Membership, State};
 
-/// One agent's part of the POP. A clone goes on from here by itself.
+/// The sans-IO state machine that runs one agent's gossip protocols. A clone continues
+/// independently from the same state.
 #[derive(Clone, Debug)]
 pub struct Node {
     config: NodeConfig,
@@ -62,43 +65,44 @@ pub struct Node {
     reports: FailureReports,
     evictions: Evictions,
     rng: Rng,
-    /// This node as a member.
+    /// This node's own membership record.
     own: Member,
-    /// What the shell says of the probe threads.
+    /// Whether the probe threads are healthy, as last reported by the caller.
     prober_healthy: bool,
     draining: bool,
     phase: Phase,
     collector: Collector,
-    /// How far this node's own log had grown when others were last told.
+    /// The sequence number of this node's log when notifications about it were last queued.
     own_seq: u64,
     load: LoadMeter,
-    /// Members came or went since the others were told who there is.
+    /// Whether the membership has changed since the list of peers was last passed to replication
+    /// and overrides.
     peers_changed: bool,
-    /// Questions and answers that come before this wait for it.
+    /// The earliest time at which the next batch of second-opinion requests and votes may be sent.
     questions_open_at: Time,
     out: VecDeque<Output>,
     swim_out: Vec<swim::Output>,
-    replica_out: Vec<replica::Out>,
+    replica_out: Vec<replica::ReplicaOutput>,
     counters: NodeCounters,
 }
 
-/// How far a node is on its way through life.
+/// The stage of a node's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It has not begun to take part in probing.
+    /// The node is joining the POP and does not probe yet.
     Joining(Startup),
-    /// It takes part.
+    /// The node has finished joining and probes the checks that it owns.
     Ready,
-    /// It hands over, until then at the latest.
+    /// The node is handing its checks over before it leaves, and stops waiting at `until`.
     HandingOver { until: Time },
-    /// It says goodbye.
+    /// The node is announcing its departure to the other members.
     Leaving,
-    /// It has said it.
+    /// The node has left the POP and ignores all input.
     Gone,
 }
 
 /// Returns the membership state of a node that starts at `now`.
-fn first_membership(
+fn initial_membership(
     config: &NodeConfig,
     me: Actor,
     profile: Profile,
@@ -116,18 +120,19 @@ fn first_membership(
 }
 
 impl Node {
-    /// A node that starts now. It says first which epoch it took.
+    /// Creates a node that starts at `now`. Its first output is [`Output::PersistEpoch`] with the
+    /// epoch that it selected.
     #[must_use]
     pub fn new(mut config: NodeConfig, now: Time) -> Self {
         let mut rng = Rng::from_seed(config.rng_seed);
         let wall_ms = config.wall_at_zero_ms.saturating_add(now.as_millis());
         let me = Actor {
             node: NodeId::of_name(&config.name),
-            epoch: first_epoch(wall_ms, config.persisted_epoch),
+            epoch: initial_epoch(wall_ms, config.persisted_epoch),
             boot: config.boot,
         };
-        let profile = first_profile(&config);
-        let swim = first_membership(&config, me, profile.clone(), now, rng.split());
+        let profile = initial_profile(&config);
+        let swim = initial_membership(&config, me, profile.clone(), now, rng.split());
         let replicator = Replicator::new(config.replica.clone(), me, config.mutations, rng.split());
         config.ownership = config.ownership.with_mutations(config.mutations);
         let wall = Wall {
@@ -185,32 +190,38 @@ impl Node {
             config,
         };
         node.out.push_back(Output::PersistEpoch(me.epoch));
-        node.set_wall(wall);
-        node.present(now);
+        node.set_wall_clock(wall);
+        node.publish_own_profile(now);
         node
     }
 
-    /// Takes what happened. Whatever came before it in time has been handled.
+    /// Processes `input`, runs the timers that are due at `now`, and queues the resulting outputs.
+    /// Inputs must be passed in chronological order.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
         if self.phase == Phase::Gone {
             return;
         }
-        self.prepare(now);
+        self.refresh_component_inputs(now);
         match input {
             Input::Datagram { from, bytes, age } => {
-                self.note_lateness(now, age);
-                let came = bytes.len();
+                self.record_scheduling_delay(now, age);
+                let received_bytes = bytes.len();
                 if frame::peek(bytes).is_ok_and(|it| it.protocol == PROTOCOL_REPORTS)
                     && self.config.protocol.1 >= PROTOCOL_REPORTS
                 {
                     self.handle_report_datagram(now, from, bytes);
-                } else if let Some(packet) = self.transport.open(now, from, bytes, &mut self.out) {
-                    self.datagram(now, from, packet, came);
+                } else if let Some(packet) =
+                    self.transport
+                        .open_datagram(now, from, bytes, &mut self.out)
+                {
+                    self.dispatch_datagram(now, from, packet, received_bytes);
                 }
             }
-            Input::Bulk { conn, event } => self.bulk(now, conn, event),
+            Input::Bulk { conn, event } => self.handle_bulk_event(now, conn, event),
             Input::Checks { add, remove, more } => {
-                self.ownership.holdings_mut().expect_more(now, more);
+                self.ownership
+                    .holdings_mut()
+                    .set_more_changes_expected(now, more);
                 self.with_ownership(now, |ownership, ctx| ownership.change(ctx, add, remove));
             }
             Input::Report(Report {
@@ -218,7 +229,7 @@ impl Node {
                 ..
             }) => self.queries.probed(ask, summary),
             Input::Report(report) => {
-                self.note_probe_result(now, &report);
+                self.record_probe_result(now, &report);
                 self.with_ownership(now, |ownership, ctx| ownership.report(ctx, &report));
             }
             Input::Failures(checks) => {
@@ -228,73 +239,78 @@ impl Node {
             }
             Input::ProberHealthy(healthy) => {
                 self.prober_healthy = healthy;
-                self.present(now);
+                self.publish_own_profile(now);
             }
             Input::Capacity(capacity) => {
                 self.config.capacity = capacity;
-                self.present(now);
+                self.publish_own_profile(now);
             }
             Input::Seeds(seeds) => self.swim.set_seeds(now, seeds),
             Input::Keys(keys) => {
                 self.transport.gate.set_keys(keys);
-                self.present(now);
+                self.publish_own_profile(now);
             }
             Input::Drain(drain) => {
                 self.draining = drain;
-                self.present(now);
+                self.publish_own_profile(now);
             }
-            Input::Leave => self.begin_to_leave(now),
-            Input::Wall(wall) => self.set_wall(wall),
-            Input::Late(by) => self.note_lateness(now, by),
+            Input::Leave => self.start_graceful_leave(now),
+            Input::Wall(wall) => self.set_wall_clock(wall),
+            Input::Late(delay) => self.record_scheduling_delay(now, delay),
             Input::Tick => {
-                self.replicator.serve_asked(now, &mut self.replica_out);
+                self.replicator
+                    .serve_queued_pulls(now, &mut self.replica_out);
                 if self.ownership.backlog_due() <= now {
                     self.with_ownership(now, Ownership::work_off);
                 }
             }
         }
-        self.pass_time(now);
-        self.settle(now);
+        self.run_due_timers(now);
+        self.process_pending_work(now);
     }
 
-    /// An operator decides. What follows comes as outputs, of which
-    /// [`Output::KeepOverrides`] has to be on disk before the operator is told.
+    /// Applies an operator's override `request` and queues the resulting outputs. The caller must
+    /// write [`Output::KeepOverrides`] to disk before it replies to the operator.
     ///
     /// # Errors
-    /// What cannot be decided; then nothing changed.
-    pub fn decide(
+    /// Returns an error if the request is invalid or not allowed on this node. Nothing is changed
+    /// in that case.
+    pub fn apply_override(
         &mut self,
         now: Time,
         request: DecisionRequest,
     ) -> Result<Decided, DecisionError> {
-        self.prepare(now);
-        self.evictions.may_decide(&request, &self.swim)?;
+        self.refresh_component_inputs(now);
+        self.evictions.validate_request(&request, &self.swim)?;
         let me = self.own.actor;
-        let decided = self.overrides.decide(now, me, request, &mut self.out);
-        self.pass_time(now);
-        self.settle(now);
+        let decided = self
+            .overrides
+            .apply_request(now, me, request, &mut self.out);
+        self.run_due_timers(now);
+        self.process_pending_work(now);
         decided
     }
 
-    /// Operators' decisions.
+    /// Returns this node's copy of the operators' overrides.
     #[must_use]
     pub const fn overrides(&self) -> &Overrides {
         &self.overrides
     }
 
-    /// This node's own wall clock was set, or looked at again.
-    fn set_wall(&mut self, wall: Wall) {
-        self.overrides.clock_mut().set_own(wall);
+    /// Passes a new reading of this node's wall clock to the POP clock and to membership.
+    fn set_wall_clock(&mut self, wall: Wall) {
+        self.overrides.clock_mut().set_own_wall_clock(wall);
         self.swim.set_wall(wall.at_zero_ms, wall.synchronised);
     }
 
-    /// Every living member probes this check once and says what it found, because
-    /// a person asks: [`Output::Queried`] brings it all, under the number that is
-    /// given here. Call [`handle`](Self::handle) next.
+    /// Starts a POP-wide query, in which every live member probes `check` once and reports its
+    /// result. Returns the query's ID, under which [`Output::Queried`] delivers the results. Call
+    /// [`handle`](Self::handle) next.
     ///
     /// # Errors
-    /// Too many are being looked at; then nothing happens.
-    pub fn query(
+    /// Returns an error if the limit on concurrent queries is reached. No query is started in that
+    /// case.
+    pub fn start_pop_query(
         &mut self,
         now: Time,
         check: CheckId,
@@ -312,23 +328,25 @@ impl Node {
         Ok(query)
     }
 
-    /// Whom operators have put out of the POP.
+    /// Returns the members that operators have removed from the POP.
     #[must_use]
     pub const fn evictions(&self) -> &Evictions {
         &self.evictions
     }
 
-    /// What to do next, in order; nothing if all is done.
+    /// Removes and returns the next action for the caller to perform, or `None` if there is none.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.out.pop_front()
     }
 
-    /// What [`poll_output`](Self::poll_output) will give, in order.
-    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
+    /// Iterates over the queued outputs without removing them, in the order of
+    /// [`poll_output`](Self::poll_output).
+    pub fn pending_outputs(&self) -> impl Iterator<Item = &Output> {
         self.out.iter()
     }
 
-    /// When to come back with [`Input::Tick`] if nothing else happens before.
+    /// Returns the time at which the caller must pass [`Input::Tick`], unless another input comes
+    /// first.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         if self.phase == Phase::Gone {
@@ -343,8 +361,8 @@ impl Node {
             .min(self.queries.next_timeout())
             .min(self.reports.next_timeout())
             .min(self.evictions.next_timeout())
-            .min(self.next_step())
-            .min(self.replicator.next_answer())
+            .min(self.next_phase_deadline())
+            .min(self.replicator.next_reply_time())
             .min(if self.ownership.has_questions() {
                 self.questions_open_at
             } else {
@@ -357,22 +375,22 @@ impl Node {
             })
     }
 
-    /// The keys that this node seals and opens with.
+    /// Returns the keys with which this node encrypts and decrypts gossip frames.
     #[must_use]
     pub const fn keys(&self) -> &Sealing {
         self.transport.gate.keys()
     }
 
-    /// What this node may send, and what it gave up.
+    /// Returns the send budget, which rate-limits gossip traffic and counts withheld datagrams.
     #[must_use]
     pub const fn budget(&self) -> &Budget {
         &self.transport.budget
     }
 
-    /// An answer goes out on this stream, now or as soon as the budget allows.
+    /// Returns whether frames of a replication reply are queued for the TCP connection `conn`.
     #[must_use]
-    pub fn serves(&self, conn: ConnId) -> bool {
-        self.replicator.serves(conn)
+    pub fn is_serving_stream(&self, conn: ConnId) -> bool {
+        self.replicator.is_serving_stream(conn)
     }
 
     /// Records the load of the probe threads: their current `stretch`, and when overload last
@@ -381,30 +399,31 @@ impl Node {
         self.ownership.set_probe_load(stretch, delayed_at);
     }
 
-    /// This node is late with its own work, or was a moment ago.
+    /// Returns whether this node has run behind schedule within the last [`limits::LATE_HOLD`].
     #[must_use]
-    pub fn is_late(&self, now: Time) -> bool {
-        self.load.is_late(now)
+    pub fn is_behind_schedule(&self, now: Time) -> bool {
+        self.load.is_behind_schedule(now)
     }
 
-    /// This node in its present life.
+    /// Returns the identity of this node's current agent instance.
     #[must_use]
     pub const fn actor(&self) -> Actor {
         self.own.actor
     }
 
-    /// This node takes part in probing.
+    /// Returns whether this node has finished joining and takes part in probing. This includes the
+    /// handover before it leaves.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         matches!(self.phase, Phase::Ready | Phase::HandingOver { .. })
     }
 
-    /// All members that are remembered, this node first.
+    /// Iterates over all known members, including dead and departed ones, starting with this node.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         core::iter::once(&self.own).chain(self.swim.members())
     }
 
-    /// One member, or this node.
+    /// Returns the membership record of `node`, which may be this node, or `None` if it is unknown.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         if node == self.own.actor.node {
@@ -413,45 +432,46 @@ impl Node {
         self.swim.member(node)
     }
 
-    /// Living members, this node among them.
+    /// Returns the number of live members, including this node.
     #[must_use]
-    pub const fn living(&self) -> usize {
+    pub const fn live_member_count(&self) -> usize {
         self.swim.living() + 1
     }
 
-    /// How many checks this node probes.
+    /// Returns the number of checks that this node currently probes.
     #[must_use]
-    pub const fn checks_probed(&self) -> usize {
+    pub const fn probed_check_count(&self) -> usize {
         self.ownership.probing()
     }
 
-    /// The checks that this node probes.
-    pub fn checks_owned(&self) -> impl Iterator<Item = CheckId> + '_ {
+    /// Iterates over the checks that this node currently probes.
+    pub fn probed_checks(&self) -> impl Iterator<Item = CheckId> + '_ {
         self.ownership.checks().probed()
     }
 
-    /// Does this node probe the check?
+    /// Returns whether this node currently probes `check`.
     #[must_use]
     pub fn is_probing(&self, check: CheckId) -> bool {
         self.ownership.checks().is_probed(check)
     }
 
-    /// What this node knows of a configured check.
+    /// Returns the metadata of `check`, such as its interval and timeout, or `None` if it is not
+    /// configured.
     #[must_use]
-    pub fn meta(&self, check: CheckId) -> Option<CheckMeta> {
+    pub fn check_meta(&self, check: CheckId) -> Option<CheckMeta> {
         self.ownership.checks().meta(check)
     }
 
-    /// What the table was told of a configured check.
+    /// Returns the verdict that this node last published for `check`, or `None` if there is none.
     #[must_use]
-    pub fn winner(&self, check: CheckId) -> Option<Published> {
+    pub fn published_verdict(&self, check: CheckId) -> Option<Published> {
         self.ownership.checks().published(check)
     }
 
-    /// The eligible members in the order of their ranks for a configured
-    /// check. Costs a score each.
+    /// Returns the eligible members in order of their rank for `check`, or an empty list if it is
+    /// not configured. Computes one rendezvous score per member.
     #[must_use]
-    pub fn ranks(&self, check: CheckId) -> Vec<NodeId> {
+    pub fn ranked_members(&self, check: CheckId) -> Vec<NodeId> {
         (self.ownership.checks())
             .ix(check)
             .map(|ix| self.ownership.ranks().order(ix))
@@ -467,60 +487,63 @@ impl Node {
     /// Returns whether all living members configure the same checks.
     #[must_use]
     pub const fn is_configured_alike(&self) -> bool {
-        self.ownership.holdings().all_alike()
+        self.ownership.holdings().are_all_sets_identical()
     }
 
-    /// Digest of the replicated state: slots on checks, and operators'
-    /// decisions.
+    /// Returns the digest of all replicated state, which consists of the verdict records and the
+    /// overrides.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.replicator.store().digest() ^ self.overrides.digest()
     }
 
-    /// All claims: actor, sequence number, digest of what is held of it.
-    pub fn claims(&self) -> impl Iterator<Item = (Actor, u64, u64)> + '_ {
+    /// Iterates over the actor, latest sequence number and digest of each stored replication log.
+    pub fn log_claims(&self) -> impl Iterator<Item = (Actor, u64, u64)> + '_ {
         let store = self.replicator.store();
-        store.claims().map(|(actor, seq)| {
-            let digest = store.claim(actor).map_or(0, |(_, digest)| digest);
+        store.iter_log_positions().map(|(actor, seq)| {
+            let digest = store
+                .log_seq_and_digest(actor)
+                .map_or(0, |(_, digest)| digest);
             (actor, seq, digest)
         })
     }
 
-    /// The replicated map, to look at.
+    /// Returns this node's copy of the replicated verdict records.
     #[must_use]
     pub const fn store(&self) -> &Store {
         self.replicator.store()
     }
 
-    /// This node thinks that its own path to the origins is dead.
+    /// Returns whether this node has concluded that it cannot reach origins that other members can
+    /// reach.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
         self.ownership.is_blind()
     }
 
-    /// For how long this node has held new Downs back, and for how many checks
-    /// it does.
+    /// If the brake is engaged, returns how long it has been engaged and the number of checks whose
+    /// Down verdict it withholds.
     #[must_use]
-    pub fn braked(&self, now: Time) -> Option<(Duration, usize)> {
+    pub fn brake_status(&self, now: Time) -> Option<(Duration, usize)> {
         let lasts = self.ownership.brake().held_for(now)?;
         Some((lasts, self.ownership.held()))
     }
 
-    /// The gate, membership: for metrics and oracles.
+    /// Returns the SWIM membership state, for metrics and for the simulator's invariant checks.
     #[must_use]
-    pub const fn swim(&self) -> &Membership {
+    pub const fn membership(&self) -> &Membership {
         &self.swim
     }
 
-    /// The frames that came and what became of them.
+    /// Returns the gate, which authenticates incoming frames and counts the rejected ones.
     #[must_use]
     pub const fn gate(&self) -> &Gate {
         &self.transport.gate
     }
 }
 
-/// What a node says of itself before it has configured or probed anything.
-fn first_profile(config: &NodeConfig) -> Profile {
+/// Returns the profile that a node advertises before it has configured or probed any check.
+fn initial_profile(config: &NodeConfig) -> Profile {
     Profile {
         name: config.name.clone(),
         addr: config.addr,
@@ -535,9 +558,10 @@ fn first_profile(config: &NodeConfig) -> Profile {
     }
 }
 
-/// The epoch of a start: the wall clock, or the one after the last. One that was
-/// kept and is implausible is another's doing, and nobody would believe the next.
-fn first_epoch(wall_ms: u64, persisted: u64) -> u64 {
+/// Returns the epoch for a new agent instance: the greater of `wall_ms` and `persisted + 1`.
+/// Ignores `persisted` if it is implausibly far in the future, because another member must have
+/// caused that value and peers would reject its successor.
+fn initial_epoch(wall_ms: u64, persisted: u64) -> u64 {
     if persisted > wall_ms.saturating_add(limits::EPOCH_AHEAD_MS) {
         return wall_ms;
     }

@@ -21,48 +21,56 @@ impl Node {
     /// Handles the local proxy's report about `check`.
     pub(super) fn handle_local_report(&mut self, now: Time, check: CheckId) {
         let me = self.own.actor.node;
-        let winner = self.winner(check);
+        let winner = self.published_verdict(check);
         if winner.is_some_and(|it| it.verdict == Verdict::Down || it.frozen) {
             self.reports.counters.failing += 1;
             return;
         }
         let prober = match winner {
             _ if self.is_probing(check) => Some(me),
-            Some(winner) => self.report_receiver(winner.owner).map(|_| winner.owner),
+            Some(winner) => self
+                .find_member_supporting_reports(winner.owner)
+                .map(|_| winner.owner),
             None => None,
         };
         let Some(prober) = prober else {
             self.reports.counters.no_prober += 1;
             return;
         };
-        if !self.reports.accept_local(now, check, prober) {
+        if !self.reports.try_accept_local_report(now, check, prober) {
             return;
         }
         if prober == me {
             self.trigger_probe(now, check, me);
         } else {
             let capacity = ReportPacket::capacity(self.config.datagram_bytes);
-            self.reports.enqueue(prober, check, capacity);
+            self.reports.enqueue_for_prober(prober, check, capacity);
         }
     }
 
     /// Returns the other member `node`, if it is alive and supports reports.
-    fn report_receiver(&self, node: NodeId) -> Option<&Member> {
+    fn find_member_supporting_reports(&self, node: NodeId) -> Option<&Member> {
         let member = self.swim.member(node).filter(|it| it.state.is_living())?;
         (member.profile.protocol_max >= PROTOCOL_REPORTS).then_some(member)
     }
 
     /// Handles a datagram whose header has the version [`PROTOCOL_REPORTS`].
     pub(super) fn handle_report_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
-        let Some(packet) = self.transport.open_report(now, from, bytes, &mut self.out) else {
+        let Some(packet) = self
+            .transport
+            .open_report_datagram(now, from, bytes, &mut self.out)
+        else {
             return;
         };
         let sender = Actor::from(&packet.from);
-        if self.evictions.bars(sender.node, from, &self.swim) {
+        if self
+            .evictions
+            .is_sender_blocked(sender.node, from, &self.swim)
+        {
             self.counters.evicted += 1;
             return;
         }
-        if self.living_peer(sender).is_none_or(|it| it.addr != from) {
+        if self.find_live_peer(sender).is_none_or(|it| it.addr != from) {
             self.counters.non_member_messages += 1;
             return;
         }
@@ -81,33 +89,33 @@ impl Node {
             self.reports.counters.no_prober += 1;
         } else if !self.ownership.is_passing(check) {
             self.reports.counters.failing += 1;
-        } else if self.reports.accept_trigger(now, check, reporter) {
+        } else if self.reports.try_accept_probe_trigger(now, check, reporter) {
             self.with_ownership(now, |ownership, ctx| ownership.expedite(ctx, check));
         }
     }
 
     /// Records the result of a triggered probe. Call it before ownership handles `report`.
-    pub(super) fn note_probe_result(&mut self, now: Time, report: &Report) {
+    pub(super) fn record_probe_result(&mut self, now: Time, report: &Report) {
         let ReportKind::Measured { reason, .. } = report.kind else {
             return;
         };
         let passes = [Reason::Passed, Reason::Degraded, Reason::Silent].map(Reason::cause);
         let (check, failed) = (report.check, !passes.contains(&reason));
         if self.ownership.is_expedited(now, check) {
-            self.reports.record_result(check, failed);
+            self.reports.record_triggered_probe_result(check, failed);
         } else if !failed {
-            self.reports.record_pass(check);
+            self.reports.record_passed_probe(check);
         }
     }
 
-    /// Resets the backoff of those `changed` checks that are Down.
+    /// Resets the report hold-offs of each check in `changed` that is Down.
     pub(super) fn reset_report_backoff(&mut self, changed: &[CheckId]) {
         if self.reports.next_timeout() == Time::NEVER {
             return;
         }
         for &check in changed {
             if self
-                .winner(check)
+                .published_verdict(check)
                 .is_some_and(|it| it.verdict == Verdict::Down)
             {
                 self.reports.reset_backoff(check);
@@ -117,10 +125,13 @@ impl Node {
 
     /// Sends the queued reports, after everything else that is waiting to be sent.
     pub(super) fn send_reports(&mut self, now: Time) {
-        self.reports.expire(now);
+        self.reports.remove_expired_series(now);
         while let Some((prober, checks)) = self.reports.take_datagram(now) {
             let count = checks.len() as u64;
-            let Some(to) = self.report_receiver(prober).map(|it| it.addr) else {
+            let Some(to) = self
+                .find_member_supporting_reports(prober)
+                .map(|it| it.addr)
+            else {
                 self.reports.counters.no_prober += count;
                 continue;
             };

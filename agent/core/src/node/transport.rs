@@ -1,4 +1,4 @@
-//! What goes out and comes in: sealed, counted, and within the budget.
+//! Encrypts, decrypts, counts and rate-limits a node's gossip traffic.
 
 use core::net::SocketAddr;
 use std::collections::VecDeque;
@@ -16,21 +16,21 @@ use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
-/// The way to the other members and back.
+/// Converts between gossip messages and authenticated frames, and enforces the send budget.
 #[derive(Clone, Debug)]
 pub(super) struct SealedTransport {
     pub(super) gate: Gate,
     pub(super) budget: Budget,
     counters: TransportCounters,
-    /// Largest datagram, bytes.
+    /// The maximum size of an outgoing datagram, in bytes.
     pub(super) datagram_bytes: usize,
-    /// Planted bugs.
+    /// The seeded bugs that are enabled.
     mutations: Mutations,
-    /// No unknown key is named before this.
-    next_key_named: Time,
+    /// The earliest time at which another unknown key ID may be reported.
+    next_unknown_key_event: Time,
 }
 
-/// A datagram that is to go out.
+/// An outgoing gossip datagram, before it is encoded and encrypted.
 #[derive(Debug)]
 pub(super) struct Datagram {
     pub(super) from: Actor,
@@ -48,7 +48,7 @@ impl SealedTransport {
             counters: TransportCounters::default(),
             datagram_bytes,
             mutations,
-            next_key_named: now,
+            next_unknown_key_event: now,
         }
     }
 
@@ -56,16 +56,16 @@ impl SealedTransport {
         &self.counters
     }
 
-    /// What may be sent now.
-    pub(super) fn spare(&mut self, now: Time) -> Spare {
+    /// Returns the send budget that remains at `now`.
+    pub(super) fn remaining_budget(&mut self, now: Time) -> Spare {
         if self.mutations.on(Mutation::UnboundedDatagrams) {
             return Spare::FULL;
         }
         self.budget.spare(now)
     }
 
-    /// Opens a datagram; nothing if it is not to be heard.
-    pub(super) fn open<'a>(
+    /// Authenticates and decrypts a datagram in place. Returns `None` if the gate rejects it.
+    pub(super) fn open_datagram<'a>(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -76,12 +76,13 @@ impl SealedTransport {
         self.counters.bytes_in += bytes.len() as u64;
         let opened = self.gate.open_from(from, bytes);
         opened
-            .map_err(|refused| self.refused(now, refused, out))
+            .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
     }
 
-    /// Opens a datagram with failure reports, like [`open`](Self::open).
-    pub(super) fn open_report<'a>(
+    /// Authenticates and decrypts a datagram with failure reports in place. Returns `None` if the
+    /// gate rejects it.
+    pub(super) fn open_report_datagram<'a>(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -92,7 +93,7 @@ impl SealedTransport {
         self.counters.bytes_in += bytes.len() as u64;
         let opened = self.gate.open_report_from(from, bytes);
         opened
-            .map_err(|refused| self.refused(now, refused, out))
+            .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
     }
 
@@ -105,7 +106,7 @@ impl SealedTransport {
         packet: &ReportPacket,
         out: &mut VecDeque<Output>,
     ) -> bool {
-        if !self.spare(now).is_ample() {
+        if !self.remaining_budget(now).is_ample() {
             return false;
         }
         let Ok(bytes) = self.gate.seal_report(packet, self.datagram_bytes) else {
@@ -119,8 +120,9 @@ impl SealedTransport {
         true
     }
 
-    /// Opens a frame of a bulk stream; nothing if it is not to be heard.
-    pub(super) fn open_bulk<'a>(
+    /// Authenticates and decrypts a frame of a TCP stream in place. Returns `None` if the gate
+    /// rejects it.
+    pub(super) fn open_bulk_frame<'a>(
         &mut self,
         now: Time,
         bytes: &'a mut [u8],
@@ -129,31 +131,31 @@ impl SealedTransport {
         self.counters.bytes_in_bulk += bytes.len() as u64;
         let opened = self.gate.open(bytes);
         opened
-            .map_err(|refused| self.refused(now, refused, out))
+            .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
     }
 
-    fn refused(&mut self, now: Time, refused: FrameRefused, out: &mut VecDeque<Output>) {
+    fn on_frame_rejected(&mut self, now: Time, refused: FrameRefused, out: &mut VecDeque<Output>) {
         if let FrameRefused::UnknownKey { id, due: true } = refused
-            && now >= self.next_key_named
+            && now >= self.next_unknown_key_event
         {
-            self.next_key_named = now + limits::KEY_NAMED_EVERY;
+            self.next_unknown_key_event = now + limits::KEY_NAMED_EVERY;
             self.gate.name_key(id);
             out.push_back(Output::Event(Event::UnknownKey(id.get())));
         }
     }
 
-    /// Sends a datagram, if what its class may send is not used up, and if it has no more
-    /// than `most` bytes.
-    pub(super) fn send(
+    /// Encrypts `datagram` and appends it to `out`. Drops it if the send budget for its class is
+    /// exhausted, or if its encoded size exceeds `max_bytes` bytes.
+    pub(super) fn send_datagram(
         &mut self,
         now: Time,
         datagram: Datagram,
-        most: usize,
+        max_bytes: usize,
         out: &mut VecDeque<Output>,
     ) {
         let (class, to) = (datagram.class, datagram.to);
-        if !self.spare(now).has(class) {
+        if !self.remaining_budget(now).has(class) {
             return self.budget.withhold(class);
         }
         if class == Class::Ack && !self.budget.may_ack(now, to) {
@@ -169,7 +171,7 @@ impl SealedTransport {
             self.counters.unsendable += 1;
             return;
         };
-        if bytes.len() > most {
+        if bytes.len() > max_bytes {
             return;
         }
         self.budget.spend(now, bytes.len());
@@ -183,8 +185,14 @@ impl SealedTransport {
         out.push_back(Output::Datagram { to, bytes });
     }
 
-    /// A frame of a bulk stream, sealed and paid for; nothing if it cannot be sent.
-    pub(super) fn seal_bulk(&mut self, now: Time, from: Actor, body: Replica) -> Option<Vec<u8>> {
+    /// Encrypts `body` as a frame for a TCP stream, and charges it to the bandwidth limit. Returns
+    /// `None` if it is too large or cannot be encoded.
+    pub(super) fn seal_bulk_frame(
+        &mut self,
+        now: Time,
+        from: Actor,
+        body: Replica,
+    ) -> Option<Vec<u8>> {
         let packet = Packet {
             from,
             body: Body::Replica(body),

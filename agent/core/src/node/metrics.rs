@@ -1,4 +1,4 @@
-//! All that a node and its parts count, for metrics.
+//! Exposes the counters of a node and its components for metrics.
 
 use super::Node;
 use crate::budget::Class;
@@ -6,9 +6,9 @@ use crate::counters::{Counter, MetricFamily};
 use crate::replica::ReplicaCounters;
 
 impl Node {
-    /// All counters, since the start.
+    /// Returns all counters since the start, each with its metric name and help text.
     #[must_use]
-    pub fn counted(&self) -> Vec<Counter> {
+    pub fn counters_with_help(&self) -> Vec<Counter> {
         let withheld = self.transport.budget.withheld();
         let withheld = Class::ALL.map(|class| Counter {
             family: Some(MetricFamily {
@@ -34,7 +34,7 @@ impl Node {
                 "late_episodes",
                 "Episodes in which this agent's gossip loop ran 50 ms or more behind \
                  schedule, counted at most once per second.",
-                self.load.episodes(),
+                self.load.late_episode_count(),
             ),
         ];
         self.transport
@@ -53,22 +53,22 @@ impl Node {
             .collect()
     }
 
-    /// What replication has counted.
+    /// Returns the replication counters since the start.
     #[must_use]
     pub const fn replica_counters(&self) -> ReplicaCounters {
         self.replicator.counters()
     }
 
-    /// Frames that do not authenticate though their key is known.
+    /// Returns the number of received frames that used a known key ID but failed authentication.
     #[must_use]
-    pub const fn forged(&self) -> u64 {
+    pub const fn forged_frame_count(&self) -> u64 {
         self.transport.gate.counters().forged
     }
 
-    /// All counters by name, since the start.
+    /// Returns the name and value of each counter since the start.
     #[must_use]
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        let all = self.counted().into_iter();
+        let all = self.counters_with_help().into_iter();
         all.map(|counter| (counter.name, counter.count)).collect()
     }
 }
@@ -83,9 +83,9 @@ mod tests {
     use crate::node::NodeConfig;
 
     #[test]
-    fn each_counter_has_a_name_of_its_own_and_a_sentence() {
+    fn each_counter_has_a_unique_name_and_help_text() {
         let config = NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into());
-        let all = Node::new(config, Time::ZERO).counted();
+        let all = Node::new(config, Time::ZERO).counters_with_help();
         let names: BTreeSet<_> = all.iter().map(|counter| counter.name).collect();
         assert_eq!(names.len(), all.len());
         for Counter { name, help, .. } in all {

@@ -1,4 +1,4 @@
-//! Which part of a node an authentic message is for, if it is for any.
+//! Dispatches authenticated incoming messages to the node's components.
 
 use core::net::SocketAddr;
 
@@ -10,35 +10,47 @@ use watchfire_wire::message::{ArchivedBody, ArchivedPacket};
 use watchfire_wire::{Actor, CheckId, Time};
 
 use super::Node;
-use super::evict::evictions_of;
+use super::evict::extract_own_evictions;
 use crate::io::{BulkEvent, ConnId, Output};
 use crate::limits;
 use crate::ownership::Ownership;
 use crate::replica::Peer;
 
 impl Node {
-    /// An authentic datagram of so many bytes came.
-    pub(super) fn datagram(
+    /// Dispatches an authenticated `packet` that arrived from `from` in a datagram of
+    /// `received_bytes` bytes.
+    pub(super) fn dispatch_datagram(
         &mut self,
         now: Time,
         from: SocketAddr,
         packet: &ArchivedPacket,
-        came: usize,
+        received_bytes: usize,
     ) {
         let sender = Actor::from(&packet.from);
-        if self.evictions.bars(sender.node, from, &self.swim) {
+        if self
+            .evictions
+            .is_sender_blocked(sender.node, from, &self.swim)
+        {
             self.counters.evicted += 1;
             let (me, sender) = (self.own.actor, (sender.node, from));
-            if let Some((notice, is_home)) = self.evictions.remind(now, me, sender, &self.overrides)
+            if let Some((notice, is_known_addr)) =
+                self.evictions
+                    .build_eviction_notice(now, me, sender, &self.overrides)
             {
-                // No more goes to an address that is not known than came from it.
-                let most = if is_home { usize::MAX } else { came };
-                self.transport.send(now, notice, most, &mut self.out);
+                // To prevent amplification, a reply to an unknown address must not exceed the
+                // request.
+                let most = if is_known_addr {
+                    usize::MAX
+                } else {
+                    received_bytes
+                };
+                self.transport
+                    .send_datagram(now, notice, most, &mut self.out);
             }
             return;
         }
-        // A captured datagram that somebody sends again from elsewhere is none of the member's.
-        let peer = self.living_peer(sender).filter(|peer| peer.addr == from);
+        // Require the member's own address, so that a replay from elsewhere is not trusted.
+        let peer = self.find_live_peer(sender).filter(|peer| peer.addr == from);
         if peer.is_some() {
             self.transport.gate.at_home(from);
         }
@@ -49,16 +61,18 @@ impl Node {
         match (&packet.body, peer) {
             (ArchivedBody::Swim(body), _) => self.swim.handle(now, from, sender, body, rumors, out),
             (ArchivedBody::Overrides(body), Some(peer)) => {
-                self.overrides.handle(now, peer, body.get(), &mut self.out);
+                self.overrides
+                    .handle_message(now, peer, body.get(), &mut self.out);
                 self.swim.hear(now, from, sender, rumors, out);
             }
             (ArchivedBody::Replica(body), Some(peer)) => {
                 self.swim.hear(now, from, sender, rumors, out);
-                self.take_in(now, peer, body.get());
+                self.dispatch_replica_message(now, peer, body.get());
             }
             (ArchivedBody::Overrides(body), None) => {
-                for eviction in evictions_of(&self.own.profile.name, body.get()) {
-                    self.overrides.hear_own(now, &eviction, &mut self.out);
+                for eviction in extract_own_evictions(&self.own.profile.name, body.get()) {
+                    self.overrides
+                        .on_own_eviction_received(now, &eviction, &mut self.out);
                 }
                 self.counters.non_member_messages += 1;
             }
@@ -66,8 +80,9 @@ impl Node {
         }
     }
 
-    /// A living member says something of checks.
-    fn take_in(&mut self, now: Time, peer: Peer, body: &ArchivedReplica) {
+    /// Dispatches a replication message from the live member `peer` to ownership, queries, holdings
+    /// or the replicator.
+    fn dispatch_replica_message(&mut self, now: Time, peer: Peer, body: &ArchivedReplica) {
         let node = peer.actor.node;
         match body {
             ArchivedReplica::Ask { questions } => {
@@ -119,7 +134,7 @@ impl Node {
                 let sums: Vec<u64> = sums.iter().map(|sum| sum.to_native()).collect();
                 let (set, from) = (set.to_native(), from.to_native());
                 let holdings = self.ownership.holdings_mut();
-                holdings.asked(now, node, set, from, &sums, most);
+                holdings.on_set_request(now, node, set, from, &sums, most);
             }
             ArchivedReplica::SetPart {
                 set,
@@ -132,45 +147,53 @@ impl Node {
                 let (set, from) = (set.to_native(), from.to_native());
                 let (last, differ) = (last.to_native(), differ.to_native());
                 let holdings = self.ownership.holdings_mut();
-                holdings.answered(now, set, from, last, differ, &prefixes);
+                holdings.on_set_reply(now, set, from, last, differ, &prefixes);
                 self.with_ownership(now, Ownership::settle_holdings);
             }
             body => self
                 .replicator
-                .handle(now, peer, body, &mut self.replica_out),
+                .handle_datagram(now, peer, body, &mut self.replica_out),
         }
     }
 
-    /// Something happened on a bulk stream.
-    pub(super) fn bulk(&mut self, now: Time, conn: ConnId, event: BulkEvent<'_>) {
+    /// Handles a frame that arrived on the TCP connection `conn`, or the closing of that
+    /// connection.
+    pub(super) fn handle_bulk_event(&mut self, now: Time, conn: ConnId, event: BulkEvent<'_>) {
         let bytes = match event {
             BulkEvent::Frame(bytes) => bytes,
             BulkEvent::Closed => {
                 self.replicator
-                    .bulk_closed(now, conn, &mut self.replica_out);
+                    .on_bulk_stream_closed(now, conn, &mut self.replica_out);
                 return;
             }
         };
-        let Some(packet) = self.transport.open_bulk(now, bytes, &mut self.out) else {
-            self.replicator.refuse_bulk(conn, &mut self.replica_out);
+        let Some(packet) = self.transport.open_bulk_frame(now, bytes, &mut self.out) else {
+            self.replicator
+                .reject_bulk_stream(conn, &mut self.replica_out);
             return;
         };
         let sender = Actor::from(&packet.from);
-        match (&packet.body, self.living_peer(sender)) {
+        match (&packet.body, self.find_live_peer(sender)) {
             (ArchivedBody::Replica(body), Some(peer)) => {
-                self.replicator
-                    .handle_bulk(now, conn, peer, body.get(), &mut self.replica_out);
+                self.replicator.handle_bulk_message(
+                    now,
+                    conn,
+                    peer,
+                    body.get(),
+                    &mut self.replica_out,
+                );
             }
             _ => {
                 self.counters.non_member_messages += 1;
-                self.replicator.refuse_bulk(conn, &mut self.replica_out);
+                self.replicator
+                    .reject_bulk_stream(conn, &mut self.replica_out);
             }
         }
     }
 
-    /// A living member in its present life, and where it listens. Answers go
-    /// there and nowhere else.
-    pub(super) fn living_peer(&self, actor: Actor) -> Option<Peer> {
+    /// Returns the member and its advertised address if `actor` is the current instance of a live
+    /// member. Replies are sent only to that address.
+    pub(super) fn find_live_peer(&self, actor: Actor) -> Option<Peer> {
         let member = self.swim.member(actor.node)?;
         (member.actor == actor && member.state.is_living()).then_some(Peer {
             actor,

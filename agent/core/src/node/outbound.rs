@@ -1,4 +1,4 @@
-//! What a node's parts have to say to other members, put into datagrams and frames.
+//! Sends the messages that a node's components have queued, as datagrams and TCP frames.
 
 use core::net::SocketAddr;
 use std::collections::VecDeque;
@@ -18,9 +18,9 @@ use crate::replica::{Frame, Replicator};
 use crate::rng::Rng;
 use crate::swim::Membership;
 
-/// The way out at one moment: it knows who sends and where members listen, and changes
-/// nothing but what is left to be sent.
-pub(super) struct Courier<'a> {
+/// Sends queued messages on behalf of the node. It borrows the membership list to look up
+/// addresses, and modifies only the transport and the outgoing queues.
+pub(super) struct MessageSender<'a> {
     pub(super) now: Time,
     pub(super) me: Actor,
     pub(super) swim: &'a Membership,
@@ -28,9 +28,15 @@ pub(super) struct Courier<'a> {
     pub(super) out: &'a mut VecDeque<Output>,
 }
 
-impl Courier<'_> {
-    /// Sends a datagram, if what its class may send is not used up.
-    pub(super) fn send(&mut self, class: Class, to: SocketAddr, body: Body, rumors: Vec<Rumor>) {
+impl MessageSender<'_> {
+    /// Sends `body` and `rumors` in a datagram, unless the send budget for `class` is exhausted.
+    pub(super) fn send_datagram(
+        &mut self,
+        class: Class,
+        to: SocketAddr,
+        body: Body,
+        rumors: Vec<Rumor>,
+    ) {
         let datagram = Datagram {
             from: self.me,
             to,
@@ -39,16 +45,16 @@ impl Courier<'_> {
             rumors,
         };
         self.transport
-            .send(self.now, datagram, usize::MAX, self.out);
+            .send_datagram(self.now, datagram, usize::MAX, self.out);
     }
 
-    /// Questions and answers for second opinions: the first at once, what comes before `open_at`
-    /// together.
-    pub(super) fn opinions(&mut self, ownership: &mut Ownership, open_at: &mut Time) {
+    /// Sends the queued second-opinion requests and votes, and sets `open_at` to the earliest time
+    /// for the next batch. Before `open_at`, the messages stay queued.
+    pub(super) fn send_second_opinions(&mut self, ownership: &mut Ownership, open_at: &mut Time) {
         if self.now < *open_at || !ownership.has_questions() {
             return;
         }
-        let spare = self.transport.spare(self.now);
+        let spare = self.transport.remaining_budget(self.now);
         let missing = 10_u32.saturating_sub(spare.tenths());
         *open_at = self.now + limits::QUESTION_GAP * (1 + 2 * missing);
         if !spare.has(Class::Opinion) {
@@ -57,20 +63,21 @@ impl Courier<'_> {
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
         for (peer, questions) in ownership.take_questions() {
             for questions in questions.chunks(most).map(<[_]>::to_vec) {
-                self.tell(peer, Class::Opinion, Replica::Ask { questions });
+                self.send_to_live_member(peer, Class::Opinion, Replica::Ask { questions });
             }
         }
         for (asker, opinions) in ownership.take_answers() {
             for opinions in opinions.chunks(most).map(<[_]>::to_vec) {
-                self.tell(asker.node, Class::Opinion, Replica::Opinion { opinions });
+                self.send_to_live_member(asker.node, Class::Opinion, Replica::Opinion { opinions });
             }
         }
     }
 
-    /// What waits of queries, and to the shell those that are over.
-    pub(super) fn queries(&mut self, queries: &mut PopQueries) {
+    /// Sends the queued requests and replies of POP-wide queries, and outputs the results of
+    /// finished queries.
+    pub(super) fn flush_pop_queries(&mut self, queries: &mut PopQueries) {
         for (asker, query, check, summary) in queries.take_answers() {
-            self.tell(
+            self.send_to_live_member(
                 asker.node,
                 Class::Opinion,
                 Replica::QueryResponse {
@@ -81,15 +88,16 @@ impl Courier<'_> {
             );
         }
         if let Some((node, question)) = queries.take_question(self.now) {
-            self.tell(node, Class::Opinion, Replica::Query { question });
+            self.send_to_live_member(node, Class::Opinion, Replica::Query { question });
         }
         for (query, said) in queries.take_over(self.now) {
             self.out.push_back(Output::Queried { query, said });
         }
     }
 
-    /// How this node's probes fare, to so many members.
-    pub(super) fn failure_share(
+    /// If a report is due, sends this node's share of failing probes to up to `members` live
+    /// members, starting at a random one.
+    pub(super) fn send_failure_share(
         &mut self,
         ownership: &mut Ownership,
         members: usize,
@@ -106,24 +114,25 @@ impl Courier<'_> {
             .skip(first)
             .take(members.min(living.len()))
         {
-            self.tell(node, Class::Opinion, Replica::Failures { failure_share });
+            self.send_to_live_member(node, Class::Opinion, Replica::Failures { failure_share });
         }
     }
 
-    /// Questions and answers about who configures what.
-    pub(super) fn holdings(&mut self, ownership: &mut Ownership) {
-        for (node, body) in ownership.holdings_mut().take_out() {
-            self.tell(node, Class::Pull, body);
+    /// Sends the queued requests and replies about members' sets of configured checks.
+    pub(super) fn send_holdings_messages(&mut self, ownership: &mut Ownership) {
+        for (node, body) in ownership.holdings_mut().take_outgoing_messages() {
+            self.send_to_live_member(node, Class::Pull, body);
         }
     }
 
-    /// Frames of bulk answers, as fast as the budget allows.
-    pub(super) fn frames(&mut self, replicator: &mut Replicator) {
+    /// Sends the queued frames of replication replies over TCP, as far as the bandwidth limit
+    /// allows.
+    pub(super) fn send_bulk_frames(&mut self, replicator: &mut Replicator) {
         while replicator.has_frames() && self.transport.budget.grant_bulk(self.now) {
             let Some(Frame { conn, body, last }) = replicator.next_frame() else {
                 return;
             };
-            if let Some(bytes) = self.transport.seal_bulk(self.now, self.me, body) {
+            if let Some(bytes) = self.transport.seal_bulk_frame(self.now, self.me, body) {
                 self.out.push_back(Output::BulkSend { conn, bytes });
             }
             if last {
@@ -132,10 +141,10 @@ impl Courier<'_> {
         }
     }
 
-    /// Sends to a member, if it lives.
-    fn tell(&mut self, node: NodeId, class: Class, body: Replica) {
+    /// Sends `body` to `node` in a datagram, if `node` is a live member.
+    fn send_to_live_member(&mut self, node: NodeId, class: Class, body: Replica) {
         if let Some(member) = self.swim.member(node).filter(|it| it.state.is_living()) {
-            self.send(class, member.addr, Body::Replica(body), Vec::new());
+            self.send_datagram(class, member.addr, Body::Replica(body), Vec::new());
         }
     }
 }

@@ -1,31 +1,33 @@
-//! Carries what one part says to the others until nobody has anything to say.
+//! Runs the timers of a node's components, and routes their outputs to each other until no work is
+//! left.
 
 use core::time::Duration;
 
 use watchfire_wire::message::Body;
 use watchfire_wire::{NodeId, Time};
 
-use super::courier::Courier;
-use super::evict::BarChange;
-use super::joining::StartupFacts;
+use super::evict::BlockChange;
+use super::outbound::MessageSender;
+use super::startup::StartupFacts;
 use super::{Node, Phase};
 use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::ownership::{Candidacy, Ctx, Load, Ownership};
-use crate::replica::{Out, Peer};
+use crate::replica::{Peer, ReplicaOutput};
 use crate::swim::{self, Member, State};
 
 impl Node {
-    /// Tells the node's parts how much may be sent now, and whether this node is late.
-    pub(super) fn prepare(&mut self, now: Time) {
-        let spare = self.transport.spare(now);
+    /// Passes the current send budget, scheduling delay, POP time and plausibility limits to
+    /// membership and replication.
+    pub(super) fn refresh_component_inputs(&mut self, now: Time) {
+        let spare = self.transport.remaining_budget(now);
         self.swim.set_spare(spare);
-        self.swim.set_late(self.load.level(now));
-        self.replicator.set_spare(spare);
+        self.swim.set_late(self.load.lateness_level(now));
+        self.replicator.set_send_budget(spare);
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
-        let pop_ms = self.overrides.clock().guess_ms(now);
+        let pop_ms = self.overrides.clock().now_or_local_ms(now);
         let epoch_max = if self.config.mutations.on(Mutation::AnyEpoch) {
             swim::limits::EPOCH_MAX
         } else {
@@ -34,32 +36,33 @@ impl Node {
         self.swim.set_epoch_max(epoch_max);
         let term_max = pop_ms.saturating_add(limits::TERM_AHEAD_MS);
         self.replicator.set_pop_time(pop_ms);
-        self.replicator.set_bounds(now, term_max, epoch_max);
+        self.replicator
+            .set_max_term_and_epoch(now, term_max, epoch_max);
     }
 
-    /// This node's own work was late by so much.
-    pub(super) fn note_lateness(&mut self, now: Time, by: Duration) {
+    /// Records that this node's own work ran `delay` behind schedule.
+    pub(super) fn record_scheduling_delay(&mut self, now: Time, delay: Duration) {
         if let Phase::Joining(joining) = &mut self.phase {
-            joining.was_late(now, by);
+            joining.record_scheduling_delay(now, delay);
         }
-        if self.load.note(now, by) {
+        if self.load.record_delay(now, delay) {
             self.swim.worsen();
         }
-        self.swim.set_late(self.load.level(now));
+        self.swim.set_late(self.load.lateness_level(now));
     }
 
-    /// Runs what is due in every part.
-    pub(super) fn pass_time(&mut self, now: Time) {
-        // A node that stood still knows it before it concludes anything from what did not
-        // happen meanwhile. Of less its shell tells; and who is still being set up or let in
-        // must only not take itself for alone.
+    /// Runs the membership, replication, ownership and garbage collection timers that are due.
+    pub(super) fn run_due_timers(&mut self, now: Time) {
+        // Record a stall before running the timers, so that the node does not blame its peers for
+        // replies that it missed meanwhile. The caller reports shorter delays. A joining node
+        // records the delay only so that it does not conclude that it is alone.
         let late = now.since(self.swim.next_timeout());
         if late >= self.config.swim.period && self.is_ready() {
-            self.note_lateness(now, late);
+            self.record_scheduling_delay(now, late);
         } else if let Phase::Joining(joining) = &mut self.phase
             && late >= self.config.join_patience / 3
         {
-            joining.was_late(now, late);
+            joining.record_scheduling_delay(now, late);
         }
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.in_doubt_since(now)
@@ -77,17 +80,17 @@ impl Node {
             self.with_ownership(now, Ownership::tick);
         }
         if self.collector.next() <= now {
-            self.forget(now);
+            self.collect_garbage(now);
         }
     }
 
-    /// Forgets what nobody needs any more.
-    fn forget(&mut self, now: Time) {
+    /// Garbage-collects obsolete slots and logs, and removes forgotten members from ownership.
+    fn collect_garbage(&mut self, now: Time) {
         let me = self.own.actor;
         let (replicator, ownership) = (&mut self.replicator, &self.ownership);
         let collected = (self.collector).collect(now, me, replicator, ownership, &self.swim);
         self.counters.logs_collected += collected;
-        // Ownership forgets whom membership has forgotten.
+        // Remove the members that membership no longer knows from ownership.
         let known = |&node: &NodeId| node == me.node || self.swim.member(node).is_some();
         let forgotten: Vec<NodeId> = self
             .ownership
@@ -99,21 +102,22 @@ impl Node {
         }
     }
 
-    /// Carries messages between the node's parts until all are silent.
-    pub(super) fn settle(&mut self, now: Time) {
+    /// Routes outputs between the node's components until none is left, and then sends the queued
+    /// messages.
+    pub(super) fn process_pending_work(&mut self, now: Time) {
         loop {
-            self.step(now);
+            self.advance_phase(now);
             self.refresh_peers();
             while !self.swim_out.is_empty() || !self.replica_out.is_empty() {
                 for output in core::mem::take(&mut self.swim_out) {
-                    self.carry_out_swim(now, output);
+                    self.handle_swim_output(now, output);
                 }
                 for out in core::mem::take(&mut self.replica_out) {
-                    self.carry_out_replica(now, out);
+                    self.handle_replica_output(now, out);
                 }
-                self.prepare(now);
+                self.refresh_component_inputs(now);
             }
-            let changed = self.replicator.store_mut().take_changed();
+            let changed = self.replicator.store_mut().take_changed_checks();
             if !changed.is_empty() {
                 self.with_ownership(now, |ownership, ctx| ownership.changed(ctx, &changed));
                 self.reset_report_backoff(&changed);
@@ -123,64 +127,72 @@ impl Node {
             }
             let healthy = self.ownership.is_fit(now, self.prober_healthy);
             let braked = self.ownership.brake().is_held();
-            let checks = self.ownership.holdings_mut().to_tell(now);
+            let checks = self.ownership.holdings_mut().advertised_hash(now);
             let said = &self.own.profile;
             let same = healthy == said.prober_healthy && braked == said.braked;
             if !same || checks != said.checks {
-                self.present(now);
+                self.publish_own_profile(now);
             }
             let own = self.own.actor;
-            let seq = self.replicator.store().claim(own).map_or(0, |(seq, _)| seq);
+            let seq = self
+                .replicator
+                .store()
+                .log_seq_and_digest(own)
+                .map_or(0, |(seq, _)| seq);
             if seq != self.own_seq {
                 self.own_seq = seq;
-                self.replicator.wrote(now);
+                self.replicator.on_local_write(now);
             }
             if self.replicator.next_timeout() <= now {
-                self.replicator.flush(now, &mut self.replica_out);
+                self.replicator
+                    .send_due_notifications(now, &mut self.replica_out);
             }
             if self.swim_out.is_empty() && self.replica_out.is_empty() && changed.is_empty() {
                 break;
             }
         }
-        self.tend_overrides(now);
-        self.send_waiting(now);
+        self.update_overrides_and_evictions(now);
+        self.send_queued_messages(now);
         self.send_reports(now);
-        self.prepare(now);
+        self.refresh_component_inputs(now);
         self.swim.set_digest(self.digest());
     }
 
-    /// The next moment at which the node itself, not one of its parts, has to
-    /// act.
-    pub(super) fn next_step(&self) -> Time {
+    /// Returns the time at which the node must re-evaluate its lifecycle phase.
+    pub(super) fn next_phase_deadline(&self) -> Time {
         match self.phase {
             Phase::Joining(joining) => {
                 let admitted = self.swim.is_admitted();
-                joining.next(admitted, self.knows_the_pop(), self.config.join_calm)
+                joining.next_deadline(
+                    admitted,
+                    self.is_admitted_and_synced(),
+                    self.config.join_calm,
+                )
             }
             Phase::HandingOver { until } => until,
             Phase::Ready | Phase::Leaving | Phase::Gone => Time::NEVER,
         }
     }
 
-    /// Goes on in life if its time has come.
-    fn step(&mut self, now: Time) {
+    /// Moves the node to its next lifecycle phase, if the conditions for that are met.
+    fn advance_phase(&mut self, now: Time) {
         match self.phase {
             Phase::Joining(mut joining) => {
-                joining.turn(now, self.config.join_patience);
-                let all = self.knows_the_pop();
-                if self.swim.is_admitted() && !all && joining.next_sync <= now {
-                    self.sync(now);
+                joining.start_timeout_on_first_input(now, self.config.join_patience);
+                let is_synced = self.is_admitted_and_synced();
+                if self.swim.is_admitted() && !is_synced && joining.next_sync <= now {
+                    self.sync_with_random_peer(now);
                     joining.next_sync = now + self.config.swim.period;
                 }
-                let patience = self.config.join_patience;
+                let join_timeout = self.config.join_patience;
                 let known = StartupFacts {
-                    all,
+                    is_synced,
                     answer_expected: self
                         .swim
-                        .was_answered_within(now, patience * limits::JOIN_PATIENCE_TIMES),
+                        .was_answered_within(now, join_timeout * limits::JOIN_PATIENCE_TIMES),
                 };
-                let (calm, again) = (self.config.join_calm, self.config.swim.period);
-                if joining.is_over(now, known, calm, patience, again) {
+                let (quiet_period, extension) = (self.config.join_calm, self.config.swim.period);
+                if joining.should_start_probing(now, known, quiet_period, join_timeout, extension) {
                     self.phase = Phase::Ready;
                     self.with_ownership(now, Ownership::set_ready);
                 } else {
@@ -192,10 +204,11 @@ impl Node {
                 if self.ownership.probing() == 0 || nobody || until <= now {
                     self.with_ownership(now, Ownership::release_all);
                     self.phase = Phase::Leaving;
-                    // What was released goes out before the goodbye does: after
-                    // it nobody listens to this node any more.
-                    self.replicator.wrote(now);
-                    self.replicator.flush(now, &mut self.replica_out);
+                    // Announce the released slots before the departure, because peers ignore this
+                    // node afterwards.
+                    self.replicator.on_local_write(now);
+                    self.replicator
+                        .send_due_notifications(now, &mut self.replica_out);
                     self.swim.leave(now, &mut self.swim_out);
                 }
             }
@@ -203,41 +216,43 @@ impl Node {
         }
     }
 
-    /// It was let in, and has compared all claims with a member if there is one.
-    fn knows_the_pop(&self) -> bool {
+    /// Returns whether this node has been admitted to the POP and has synchronized its store with a
+    /// peer, if it has any.
+    fn is_admitted_and_synced(&self) -> bool {
         self.swim.is_admitted() && (self.replicator.is_synced() || self.swim.living() == 0)
     }
 
-    fn sync(&mut self, now: Time) {
-        let peers = self.peers();
+    fn sync_with_random_peer(&mut self, now: Time) {
+        let peers = self.live_peers();
         if let Some(&peer) = peers.get(self.rng.below(peers.len())) {
             self.replicator.start_sync(now, peer, &mut self.replica_out);
         }
     }
 
-    pub(super) fn begin_to_leave(&mut self, now: Time) {
+    pub(super) fn start_graceful_leave(&mut self, now: Time) {
         if matches!(self.phase, Phase::Joining(_) | Phase::Ready) {
             self.draining = true;
             self.phase = Phase::HandingOver {
                 until: now + self.config.ownership.handover_bound,
             };
-            self.present(now);
+            self.publish_own_profile(now);
         }
     }
 
-    /// Says of this node what is now true, to others and to its own parts.
-    pub(super) fn present(&mut self, now: Time) {
+    /// Rebuilds this node's profile from its current state, and passes it to membership and
+    /// ownership.
+    pub(super) fn publish_own_profile(&mut self, now: Time) {
         let mut profile = self.own.profile.clone();
         profile.capacity = self.config.capacity;
         profile.draining = self.draining;
         profile.prober_healthy = self.ownership.is_fit(now, self.prober_healthy);
         profile.braked = self.ownership.brake().is_held();
-        profile.checks = self.ownership.holdings_mut().to_tell(now);
+        profile.checks = self.ownership.holdings_mut().advertised_hash(now);
         profile.keys = self.transport.gate.keys().ids();
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
-        let view = view_of(&self.own);
+        let view = candidacy_of(&self.own);
         let me = self.own.actor.node;
         self.with_ownership(now, |ownership, ctx| {
             ownership.set_member(ctx, me, Some(view))
@@ -251,13 +266,13 @@ impl Node {
     ) {
         let mut ctx = Ctx {
             now,
-            wall_ms: self.wall_ms(now),
+            wall_ms: self.pop_time_ms(now),
             silence: self.swim.silence(now),
             last_silence: self.swim.last_silence(now),
             load: Load {
-                late: self.load.is_late(now),
-                behind_since: self.load.behind_since(now),
-                late_since: self.load.late_since(now),
+                late: self.load.is_behind_schedule(now),
+                behind_since: self.load.backlog_start_time(now),
+                late_since: self.load.late_episode_start(now),
             },
             config: &self.config.ownership,
             store: self.replicator.store_mut(),
@@ -267,47 +282,50 @@ impl Node {
         act(&mut self.ownership, &mut ctx);
     }
 
-    /// The time of day as the POP has it: this server's clock may be wrong, or be set.
-    pub(super) fn wall_ms(&self, now: Time) -> u64 {
-        self.overrides.clock().guess_ms(now)
+    /// Returns POP time in milliseconds since 1970, or the local wall-clock time until it is known.
+    /// POP time is preferred because the local clock may be wrong or may be stepped.
+    pub(super) fn pop_time_ms(&self, now: Time) -> u64 {
+        self.overrides.clock().now_or_local_ms(now)
     }
 
-    fn carry_out_swim(&mut self, now: Time, output: swim::Output) {
+    fn handle_swim_output(&mut self, now: Time, output: swim::Output) {
         match output {
             swim::Output::Send {
                 class,
                 to,
                 body,
                 rumors,
-            } => self.courier(now).send(class, to, Body::Swim(body), rumors),
+            } => self
+                .message_sender(now)
+                .send_datagram(class, to, Body::Swim(body), rumors),
             swim::Output::Admitted => {}
             swim::Output::Joined(actor) => {
                 if let Phase::Joining(joining) = &mut self.phase {
-                    joining.came(now);
+                    joining.on_member_joined(now);
                 }
-                self.member_changed(now, actor.node);
+                self.on_member_changed(now, actor.node);
                 if let Some(member) = self.swim.member(actor.node) {
                     let event = Event::Joined(actor, member.addr);
                     self.out.push_back(Output::Event(event));
                 }
             }
             swim::Output::Suspected(actor) => {
-                self.member_changed(now, actor.node);
+                self.on_member_changed(now, actor.node);
                 self.out.push_back(Output::Event(Event::Suspected(actor)));
             }
             swim::Output::Refuted(actor) => {
-                self.member_changed(now, actor.node);
+                self.on_member_changed(now, actor.node);
                 self.out.push_back(Output::Event(Event::Refuted(actor)));
             }
             swim::Output::Died(actor) => {
-                self.member_changed(now, actor.node);
+                self.on_member_changed(now, actor.node);
                 self.out.push_back(Output::Event(Event::Died(actor)));
             }
             swim::Output::Left(actor) => {
-                self.member_changed(now, actor.node);
+                self.on_member_changed(now, actor.node);
                 self.out.push_back(Output::Event(Event::Left(actor)));
             }
-            swim::Output::ProfileChanged(actor) => self.member_changed(now, actor.node),
+            swim::Output::ProfileChanged(actor) => self.on_member_changed(now, actor.node),
             swim::Output::PeerDigest {
                 actor,
                 digest,
@@ -315,10 +333,11 @@ impl Node {
             } => {
                 let peer = Peer { actor, addr };
                 self.overrides
-                    .peer_digest(now, peer, digest == self.digest());
-                // What is left of it if our decisions are theirs.
+                    .on_peer_digest(now, peer, digest == self.digest());
+                // XOR out this node's override digest. If both nodes have the same overrides, the
+                // result is the peer's store digest.
                 let digest = digest ^ self.overrides.digest();
-                self.replicator.peer_digest(now, peer, digest);
+                self.replicator.on_peer_digest(now, peer, digest);
             }
             swim::Output::PeerClock {
                 node,
@@ -326,9 +345,9 @@ impl Node {
                 synchronised,
             } => {
                 let clock = self.overrides.clock_mut();
-                clock.hear(now, node, wall_ms, synchronised);
+                clock.record_peer_clock(now, node, wall_ms, synchronised);
             }
-            swim::Output::EpochNeeded(epoch) => self.take_epoch(now, epoch),
+            swim::Output::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
             swim::Output::Conflict { addr, actor } => {
                 self.out.push_back(Output::Conflict { addr, actor });
             }
@@ -341,30 +360,33 @@ impl Node {
         }
     }
 
-    fn carry_out_replica(&mut self, now: Time, out: Out) {
+    fn handle_replica_output(&mut self, now: Time, out: ReplicaOutput) {
         match out {
-            Out::Send { class, to, body } => {
-                self.courier(now)
-                    .send(class, to, Body::Replica(body), Vec::new());
+            ReplicaOutput::Send { class, to, body } => {
+                self.message_sender(now)
+                    .send_datagram(class, to, Body::Replica(body), Vec::new());
             }
-            Out::BulkConnect { conn, to, hello } => {
+            ReplicaOutput::BulkConnect { conn, to, hello } => {
                 let me = self.own.actor;
-                if let Some(hello) = self.transport.seal_bulk(now, me, hello) {
+                if let Some(hello) = self.transport.seal_bulk_frame(now, me, hello) {
                     self.out.push_back(Output::BulkConnect { conn, to, hello });
                 }
             }
-            Out::BulkClose { conn } => self.out.push_back(Output::BulkClose { conn }),
-            Out::EpochNeeded(epoch) => self.take_epoch(now, epoch),
-            Out::Implausible(actor, what) => {
+            ReplicaOutput::BulkClose { conn } => self.out.push_back(Output::BulkClose { conn }),
+            ReplicaOutput::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
+            ReplicaOutput::Implausible(actor, what) => {
                 let event = Event::Implausible(actor, what);
                 self.out.push_back(Output::Event(event));
             }
-            Out::Repaired(actor) => self.out.push_back(Output::Event(Event::Repaired(actor))),
+            ReplicaOutput::Repaired(actor) => {
+                self.out.push_back(Output::Event(Event::Repaired(actor)))
+            }
         }
     }
 
-    /// Somebody remembers more of this node's name than this life of it.
-    fn take_epoch(&mut self, now: Time, epoch: u64) {
+    /// Switches this node to an epoch of at least `epoch`, because a peer holds newer state under
+    /// its name than this agent instance has.
+    fn switch_to_higher_epoch(&mut self, now: Time, epoch: u64) {
         if epoch <= self.own.actor.epoch
             || epoch > swim::limits::EPOCH_MAX
             || self.config.mutations.on(Mutation::EpochBelowFloorIgnored)
@@ -372,46 +394,48 @@ impl Node {
             return;
         }
         let old = self.own.actor;
-        let epoch = epoch.max(self.wall_ms(now));
+        let epoch = epoch.max(self.pop_time_ms(now));
         self.swim.take_epoch(now, epoch, &mut self.swim_out);
         self.own.actor = self.swim.actor();
         self.own.incarnation = self.swim.incarnation();
         let me = self.own.actor;
-        self.replicator.store_mut().become_actor(me);
+        self.replicator.store_mut().switch_local_actor(me);
         self.collector.left_behind(now, old);
         self.own_seq = 0;
         self.counters.epochs_taken += 1;
         self.out.push_back(Output::PersistEpoch(me.epoch));
         self.out
             .push_back(Output::Event(Event::EpochTaken(me.epoch)));
-        let view = view_of(&self.own);
+        let view = candidacy_of(&self.own);
         self.with_ownership(now, |ownership, ctx| {
             ownership.set_member(ctx, me.node, Some(view));
         });
     }
 
-    /// Something of a member changed: tells the node's parts.
-    fn member_changed(&mut self, now: Time, node: NodeId) {
+    /// Passes the changed state of the member `node` to ownership, and marks the list of peers as
+    /// outdated.
+    fn on_member_changed(&mut self, now: Time, node: NodeId) {
         if node == self.own.actor.node {
             return;
         }
         self.peers_changed = true;
-        let view = self.swim.member(node).map(view_of);
+        let view = self.swim.member(node).map(candidacy_of);
         self.with_ownership(now, |ownership, ctx| ownership.set_member(ctx, node, view));
     }
 
-    /// Tells replication who there is, once for all that changed.
+    /// If the membership has changed, passes the current peers to replication and overrides, and
+    /// updates the protocol version.
     fn refresh_peers(&mut self) {
         if core::mem::take(&mut self.peers_changed) {
-            let peers = self.peers();
+            let peers = self.live_peers();
             self.overrides.set_peers(peers.clone());
             self.replicator.set_peers(peers);
             self.transport.gate.set_protocol(self.swim.protocol());
         }
     }
 
-    /// The living members in order of their ids, this node not among them.
-    pub(super) fn peers(&self) -> Vec<Peer> {
+    /// Returns the other live members, sorted by node ID.
+    pub(super) fn live_peers(&self) -> Vec<Peer> {
         self.swim
             .members()
             .filter(|member| member.state.is_living())
@@ -422,58 +446,63 @@ impl Node {
             .collect()
     }
 
-    /// Sends what the node's parts have put by.
-    fn send_waiting(&mut self, now: Time) {
-        let mut courier = Courier {
+    /// Sends the messages that the node's components have queued.
+    fn send_queued_messages(&mut self, now: Time) {
+        let mut sender = MessageSender {
             now,
             me: self.own.actor,
             swim: &self.swim,
             transport: &mut self.transport,
             out: &mut self.out,
         };
-        for send in self.overrides.take_sends() {
-            courier.send(send.class, send.to, Body::Overrides(send.body), Vec::new());
+        for send in self.overrides.take_outgoing_messages() {
+            sender.send_datagram(send.class, send.to, Body::Overrides(send.body), Vec::new());
         }
-        courier.opinions(&mut self.ownership, &mut self.questions_open_at);
-        courier.queries(&mut self.queries);
+        sender.send_second_opinions(&mut self.ownership, &mut self.questions_open_at);
+        sender.flush_pop_queries(&mut self.queries);
         let members = self.config.ownership.brake.peers;
-        courier.failure_share(&mut self.ownership, members, &mut self.rng);
-        courier.holdings(&mut self.ownership);
-        courier.frames(&mut self.replicator);
+        sender.send_failure_share(&mut self.ownership, members, &mut self.rng);
+        sender.send_holdings_messages(&mut self.ownership);
+        sender.send_bulk_frames(&mut self.replicator);
     }
 
-    /// Runs what is due of operators' decisions, and does what they say of members.
-    fn tend_overrides(&mut self, now: Time) {
+    /// Runs the override timers, and blocks or unblocks the members that overrides have removed or
+    /// readmitted.
+    fn update_overrides_and_evictions(&mut self, now: Time) {
         let others = match self.phase {
             Phase::Joining(_) => None,
             _ => Some(self.swim.living()),
         };
         let me = self.own.actor;
         self.overrides.tick(now, me, others, &mut self.out);
-        for change in self.evictions.update(now, &mut self.overrides, &self.swim) {
+        for change in self
+            .evictions
+            .apply_override_changes(now, &mut self.overrides, &self.swim)
+        {
             match change {
-                BarChange::Out(node, notice) => {
+                BlockChange::Block(node, notice) => {
                     if let Some(notice) = notice {
-                        self.transport.send(now, notice, usize::MAX, &mut self.out);
+                        self.transport
+                            .send_datagram(now, notice, usize::MAX, &mut self.out);
                     }
                     self.swim.bar(node, &mut self.swim_out);
-                    self.replicator.bar(node);
+                    self.replicator.block_node(node);
                     self.collector.forget(node);
                     self.peers_changed = true;
                 }
-                BarChange::Back(node) => {
+                BlockChange::Unblock(node) => {
                     self.swim.unbar(node);
-                    self.replicator.unbar(node);
+                    self.replicator.unblock_node(node);
                 }
             }
         }
         if self.peers_changed {
-            self.settle(now);
+            self.process_pending_work(now);
         }
     }
 
-    const fn courier(&mut self, now: Time) -> Courier<'_> {
-        Courier {
+    const fn message_sender(&mut self, now: Time) -> MessageSender<'_> {
+        MessageSender {
             now,
             me: self.own.actor,
             swim: &self.swim,
@@ -483,8 +512,8 @@ impl Node {
     }
 }
 
-/// What ownership needs to know of it.
-fn view_of(member: &Member) -> Candidacy {
+/// Extracts the properties of `member` that determine whether it can own checks.
+fn candidacy_of(member: &Member) -> Candidacy {
     Candidacy {
         actor: member.actor,
         living: member.state.is_living(),
