@@ -1,38 +1,44 @@
-//! Members that operators put out: nothing of them is heard or kept, through
-//! restarts, until that ends.
+//! Tests the eviction of members. The POP ignores an evicted member and deletes its data until the
+//! eviction ends, even across restarts.
 
 mod pop;
 
 use std::time::Duration;
 
-use pop::{Pop, checks};
+use pop::{Pop, check_ids};
 use watchfire_core::io::Event;
 use watchfire_core::overrides::{DecisionError, DecisionRequest, Op, member_key};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn evict(pop: &mut Pop, at: usize, host: usize, lasts: Option<u64>) {
-    let key = member_key(&Pop::name(host));
-    pop.decide(at, Op::Evict, &[&key], lasts);
+fn evict_host(pop: &mut Pop, at: usize, host: usize, duration_ms: Option<u64>) {
+    let key = member_key(&Pop::host_name(host));
+    pop.apply_override(at, Op::Evict, &[&key], duration_ms);
 }
 
-/// Nobody but itself knows it, or holds a word of it.
-fn is_out(pop: &Pop, host: usize) -> bool {
-    let gone = Pop::id(host);
-    let others = pop.running().into_iter().filter(|&other| other != host);
+/// Returns whether no other running host has `host` as a member or stores any of its logs.
+fn is_removed_everywhere(pop: &Pop, host: usize) -> bool {
+    let gone = Pop::node_id(host);
+    let others = pop
+        .running_hosts()
+        .into_iter()
+        .filter(|&other| other != host);
     others.map(|other| pop.node(other)).all(|node| {
-        let held = node.store().claims().any(|(actor, _)| actor.node == gone);
+        let held = node
+            .store()
+            .iter_log_positions()
+            .any(|(actor, _)| actor.node == gone);
         node.member(gone).is_none() && !held
     })
 }
 
-fn counted(pop: &Pop, host: usize, name: &str) -> u64 {
+fn counter_value(pop: &Pop, host: usize, name: &str) -> u64 {
     let all = pop.node(host).counters();
     all.iter().find(|it| it.0 == name).map_or(0, |it| it.1)
 }
 
-/// All of these have a table that says Up of all, and agree.
-fn well(pop: &Pop, hosts: &[usize]) -> bool {
+/// Returns whether all `hosts` have the same digest and show every check as Up.
+fn hosts_agree_all_checks_are_up(pop: &Pop, hosts: &[usize]) -> bool {
     let digest = pop.node(hosts[0]).digest();
     hosts.iter().all(|&host| {
         let table = &pop.hosts[host].table;
@@ -46,20 +52,22 @@ fn well(pop: &Pop, hosts: &[usize]) -> bool {
 }
 
 #[test]
-fn an_evicted_member_is_out_everywhere_and_knows_it() {
-    let mut pop = Pop::settled(6, 40, 1);
-    evict(&mut pop, 2, 4, None);
-    let took = pop.run_until(SECOND, |pop| is_out(pop, 4));
+fn evicted_member_is_removed_everywhere_and_notified() {
+    let mut pop = Pop::new_converged(6, 40, 1);
+    evict_host(&mut pop, 2, 4, None);
+    let took = pop.run_until(SECOND, |pop| is_removed_everywhere(pop, 4));
     assert!(took.is_some());
-    pop.run(5 * SECOND);
-    assert!(is_out(&pop, 4) && well(&pop, &[0, 1, 2, 3, 5]));
-    // Its checks are taken: each is probed by one of the others.
-    for check in checks(40) {
-        let probers = pop.probers(check);
+    pop.run_for(5 * SECOND);
+    assert!(
+        is_removed_everywhere(&pop, 4) && hosts_agree_all_checks_are_up(&pop, &[0, 1, 2, 3, 5])
+    );
+    // Exactly one of the remaining hosts probes each check.
+    for check in check_ids(40) {
+        let probers = pop.probing_hosts(check);
         let others = probers.iter().filter(|&&host| host != 4).count();
         assert_eq!(others, 1, "{check}: {probers:?}");
     }
-    // What is decided there would reach all when nobody thinks of it any more.
+    // The evicted host rejects overrides, which would take effect when the eviction ends.
     let request = DecisionRequest {
         op: Op::Freeze,
         names: vec![watchfire_core::overrides::POP.into()],
@@ -68,111 +76,121 @@ fn an_evicted_member_is_out_everywhere_and_knows_it() {
         why: String::new(),
     };
     let now = pop.now;
-    let node = pop.hosts[4].node.as_mut().expect("it runs");
+    let node = pop.hosts[4].node.as_mut().expect("the host is running");
     assert_eq!(
-        node.decide(now, request).map(drop),
+        node.apply_override(now, request).map(drop),
         Err(DecisionError::Evicted)
     );
-    let told = pop.node(4).evictions().own().expect("it knows");
+    let told = pop
+        .node(4)
+        .evictions()
+        .own_eviction()
+        .expect("the host knows of its eviction");
     assert_eq!((&*told.who, &*told.why), ("someone@2", "a test"));
     let said = pop.hosts[4].events.iter();
-    let said = said.filter(|(_, event)| event.evicts(&Pop::name(4)));
+    let said = said.filter(|(_, event)| event.evicts(&Pop::host_name(4)));
     assert_eq!(said.count(), 1);
-    pop.run(5 * SECOND);
+    pop.run_for(5 * SECOND);
     let dropped: u64 = [0, 1, 2, 3, 5]
-        .map(|host| counted(&pop, host, "datagrams_of_evicted"))
+        .map(|host| counter_value(&pop, host, "datagrams_of_evicted"))
         .iter()
         .sum();
-    assert!(dropped > 0, "it goes on sending");
+    assert!(dropped > 0, "the evicted host keeps sending");
 
-    // It starts again, and knows it from its disk; then without one, from the
-    // answer to its question. All others start again as well.
-    pop.kill(4);
-    pop.start(4, &checks(40));
-    pop.run(5 * SECOND);
-    assert!(is_out(&pop, 4) && pop.node(4).evictions().own().is_some());
-    pop.kill(4);
+    // The eviction survives a restart of the evicted host, first with its persisted state and then
+    // without. It also survives a restart of all other hosts.
+    pop.kill_host(4);
+    pop.start_host(4, &check_ids(40));
+    pop.run_for(5 * SECOND);
+    assert!(is_removed_everywhere(&pop, 4) && pop.node(4).evictions().own_eviction().is_some());
+    pop.kill_host(4);
     pop.hosts[4].kept = Default::default();
-    pop.start(4, &checks(40));
-    pop.run(10 * SECOND);
-    assert!(is_out(&pop, 4));
+    pop.start_host(4, &check_ids(40));
+    pop.run_for(10 * SECOND);
+    assert!(is_removed_everywhere(&pop, 4));
     for host in [0, 1, 2, 3, 5] {
-        pop.kill(host);
-        pop.start(host, &checks(40));
+        pop.kill_host(host);
+        pop.start_host(host, &check_ids(40));
     }
-    pop.run(10 * SECOND);
-    assert!(is_out(&pop, 4) && well(&pop, &[0, 1, 2, 3, 5]));
+    pop.run_for(10 * SECOND);
+    assert!(
+        is_removed_everywhere(&pop, 4) && hosts_agree_all_checks_are_up(&pop, &[0, 1, 2, 3, 5])
+    );
 
-    // Taken back, it is a member like others.
-    let key = member_key(&Pop::name(4));
-    pop.decide(0, Op::Forget, &[&key], None);
-    pop.run(40 * SECOND);
-    assert!(pop.node(4).evictions().own().is_none());
-    assert_eq!(pop.node(0).living(), 6);
-    pop.assert_settled();
+    // After `forget`, the host rejoins as a normal member.
+    let key = member_key(&Pop::host_name(4));
+    pop.apply_override(0, Op::Forget, &[&key], None);
+    pop.run_for(40 * SECOND);
+    assert!(pop.node(4).evictions().own_eviction().is_none());
+    assert_eq!(pop.node(0).live_member_count(), 6);
+    pop.assert_steady_state();
 }
 
 #[test]
-fn an_eviction_ends_when_it_is_to() {
-    let mut pop = Pop::settled(5, 20, 2);
-    evict(&mut pop, 0, 3, Some(20_000));
-    pop.run(15 * SECOND);
-    assert!(is_out(&pop, 3));
-    pop.run(40 * SECOND);
-    assert_eq!(pop.node(0).living(), 5);
-    assert!(pop.node(3).evictions().own().is_none());
+fn timed_eviction_expires() {
+    let mut pop = Pop::new_converged(5, 20, 2);
+    evict_host(&mut pop, 0, 3, Some(20_000));
+    pop.run_for(15 * SECOND);
+    assert!(is_removed_everywhere(&pop, 3));
+    pop.run_for(40 * SECOND);
+    assert_eq!(pop.node(0).live_member_count(), 5);
+    assert!(pop.node(3).evictions().own_eviction().is_none());
     let ended = |(_, event): &(_, Event)| matches!(event, Event::DecisionEnded { .. });
     assert!(pop.hosts[1].events.iter().any(ended));
-    pop.assert_settled();
+    pop.assert_steady_state();
 }
 
 #[test]
-fn a_dead_name_is_forgotten_and_may_begin_at_a_lower_epoch() {
-    let mut pop = Pop::settled(5, 20, 3);
-    pop.kill(2);
-    pop.run(10 * SECOND);
+fn forgotten_member_can_rejoin_with_a_lower_epoch() {
+    let mut pop = Pop::new_converged(5, 20, 3);
+    pop.kill_host(2);
+    pop.run_for(10 * SECOND);
     let before = pop
         .node(0)
-        .member(Pop::id(2))
-        .expect("it is remembered")
+        .member(Pop::node_id(2))
+        .expect("the dead member is still known")
         .actor;
-    let key = member_key(&Pop::name(2));
-    pop.decide(1, Op::Forget, &[&key], None);
-    pop.run(SECOND);
-    assert!(is_out(&pop, 2));
-    pop.run(15 * SECOND);
-    // Its clock is an hour behind what it was, and its disk is empty.
+    let key = member_key(&Pop::host_name(2));
+    pop.apply_override(1, Op::Forget, &[&key], None);
+    pop.run_for(SECOND);
+    assert!(is_removed_everywhere(&pop, 2));
+    pop.run_for(15 * SECOND);
+    // The host restarts with an empty disk and a clock that is one hour behind.
     pop.hosts[2].epoch = 0;
     pop.hosts[2].kept = Default::default();
     pop.hosts[2].wall_off_ms = -3_600_000;
-    pop.start(2, &checks(20));
-    pop.run(20 * SECOND);
-    let now = pop.node(0).member(Pop::id(2)).expect("it is back").actor;
+    pop.start_host(2, &check_ids(20));
+    pop.run_for(20 * SECOND);
+    let now = pop
+        .node(0)
+        .member(Pop::node_id(2))
+        .expect("the member has rejoined")
+        .actor;
     assert!(now.epoch < before.epoch, "{now:?} {before:?}");
-    pop.assert_settled();
-    // Whoever learns of it only now leaves the name alone.
-    pop.kill(4);
+    pop.assert_steady_state();
+    // A host that receives the `forget` late must not block the name again.
+    pop.kill_host(4);
     pop.hosts[4].kept = Default::default();
-    pop.start(4, &checks(20));
-    pop.run(10 * SECOND);
-    assert_eq!(pop.node(4).living(), 5);
-    pop.assert_settled();
+    pop.start_host(4, &check_ids(20));
+    pop.run_for(10 * SECOND);
+    assert_eq!(pop.node(4).live_member_count(), 5);
+    pop.assert_steady_state();
 }
 
 #[test]
-fn who_lives_is_not_forgotten_and_nobody_puts_itself_out() {
-    let mut pop = Pop::settled(3, 5, 4);
+fn forgetting_a_live_member_and_self_eviction_are_rejected() {
+    let mut pop = Pop::new_converged(3, 5, 4);
     let now = pop.now;
     let ask = |pop: &mut Pop, op, host: usize| {
         let request = DecisionRequest {
             op,
-            names: vec![member_key(&Pop::name(host))],
+            names: vec![member_key(&Pop::host_name(host))],
             for_ms: None,
             who: "someone".into(),
             why: String::new(),
         };
-        let node = pop.hosts[0].node.as_mut().expect("it runs");
-        node.decide(now, request)
+        let node = pop.hosts[0].node.as_mut().expect("the host is running");
+        node.apply_override(now, request)
     };
     let lives = ask(&mut pop, Op::Forget, 1);
     assert_eq!(lives, Err(DecisionError::Lives("edge-1".into())));
@@ -186,11 +204,14 @@ fn who_lives_is_not_forgotten_and_nobody_puts_itself_out() {
             who: "someone".into(),
             why: String::new(),
         };
-        let node = pop.hosts[host].node.as_mut().expect("it runs");
-        node.decide(now, request).map(drop)
+        let node = pop.hosts[host].node.as_mut().expect("the host is running");
+        node.apply_override(now, request).map(drop)
     };
     assert_eq!(down(0, Some(u64::MAX)), Err(DecisionError::Long));
-    assert!(ask(&mut pop, Op::Down, 1).is_err(), "a member is no origin");
-    pop.run(SECOND);
-    pop.assert_settled();
+    assert!(
+        ask(&mut pop, Op::Down, 1).is_err(),
+        "a member cannot be marked down"
+    );
+    pop.run_for(SECOND);
+    pop.assert_steady_state();
 }

@@ -1,16 +1,17 @@
-//! Rotating the POP's keys: add, use, remove, one node after the other.
+//! Tests the rotation of gossip keys. Each node in turn adds the new key, starts using it and
+//! removes the old key.
 
 mod pop;
 
 use std::time::Duration;
 
-use pop::{Pop, checks};
+use pop::{Pop, check_ids};
 use watchfire_core::gate::Sealing;
 use watchfire_core::io::{Event, Input};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 
-/// A key file: the first one seals, all of them open.
-fn keys(ids: &[u32]) -> Sealing {
+/// Builds a key ring with the given key `ids`. The first key encrypts, and all keys decrypt.
+fn key_ring(ids: &[u32]) -> Sealing {
     let key = |id: u32| Key::from_bytes(&[u8::try_from(id).unwrap(); 32]);
     let name = |id: u32| KeyId::new(id).unwrap();
     let mut ring = KeyRing::of(name(ids[0]), key(ids[0]));
@@ -20,67 +21,70 @@ fn keys(ids: &[u32]) -> Sealing {
     Sealing::Sealed(ring)
 }
 
-/// What is in the key file after each step.
+/// The key IDs in the key file after each step of a rotation.
 const STEPS: [&[u32]; 3] = [&[1, 2], &[2, 1], &[2]];
 
-fn sealed(hosts: usize, seed: u8) -> Pop {
-    let mut pop = Pop::with(hosts, seed, |config| config.keys = keys(&[1]));
-    pop.start_all(&checks(30));
-    pop.run(Duration::from_secs(8));
-    pop.assert_settled();
+fn start_encrypted_pop(hosts: usize, seed: u8) -> Pop {
+    let mut pop = Pop::with_config(hosts, seed, |config| config.keys = key_ring(&[1]));
+    pop.start_all_hosts(&check_ids(30));
+    pop.run_for(Duration::from_secs(8));
+    pop.assert_steady_state();
     pop
 }
 
-fn set(pop: &mut Pop, host: usize, ids: &[u32]) {
-    pop.feed(host, Input::Keys(keys(ids)));
+fn set_host_keys(pop: &mut Pop, host: usize, ids: &[u32]) {
+    pop.feed_input(host, Input::Keys(key_ring(ids)));
 }
 
-fn said(pop: &Pop, what: impl Fn(&Event) -> bool) -> usize {
+fn count_matching_events(pop: &Pop, what: impl Fn(&Event) -> bool) -> usize {
     let events = pop.hosts.iter().flat_map(|host| &host.events);
     events.filter(|(_, event)| what(event)).count()
 }
 
 #[test]
-fn a_rotation_costs_no_member_and_no_check() {
-    let mut pop = sealed(6, 40);
+fn key_rotation_causes_no_suspicion_or_lost_check() {
+    let mut pop = start_encrypted_pop(6, 40);
     for step in STEPS {
         for host in 0..6 {
-            set(&mut pop, host, step);
-            pop.run(Duration::from_millis(300));
+            set_host_keys(&mut pop, host, step);
+            pop.run_for(Duration::from_millis(300));
         }
-        // The operator makes sure that all have it before the next step.
-        pop.run(Duration::from_millis(500));
+        // The operator waits until all hosts have completed this step.
+        pop.run_for(Duration::from_millis(500));
     }
-    pop.run(Duration::from_secs(2));
-    pop.assert_settled();
+    pop.run_for(Duration::from_secs(2));
+    pop.assert_steady_state();
     let troubled = |event: &Event| {
         matches!(
             event,
             Event::Suspected(_) | Event::Died(_) | Event::UnknownKey(_)
         )
     };
-    assert_eq!(said(&pop, troubled), 0);
+    assert_eq!(count_matching_events(&pop, troubled), 0);
 }
 
 #[test]
-fn who_was_down_during_a_rotation_finds_out_and_comes_back_with_the_new_key() {
-    let mut pop = sealed(6, 41);
-    pop.kill(5);
-    pop.run(Duration::from_secs(5));
+fn host_that_missed_a_rotation_reports_it_and_rejoins_with_the_new_key() {
+    let mut pop = start_encrypted_pop(6, 41);
+    pop.kill_host(5);
+    pop.run_for(Duration::from_secs(5));
     for step in STEPS {
         for host in 0..5 {
-            set(&mut pop, host, step);
+            set_host_keys(&mut pop, host, step);
         }
-        pop.run(Duration::from_secs(1));
+        pop.run_for(Duration::from_secs(1));
     }
-    // It starts with the file that it knew.
-    pop.start(5, &checks(30));
-    pop.run(Duration::from_secs(8));
+    // The host restarts with its outdated key file.
+    pop.start_host(5, &check_ids(30));
+    pop.run_for(Duration::from_secs(8));
     let unknown = |(_, event): &(_, Event)| *event == Event::UnknownKey(2);
-    assert!(pop.hosts[5].events.iter().any(unknown), "it says so");
-    assert_eq!(pop.node(0).living(), 5, "nobody hears it");
-    set(&mut pop, 5, &[2]);
-    pop.run(Duration::from_secs(20));
-    assert_eq!(pop.node(5).living(), 6);
-    pop.assert_settled();
+    assert!(
+        pop.hosts[5].events.iter().any(unknown),
+        "the host reports the unknown key"
+    );
+    assert_eq!(pop.node(0).live_member_count(), 5, "the host cannot rejoin");
+    set_host_keys(&mut pop, 5, &[2]);
+    pop.run_for(Duration::from_secs(20));
+    assert_eq!(pop.node(5).live_member_count(), 6);
+    pop.assert_steady_state();
 }

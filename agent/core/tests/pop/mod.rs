@@ -1,12 +1,12 @@
-//! A whole POP in one thread and virtual time: nodes, a network that delays and
-//! loses, and origins that pass or fail.
+//! A test harness that runs a whole POP in one thread and in virtual time. It simulates a network
+//! with delay and loss, and origins that pass or fail.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses its share")]
+#![allow(dead_code, unreachable_pub, reason = "each test uses only a part")]
 
 pub mod garbler;
 mod observe;
+mod pause;
 mod prober;
-mod still;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ pub const INTERVAL: Duration = Duration::from_secs(1);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 const WALL_MS: u64 = 1_800_000_000_000;
 
-/// A POP.
+/// A simulated POP: its hosts, network, origins and virtual clock.
 pub struct Pop {
     pub now: Time,
     pub hosts: Vec<Host>,
@@ -39,24 +39,24 @@ pub struct Pop {
     pub down: BTreeSet<CheckId>,
     pub blind: BTreeSet<usize>,
     pub unmeasurable: BTreeSet<(usize, CheckId)>,
-    /// Hosts whose probe threads tell of nothing.
+    /// The hosts whose probe threads never report a result.
     pub stuck: BTreeSet<usize>,
-    /// Everything that replication says is lost; membership is not.
+    /// Whether the network drops all replication traffic. Membership traffic is still delivered.
     pub slots_lost: bool,
     pub garbler: garbler::Garbler,
-    /// What is started, whether or not it measures anything.
+    /// Every probe that was started, including those that measured nothing.
     pub tries: Vec<Probed>,
     pub probes: Vec<Probed>,
     pub bytes: u64,
     pub bulk_bytes: u64,
-    queue: EventQueue<Happening>,
-    /// How many connections were accepted; it numbers them.
+    queue: EventQueue<SimEvent>,
+    /// The number of accepted TCP connections, from which their IDs are derived.
     accepted: u64,
     rng: Rng,
     configure: Box<dyn Fn(&mut NodeConfig)>,
 }
 
-/// One probe that reached an origin.
+/// A record of one probe: its time, its host and its check.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Probed {
     pub at: Time,
@@ -64,7 +64,7 @@ pub struct Probed {
     pub check: CheckId,
 }
 
-/// One server.
+/// One simulated server, with its agent, verdict table and disk.
 pub struct Host {
     pub node: Option<Node>,
     pub checks: BTreeSet<CheckId>,
@@ -74,11 +74,11 @@ pub struct Host {
     pub left: bool,
     pub conflict: bool,
     pub epoch: u64,
-    /// What is on its disk.
+    /// The overrides that the host has persisted to its simulated disk.
     pub kept: KeptOverrides,
-    /// What operators' decisions make of names.
+    /// The active override that the host has published for each target name.
     pub forced: BTreeMap<String, Arc<Decision>>,
-    /// Its wall clock is off by this.
+    /// The error of the host's wall clock, in milliseconds.
     pub wall_off_ms: i64,
     starts: u64,
     probers: BTreeMap<CheckId, Prober>,
@@ -86,7 +86,7 @@ pub struct Host {
     wake: Time,
 }
 
-enum Happening {
+enum SimEvent {
     Datagram {
         from: usize,
         to: usize,
@@ -114,32 +114,37 @@ enum Happening {
     },
 }
 
-pub fn check(n: u32) -> CheckId {
+pub fn check_id(n: u32) -> CheckId {
     CheckId::of_canonical(&n.to_le_bytes())
 }
 
-pub fn checks(n: u32) -> Vec<CheckId> {
-    (0..n).map(check).collect()
+pub fn check_ids(n: u32) -> Vec<CheckId> {
+    (0..n).map(check_id).collect()
 }
 
-pub fn addr(host: usize) -> SocketAddr {
+pub fn host_addr(host: usize) -> SocketAddr {
     let [_, _, high, low] = u32::try_from(host + 1).unwrap().to_be_bytes();
     SocketAddr::from(([127, 1, high, low], 7_946))
 }
 
-/// The host that has an address; none, where a member with a fault made it up.
-fn host_of(at: SocketAddr) -> usize {
+/// Returns the index of the host with the address `at`, or `usize::MAX` for an address that a
+/// faulty member invented.
+fn host_for_addr(at: SocketAddr) -> usize {
     (0..512)
-        .find(|&host| addr(host) == at)
+        .find(|&host| host_addr(host) == at)
         .unwrap_or(usize::MAX)
 }
 
 impl Pop {
     pub fn new(hosts: usize, seed: u8) -> Self {
-        Self::with(hosts, seed, |_| {})
+        Self::with_config(hosts, seed, |_| {})
     }
 
-    pub fn with(hosts: usize, seed: u8, configure: impl Fn(&mut NodeConfig) + 'static) -> Self {
+    pub fn with_config(
+        hosts: usize,
+        seed: u8,
+        configure: impl Fn(&mut NodeConfig) + 'static,
+    ) -> Self {
         Self {
             now: Time::from_millis(1_000),
             hosts: (0..hosts).map(|_| Host::new()).collect(),
@@ -162,33 +167,34 @@ impl Pop {
         }
     }
 
-    /// Starts all hosts with all checks and lets them settle.
-    pub fn settled(hosts: usize, n: u32, seed: u8) -> Self {
+    /// Creates a POP in which all `hosts` have the same `n` checks, and runs it until it reaches a
+    /// steady state.
+    pub fn new_converged(hosts: usize, n: u32, seed: u8) -> Self {
         let mut pop = Self::new(hosts, seed);
-        pop.start_all(&checks(n));
-        pop.run(Duration::from_secs(8));
+        pop.start_all_hosts(&check_ids(n));
+        pop.run_for(Duration::from_secs(8));
         pop
     }
 
-    pub fn start_all(&mut self, checks: &[CheckId]) {
+    pub fn start_all_hosts(&mut self, checks: &[CheckId]) {
         for host in 0..self.hosts.len() {
-            self.start(host, checks);
+            self.start_host(host, checks);
         }
     }
 
-    pub fn name(host: usize) -> String {
+    pub fn host_name(host: usize) -> String {
         format!("edge-{host}")
     }
 
-    pub fn id(host: usize) -> NodeId {
-        NodeId::of_name(&Self::name(host))
+    pub fn node_id(host: usize) -> NodeId {
+        NodeId::of_name(&Self::host_name(host))
     }
 
-    /// Starts, or starts again, the agent of a host.
-    pub fn start(&mut self, host: usize, checks: &[CheckId]) {
+    /// Starts or restarts the agent on `host`, with `checks` configured.
+    pub fn start_host(&mut self, host: usize, checks: &[CheckId]) {
         let seeds = (0..self.hosts.len().min(3))
             .filter(|&seed| seed != host)
-            .map(addr)
+            .map(host_addr)
             .collect();
         let mut config = NodeConfig {
             boot: self.rng.u64(),
@@ -197,7 +203,7 @@ impl Pop {
             overrides: self.hosts[host].kept.clone(),
             seeds,
             rng_seed: self.rng.bytes(),
-            ..NodeConfig::new(Self::name(host), addr(host))
+            ..NodeConfig::new(Self::host_name(host), host_addr(host))
         };
         (self.configure)(&mut config);
         let node = Node::new(config, self.now);
@@ -210,114 +216,130 @@ impl Pop {
         this.left = false;
         this.forced.clear();
         this.checks = checks.iter().copied().collect();
-        self.configure(host, checks, &[], false);
+        self.change_checks(host, checks, &[], false);
     }
 
-    /// SIGKILL.
-    pub fn kill(&mut self, host: usize) {
+    /// Stops the agent on `host` without any shutdown, like SIGKILL.
+    pub fn kill_host(&mut self, host: usize) {
         let this = &mut self.hosts[host];
         this.node = None;
         this.probers.clear();
         this.starts += 1;
     }
 
-    pub fn add(&mut self, host: usize, checks: &[CheckId]) {
+    pub fn add_checks(&mut self, host: usize, checks: &[CheckId]) {
         self.hosts[host].checks.extend(checks);
-        self.configure(host, checks, &[], false);
+        self.change_checks(host, checks, &[], false);
     }
 
-    pub fn remove(&mut self, host: usize, checks: &[CheckId]) {
+    pub fn remove_checks(&mut self, host: usize, checks: &[CheckId]) {
         for check in checks {
             self.hosts[host].checks.remove(check);
             self.hosts[host].table.remove(check);
         }
-        self.configure(host, &[], checks, false);
+        self.change_checks(host, &[], checks, false);
     }
 
-    pub fn configure(&mut self, host: usize, add: &[CheckId], remove: &[CheckId], more: bool) {
-        let add: Vec<_> = add.iter().map(|&check| (check, meta())).collect();
+    pub fn change_checks(&mut self, host: usize, add: &[CheckId], remove: &[CheckId], more: bool) {
+        let add: Vec<_> = add
+            .iter()
+            .map(|&check| (check, default_check_meta()))
+            .collect();
         let add = &add;
-        self.feed(host, Input::Checks { add, remove, more });
+        self.feed_input(host, Input::Checks { add, remove, more });
     }
 
-    pub fn feed(&mut self, host: usize, input: Input<'_>) {
+    pub fn feed_input(&mut self, host: usize, input: Input<'_>) {
         let now = self.now;
         if let Some(node) = &mut self.hosts[host].node {
             node.handle(now, input);
-            self.carry_out(host);
+            self.perform_outputs(host);
         }
     }
 
-    /// An operator decides at a host.
-    pub fn decide(&mut self, host: usize, op: Op, names: &[&str], lasts: Option<u64>) -> Decided {
+    /// Submits an operator's override to `host`. `duration_ms` is its duration in milliseconds.
+    pub fn apply_override(
+        &mut self,
+        host: usize,
+        op: Op,
+        names: &[&str],
+        duration_ms: Option<u64>,
+    ) -> Decided {
         let now = self.now;
         let request = DecisionRequest {
             op,
             names: names.iter().map(|name| Arc::from(*name)).collect(),
-            for_ms: lasts,
+            for_ms: duration_ms,
             who: format!("someone@{host}"),
             why: "a test".into(),
         };
-        let node = self.hosts[host].node.as_mut().expect("it runs");
-        let decided = node.decide(now, request).expect("it is taken");
-        self.carry_out(host);
+        let node = self.hosts[host].node.as_mut().expect("the host is running");
+        let decided = node
+            .apply_override(now, request)
+            .expect("the override is accepted");
+        self.perform_outputs(host);
         decided
     }
 
     pub fn node(&self, host: usize) -> &Node {
-        self.hosts[host].node.as_ref().expect("it runs")
+        self.hosts[host].node.as_ref().expect("the host is running")
     }
 
-    pub fn running(&self) -> Vec<usize> {
+    pub fn running_hosts(&self) -> Vec<usize> {
         (0..self.hosts.len())
             .filter(|&host| self.hosts[host].node.is_some())
             .collect()
     }
 
-    pub fn run(&mut self, time: Duration) {
+    pub fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         while let Some((at_us, happening)) = self.queue.pop_due(end.as_micros()) {
             self.now = self.now.max(Time::from_micros(at_us));
-            self.happen(happening);
+            self.handle_event(happening);
         }
         self.now = end;
     }
 
-    /// Runs until it is so, at most this long; says how long it took.
-    pub fn run_until(&mut self, most: Duration, so: impl Fn(&Self) -> bool) -> Option<Duration> {
+    /// Runs the POP until `condition` returns `true`, and returns the elapsed time. Returns `None`
+    /// if that takes longer than `limit`.
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        condition: impl Fn(&Self) -> bool,
+    ) -> Option<Duration> {
         let start = self.now;
-        let end = start + most;
-        while !so(self) {
+        let end = start + limit;
+        while !condition(self) {
             if self.now >= end {
                 return None;
             }
-            self.run(Duration::from_millis(1));
+            self.run_for(Duration::from_millis(1));
         }
         Some(self.now.since(start))
     }
 
-    fn happen(&mut self, happening: Happening) {
+    fn handle_event(&mut self, happening: SimEvent) {
         match happening {
-            Happening::Datagram { from, to, bytes } => {
+            SimEvent::Datagram { from, to, bytes } => {
                 let mut frame = FrameBuf::copied(&bytes);
-                self.feed(
+                self.feed_input(
                     to,
                     Input::Datagram {
-                        from: addr(from),
+                        from: host_addr(from),
                         bytes: frame.as_mut_slice(),
                         age: Duration::ZERO,
                     },
                 );
             }
-            Happening::Stream { to, conn, bytes } => {
+            SimEvent::Stream { to, conn, bytes } => {
                 let conn = ConnId(conn);
                 match bytes {
                     Some(bytes) => {
                         let mut frame = FrameBuf::copied(&bytes);
                         let event = BulkEvent::Frame(frame.as_mut_slice());
-                        self.feed(to, Input::Bulk { conn, event });
+                        self.feed_input(to, Input::Bulk { conn, event });
                     }
-                    None => self.feed(
+                    None => self.feed_input(
                         to,
                         Input::Bulk {
                             conn,
@@ -326,23 +348,23 @@ impl Pop {
                     ),
                 }
             }
-            Happening::Wake { host } => {
+            SimEvent::Wake { host } => {
                 if self.hosts[host].wake == self.now {
                     self.hosts[host].wake = Time::NEVER;
-                    self.feed(host, Input::Tick);
+                    self.feed_input(host, Input::Tick);
                 }
             }
-            Happening::Probe {
+            SimEvent::Probe {
                 host,
                 check,
                 generation,
                 start,
             } => {
                 if self.hosts[host].starts == start {
-                    self.probe(host, check, generation);
+                    self.run_probe(host, check, generation);
                 }
             }
-            Happening::Opinion {
+            SimEvent::Opinion {
                 host,
                 check,
                 ask,
@@ -351,35 +373,35 @@ impl Pop {
                 if self.hosts[host].starts == start {
                     let answer = if self.unmeasurable.contains(&(host, check)) {
                         Vote::Silent
-                    } else if self.passes(host, check) {
+                    } else if self.would_probe_pass(host, check) {
                         Vote::Pass
                     } else {
                         Vote::Fail
                     };
-                    self.report(host, check, 0, ReportKind::Opinion { ask, answer });
+                    self.deliver_probe_report(host, check, 0, ReportKind::Opinion { ask, answer });
                 }
             }
         }
     }
 
-    fn schedule(&mut self, at: Time, happening: Happening) {
+    fn schedule_event(&mut self, at: Time, happening: SimEvent) {
         self.queue.push(at.max(self.now).as_micros(), happening);
     }
 
-    fn carry_out(&mut self, host: usize) {
+    fn perform_outputs(&mut self, host: usize) {
         while let Some(output) = self.hosts[host].node.as_mut().and_then(Node::poll_output) {
             match output {
                 Output::Datagram { to, bytes } => {
                     self.bytes += bytes.len() as u64 + 28;
-                    let to = host_of(to);
+                    let to = host_for_addr(to);
                     let lost = self.rng.below(100) < self.loss_percent
-                        || self.slots_lost && is_replication(&bytes);
+                        || self.slots_lost && is_replication_frame(&bytes);
                     if !lost && to < self.hosts.len() && !self.links.is_cut(host, to) {
-                        let bytes = self.garbler.turn(host, bytes);
+                        let bytes = self.garbler.corrupt_if_faulty(host, bytes);
                         let delay = Duration::from_micros(80 + self.rng.below(40) as u64);
-                        self.schedule(
+                        self.schedule_event(
                             self.now + delay,
-                            Happening::Datagram {
+                            SimEvent::Datagram {
                                 from: host,
                                 to,
                                 bytes,
@@ -387,10 +409,10 @@ impl Pop {
                         );
                     }
                 }
-                // These probers have no fast interval.
+                // The simulated probers have no fast interval.
                 Output::Hurry(_) | Output::Resolve { .. } | Output::Expedite { .. } => {}
                 Output::BulkConnect { conn, to, hello } => {
-                    let to = host_of(to);
+                    let to = host_for_addr(to);
                     let open = !self.slots_lost
                         && !self.links.is_cut(host, to)
                         && self.hosts.get(to).is_some_and(|host| host.node.is_some());
@@ -399,19 +421,19 @@ impl Pop {
                         let accepted = self.accepted | ConnId::ACCEPTED;
                         self.hosts[host].streams.insert(conn.0, (to, accepted));
                         self.hosts[to].streams.insert(accepted, (host, conn.0));
-                        self.stream(host, conn.0, Some(hello));
+                        self.send_on_stream(host, conn.0, Some(hello));
                     } else {
-                        let event = Happening::Stream {
+                        let event = SimEvent::Stream {
                             to: host,
                             conn: conn.0,
                             bytes: None,
                         };
-                        self.schedule(self.now + Duration::from_millis(1), event);
+                        self.schedule_event(self.now + Duration::from_millis(1), event);
                     }
                 }
-                Output::BulkSend { conn, bytes } => self.stream(host, conn.0, Some(bytes)),
+                Output::BulkSend { conn, bytes } => self.send_on_stream(host, conn.0, Some(bytes)),
                 Output::BulkClose { conn } => {
-                    self.stream(host, conn.0, None);
+                    self.send_on_stream(host, conn.0, None);
                     self.hosts[host].streams.remove(&conn.0);
                 }
                 Output::Start {
@@ -428,17 +450,17 @@ impl Pop {
                     let prober = self.hosts[host].probers.get_mut(&check);
                     prober.expect("attended while probing").attend = true;
                 }
-                // Nobody asks here.
+                // These tests start no POP-wide queries.
                 Output::Queried { .. } => {}
                 Output::Ask { check, ask } => {
                     let start = self.hosts[host].starts;
-                    let event = Happening::Opinion {
+                    let event = SimEvent::Opinion {
                         host,
                         check,
                         ask,
                         start,
                     };
-                    self.schedule(self.now + Duration::from_micros(400), event);
+                    self.schedule_event(self.now + Duration::from_micros(400), event);
                 }
                 Output::Publish { check, what } => {
                     let this = &mut self.hosts[host];
@@ -460,12 +482,12 @@ impl Pop {
                 Output::PersistEpoch(epoch) => self.hosts[host].epoch = epoch,
                 Output::Left => {
                     self.hosts[host].left = true;
-                    self.kill(host);
+                    self.kill_host(host);
                     return;
                 }
                 Output::Conflict { .. } => {
                     self.hosts[host].conflict = true;
-                    self.kill(host);
+                    self.kill_host(host);
                     return;
                 }
                 Output::Event(event) => self.hosts[host].events.push((self.now, event)),
@@ -475,18 +497,18 @@ impl Pop {
         let wake = self.hosts[host].wake;
         if due < wake || (wake < due && wake <= self.now) {
             self.hosts[host].wake = due;
-            self.schedule(due, Happening::Wake { host });
+            self.schedule_event(due, SimEvent::Wake { host });
         }
     }
 
-    fn stream(&mut self, from: usize, conn: u64, bytes: Option<Vec<u8>>) {
+    fn send_on_stream(&mut self, from: usize, conn: u64, bytes: Option<Vec<u8>>) {
         let Some(&(to, conn)) = self.hosts[from].streams.get(&conn) else {
             return;
         };
         self.bulk_bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         let delay = Duration::from_micros(300);
-        let bytes = bytes.map(|bytes| self.garbler.turn(from, bytes));
-        self.schedule(self.now + delay, Happening::Stream { to, conn, bytes });
+        let bytes = bytes.map(|bytes| self.garbler.corrupt_if_faulty(from, bytes));
+        self.schedule_event(self.now + delay, SimEvent::Stream { to, conn, bytes });
     }
 }
 
@@ -512,14 +534,14 @@ impl Host {
     }
 }
 
-/// Does this frame, which is sealed by a checksum only, carry replication?
-fn is_replication(bytes: &[u8]) -> bool {
+/// Returns whether the unencrypted frame in `bytes` carries a replication message.
+fn is_replication_frame(bytes: &[u8]) -> bool {
     let body = FrameBuf::copied(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
-    let packet = access(body.as_slice()).expect("it was encoded here");
+    let packet = access(body.as_slice()).expect("the harness encoded this packet");
     matches!(packet.body, ArchivedBody::Replica(_))
 }
 
-fn meta() -> CheckMeta {
+fn default_check_meta() -> CheckMeta {
     CheckMeta {
         interval: INTERVAL,
         timeout: TIMEOUT,

@@ -1,17 +1,17 @@
-//! What stands in for a host's probe threads: a probe each interval, and a verdict by rise
-//! and fall.
+//! Simulates a host's probe threads, which probe each check once per interval and derive a verdict
+//! by `rise` and `fall`.
 
 use std::time::Duration;
 
 use watchfire_core::io::{Inherit, Input, Report, ReportKind};
 use watchfire_wire::{Cause, CheckId, First, Reason, Time, Verdict};
 
-use super::{Happening, INTERVAL, Pop, Probed};
+use super::{INTERVAL, Pop, Probed, SimEvent};
 
 const RISE: u8 = 2;
 const FALL: u8 = 3;
 
-/// One check at one host.
+/// The probing state of one check on one host.
 pub(super) struct Prober {
     generation: u32,
     verdict: Verdict,
@@ -48,24 +48,24 @@ impl Pop {
         );
         let at = match first {
             First::At(at) => at,
-            First::Phase { ahead } => next_phase(self.now + ahead, check) - ahead,
-            First::AfterPhase(delay) => next_phase(self.now, check) + delay,
+            First::Phase { ahead } => next_probe_time(self.now + ahead, check) - ahead,
+            First::AfterPhase(delay) => next_probe_time(self.now, check) + delay,
         };
         self.schedule_probe(at, host, check, generation);
     }
 
-    pub(super) fn passes(&self, host: usize, check: CheckId) -> bool {
+    pub(super) fn would_probe_pass(&self, host: usize, check: CheckId) -> bool {
         !self.down.contains(&check) && !self.blind.contains(&host)
     }
 
-    pub(super) fn report(
+    pub(super) fn deliver_probe_report(
         &mut self,
         host: usize,
         check: CheckId,
         generation: u32,
         kind: ReportKind,
     ) {
-        self.feed(
+        self.feed_input(
             host,
             Input::Report(Report {
                 check,
@@ -75,9 +75,9 @@ impl Pop {
         );
     }
 
-    pub(super) fn probe(&mut self, host: usize, check: CheckId, generation: u32) {
+    pub(super) fn run_probe(&mut self, host: usize, check: CheckId, generation: u32) {
         let unmeasurable = self.unmeasurable.contains(&(host, check));
-        let passes = self.passes(host, check);
+        let passes = self.would_probe_pass(host, check);
         let stuck = self.stuck.contains(&host);
         let probed = Probed {
             at: self.now,
@@ -128,18 +128,18 @@ impl Pop {
         if !unmeasurable && !stuck {
             self.probes.push(probed);
         }
-        let at = next_phase(self.now + Duration::from_micros(1), check);
+        let at = next_probe_time(self.now + Duration::from_micros(1), check);
         self.schedule_probe(at, host, check, generation);
         if let Some(kind) = kind {
-            self.report(host, check, generation, kind);
+            self.deliver_probe_report(host, check, generation, kind);
         }
     }
 
     fn schedule_probe(&mut self, at: Time, host: usize, check: CheckId, generation: u32) {
         let start = self.hosts[host].starts;
-        self.schedule(
+        self.schedule_event(
             at,
-            Happening::Probe {
+            SimEvent::Probe {
                 host,
                 check,
                 generation,
@@ -149,7 +149,7 @@ impl Pop {
     }
 }
 
-fn next_phase(now: Time, check: CheckId) -> Time {
+fn next_probe_time(now: Time, check: CheckId) -> Time {
     let interval_us = u64::try_from(INTERVAL.as_micros()).unwrap();
     let phase = check.prefix() % interval_us;
     let at = now.as_micros();

@@ -1,0 +1,277 @@
+//! Tests the lifecycle of a POP: startup, crashes, joins, configuration changes and partitions.
+
+mod pop;
+
+use std::time::Duration;
+
+use pop::{INTERVAL, Pop, check_id, check_ids};
+use watchfire_core::io::Input;
+use watchfire_wire::{CheckId, Verdict};
+
+#[test]
+fn each_check_is_probed_by_one_host_once_per_interval() {
+    let mut pop = Pop::new_converged(5, 200, 1);
+    pop.assert_steady_state();
+    let from = pop.now;
+    pop.run_for(Duration::from_secs(10));
+    assert_eq!(pop.count_probes_between(from, pop.now), 2_000);
+    pop.assert_steady_state();
+    for host in 0..5 {
+        let share = pop.node(host).probed_check_count();
+        assert!((15..=70).contains(&share), "host {host} owns {share}");
+    }
+}
+
+#[test]
+fn a_killed_members_checks_are_taken_over_within_a_second_beyond_the_interval() {
+    let mut gaps = Vec::new();
+    for seed in 0..8 {
+        let mut pop = Pop::new_converged(7, 140, seed);
+        let owned: Vec<CheckId> = pop.node(3).probed_checks().collect();
+        assert!(!owned.is_empty());
+        let killed = pop.now;
+        pop.kill_host(3);
+        pop.run_for(Duration::from_secs(12));
+        pop.assert_steady_state();
+        for check in owned {
+            let last = pop
+                .probes
+                .iter()
+                .rfind(|probed| probed.check == check && probed.at <= killed)
+                .expect("the check was probed");
+            gaps.push(pop.longest_probe_gap(check, last.at, pop.now));
+        }
+    }
+    gaps.sort_unstable();
+    // The seven members ping in random order, so occasionally no member pings the killed one for a
+    // second.
+    let most = gaps[gaps.len() * 9 / 10];
+    assert!(most < INTERVAL + Duration::from_secs(1), "{most:?}");
+    let worst = gaps[gaps.len() - 1];
+    assert!(worst < INTERVAL + Duration::from_millis(1_500), "{worst:?}");
+}
+
+/// Changes the origins of `turning` to the state `to`. Returns each check's delay between the first
+/// and the last table update, in ascending order.
+fn measure_propagation_delays(pop: &mut Pop, turning: &[CheckId], to: Verdict) -> Vec<Duration> {
+    pop.down.clear();
+    if to == Verdict::Down {
+        pop.down.extend(turning);
+    }
+    pop.run_for(Duration::from_secs(8));
+    let spread = |id| {
+        let seen = pop.hosts.iter().map(|host| {
+            assert_eq!(host.table[id].verdict, to);
+            host.table_at[id]
+        });
+        seen.clone().max().unwrap().since(seen.min().unwrap())
+    };
+    let mut all: Vec<_> = turning.iter().map(spread).collect();
+    all.sort_unstable();
+    all
+}
+
+#[test]
+fn a_transition_reaches_every_table_within_50_ms() {
+    let mut pop = Pop::new_converged(24, 48, 3);
+    for to in [Verdict::Down, Verdict::Up] {
+        let spread = measure_propagation_delays(&mut pop, &[check_id(7)], to)[0];
+        assert!(spread < Duration::from_millis(50), "{spread:?}");
+        pop.assert_steady_state();
+    }
+}
+
+#[test]
+fn twenty_transitions_each_reach_a_small_pop_within_50_ms() {
+    for seed in 0..4 {
+        let mut pop = Pop::new_converged(3, 60, seed);
+        let all = measure_propagation_delays(&mut pop, &check_ids(20), Verdict::Down);
+        assert!(all[19] < Duration::from_millis(50), "{all:?}");
+    }
+}
+
+#[test]
+fn median_propagation_is_under_250_ms_at_20_percent_loss() {
+    let mut pop = Pop::new_converged(24, 48, 3);
+    pop.loss_percent = 20;
+    let turns = [Verdict::Down, Verdict::Up].repeat(10).into_iter();
+    let mut all: Vec<_> = turns
+        .flat_map(|to| measure_propagation_delays(&mut pop, &[check_id(7)], to))
+        .collect();
+    all.sort_unstable();
+    assert!(all[10] < Duration::from_millis(250), "{all:?}");
+}
+
+#[test]
+fn configuration_that_arrives_late_leaves_nothing_unprobed_and_nothing_doubled() {
+    let mut pop = Pop::new(5, 4);
+    let all = check_ids(100);
+    pop.start_host(0, &all[..50]);
+    pop.start_host(1, &all[50..]);
+    for host in 2..5 {
+        pop.start_host(host, &[]);
+    }
+    pop.run_for(Duration::from_secs(8));
+    pop.assert_steady_state();
+    let from = pop.now;
+    for host in 0..5 {
+        pop.add_checks(host, &all);
+        pop.run_for(Duration::from_millis(700));
+    }
+    // A host takes over a new check only after it has ranked first for some time.
+    pop.run_for(Duration::from_secs(14));
+    pop.assert_steady_state();
+    pop.assert_probe_gaps_within(&all, from, Duration::from_millis(2_000));
+    let from = pop.now;
+    pop.run_for(Duration::from_secs(5));
+    assert_eq!(pop.count_probes_between(from, pop.now), 500);
+}
+
+#[test]
+fn check_removed_from_its_owner_moves_to_another_host() {
+    let mut pop = Pop::new_converged(5, 60, 5);
+    let owned: Vec<CheckId> = pop.node(2).probed_checks().collect();
+    let from = pop.now;
+    pop.remove_checks(2, &owned);
+    pop.run_for(Duration::from_secs(5));
+    pop.assert_steady_state();
+    pop.assert_probe_gaps_within(&owned, from, INTERVAL + Duration::from_millis(10));
+    // No host probes a check that has been removed everywhere.
+    for host in 0..5 {
+        pop.remove_checks(host, &owned);
+    }
+    let from = pop.now;
+    pop.run_for(Duration::from_secs(3));
+    assert!(
+        !pop.probes[..]
+            .iter()
+            .any(|probed| probed.at > from && owned.contains(&probed.check))
+    );
+}
+
+#[test]
+fn a_restart_without_some_checks_leaves_none_unprobed() {
+    let mut pop = Pop::new_converged(5, 80, 6);
+    let all = check_ids(80);
+    let from = pop.now;
+    pop.kill_host(1);
+    pop.run_for(Duration::from_millis(300));
+    pop.start_host(1, &all[..40]);
+    pop.run_for(Duration::from_secs(8));
+    pop.assert_steady_state();
+    pop.assert_probe_gaps_within(&all, from, INTERVAL + Duration::from_secs(1));
+}
+
+#[test]
+fn a_drained_member_hands_over_before_it_stops() {
+    let mut pop = Pop::new_converged(4, 80, 7);
+    let all = check_ids(80);
+    let from = pop.now;
+    pop.feed_input(0, Input::Drain(true));
+    pop.run_for(Duration::from_secs(4));
+    assert_eq!(pop.node(0).probed_check_count(), 0);
+    pop.assert_steady_state();
+    pop.feed_input(0, Input::Drain(false));
+    pop.run_for(Duration::from_secs(14));
+    assert!(pop.node(0).probed_check_count() > 0);
+    pop.assert_steady_state();
+    pop.assert_probe_gaps_within(&all, from, INTERVAL + Duration::from_millis(150));
+}
+
+#[test]
+fn a_leaving_member_hands_over_its_checks_and_exits() {
+    let mut pop = Pop::new_converged(4, 80, 8);
+    let all = check_ids(80);
+    let from = pop.now;
+    pop.feed_input(3, Input::Leave);
+    pop.run_for(Duration::from_secs(6));
+    assert!(pop.hosts[3].left);
+    pop.assert_steady_state();
+    pop.assert_probe_gaps_within(&all, from, INTERVAL + Duration::from_millis(150));
+}
+
+#[test]
+fn both_sides_of_a_partition_probe_everything_and_agree_after_it() {
+    let mut pop = Pop::new_converged(6, 60, 9);
+    let all = check_ids(60);
+    pop.links.partition(&[0, 1], &[2, 3, 4, 5]);
+    pop.run_for(Duration::from_secs(15));
+    pop.down.extend(&all[..10]);
+    pop.run_for(Duration::from_secs(10));
+    for &check in &all {
+        let probers = pop.probing_hosts(check);
+        assert_eq!(probers.iter().filter(|&&host| host < 2).count(), 1);
+        assert_eq!(probers.iter().filter(|&&host| host >= 2).count(), 1);
+    }
+    pop.links.heal();
+    pop.run_for(Duration::from_secs(20));
+    pop.assert_steady_state();
+}
+
+#[test]
+fn mass_transition_reaches_every_table_within_eight_seconds() {
+    let mut pop = Pop::new_converged(12, 2_400, 10);
+    let all = check_ids(2_400);
+    pop.bytes = 0;
+    pop.bulk_bytes = 0;
+    pop.down.extend(&all);
+    let took = pop
+        .run_until(Duration::from_secs(10), |pop| {
+            pop.hosts.iter().all(|host| {
+                host.table
+                    .values()
+                    .all(|published| published.verdict == Verdict::Down)
+            })
+        })
+        .expect("all tables turn Down");
+    // Three failed probes take up to three intervals. The rest is the rate limit on second
+    // opinions, because each node has about 200 Down verdicts to confirm.
+    assert!(took < Duration::from_secs(3 + 5), "{took:?}");
+    pop.run_for(Duration::from_secs(1));
+    pop.assert_steady_state();
+}
+
+#[test]
+fn joining_node_fetches_a_large_store_over_tcp() {
+    let mut pop = Pop::new_converged(3, 3_000, 11);
+    pop.kill_host(2);
+    pop.run_for(Duration::from_secs(8));
+    pop.bulk_bytes = 0;
+    pop.start_host(2, &check_ids(3_000));
+    pop.run_for(Duration::from_secs(8));
+    assert!(pop.bulk_bytes > 3_000 * 80);
+    pop.assert_steady_state();
+}
+
+#[test]
+fn repeated_restarts_do_not_grow_the_store() {
+    let mut pop = Pop::with_config(3, 12, |config| {
+        config.retention.quiet = Duration::from_secs(40);
+    });
+    pop.start_all_hosts(&check_ids(30));
+    pop.run_for(Duration::from_secs(8));
+    for _ in 0..20 {
+        pop.kill_host(1);
+        pop.run_for(Duration::from_millis(800));
+        pop.start_host(1, &check_ids(30));
+        pop.run_for(Duration::from_secs(6));
+    }
+    pop.run_for(Duration::from_secs(90));
+    pop.assert_steady_state();
+    let lives = pop.node(0).log_claims().count();
+    assert!(lives <= 5, "{lives} logs are still stored");
+    assert!(pop.node(0).store().len() <= 45);
+}
+
+#[test]
+fn pop_converges_after_packet_loss() {
+    let mut pop = Pop::new(8, 13);
+    pop.loss_percent = 20;
+    pop.start_all_hosts(&check_ids(80));
+    pop.run_for(Duration::from_secs(20));
+    pop.down.insert(check_id(3));
+    pop.run_for(Duration::from_secs(20));
+    pop.loss_percent = 0;
+    pop.run_for(Duration::from_secs(20));
+    pop.assert_steady_state();
+}
