@@ -1,41 +1,42 @@
-//! What an operator, or the simulator, may choose about membership.
+//! The configuration of the membership protocol.
 
 use core::time::Duration;
 
 use crate::mutations::Mutations;
 
-/// The knobs of membership. The defaults suit round trips below 1 ms.
+/// The settings of the membership protocol. The defaults suit round-trip times below 1 ms.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SwimConfig {
-    /// From one round of the failure detector to the next.
+    /// The time between two rounds of failure detection.
     pub period: Duration,
-    /// How long the first ping to a member waits before it is repeated; later
-    /// pings wait by what the round trips measured were.
+    /// The time to wait for an ack before a ping is repeated, until a round-trip time has been
+    /// measured. After that, the timeout follows the measured round-trip time.
     pub ping_timeout: Duration,
-    /// Members asked to ping one that does not answer.
+    /// The number of relays that are asked at once to ping an unresponsive member.
     pub indirect: usize,
-    /// Scales the suspicion timeout: it is at least this × log10(members) ×
-    /// period. Two less than it is the number of confirmations that bring the
-    /// timeout down to that.
+    /// The scale of the suspicion timeout, which is at least `suspicion_mult × log10(members) ×
+    /// period`. A suspicion reaches that minimum after `suspicion_mult - 2` confirmations.
     pub suspicion_mult: u32,
-    /// How many times the least suspicion timeout an unconfirmed one lasts.
+    /// The factor by which the timeout of an unconfirmed suspicion exceeds the base timeout that
+    /// `suspicion_mult` determines.
     pub suspicion_max_mult: u32,
-    /// A rumor rides on this × log10(members) packets.
+    /// The scale of the retransmit limit. Each rumor is piggybacked on about `retransmit_mult ×
+    /// log10(members)` packets.
     pub retransmit_mult: u32,
-    /// Members that an urgent rumor is pushed to by each one that learns it.
+    /// The number of members to which a node forwards each urgent rumor that it learns.
     pub fanout: usize,
-    /// From one attempt to reach a dead member to the next.
+    /// The interval between pings to dead members.
     pub dead_retry: Duration,
-    /// From one attempt to reach a seed that is no living member to the next.
+    /// The interval between attempts to contact a seed that is not a living member.
     pub seed_retry: Duration,
-    /// How long a dead member is remembered and retried. Afterwards only the
-    /// least epoch of its next life is.
+    /// The time for which a dead member is remembered and pinged. After that, only its epoch floor
+    /// (the lowest epoch at which it may rejoin) is kept.
     pub dead_memory: Duration,
-    /// How long a member that left is remembered.
+    /// The time for which a member that has left is remembered.
     pub left_memory: Duration,
-    /// Largest datagram, bytes, frame included.
+    /// The maximum size of a datagram in bytes, including the frame overhead.
     pub datagram_bytes: usize,
-    /// Planted bugs; none unless they are compiled in and asked for.
+    /// The seeded bugs to enable. Only test and simulator builds can enable any.
     pub mutations: Mutations,
 }
 

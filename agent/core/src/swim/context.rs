@@ -1,4 +1,4 @@
-//! What all machines of membership work with: the time, chance, and what may be sent.
+//! The state that all components of the membership protocol share.
 
 use watchfire_wire::Time;
 use watchfire_wire::message::PACKET_BYTES;
@@ -7,24 +7,26 @@ use super::config::SwimConfig;
 use super::counters::SwimCounters;
 use super::limits::SUSPICION_STRETCH_MAX;
 use super::output::Output;
-use crate::budget::Spare;
+use crate::budget::Allowance;
 use crate::mutations::Mutation;
 use crate::rng::Rng;
 
-/// What lasts from one call to the next.
+/// The configuration, random number generator, counters and send allowance that all membership
+/// components use. This state persists between calls.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
     pub(crate) config: SwimConfig,
     pub(crate) rng: Rng,
     pub(crate) counters: SwimCounters,
-    /// What may be sent at this moment.
-    pub(crate) spare: Spare,
-    /// This node is late itself, says whoever drives it: 0 is on time.
-    pub(crate) late: u32,
+    /// The part of the send budget that is currently available.
+    pub(crate) allowance: Allowance,
+    /// How overloaded this node is, as reported by the caller. Zero means not overloaded.
+    pub(crate) overload_level: u32,
     last_seq: u32,
 }
 
-/// One call.
+/// The context of one call into the membership protocol: the current time, the shared state and the
+/// output buffer.
 pub(crate) struct Ctx<'a> {
     pub(crate) now: Time,
     pub(crate) shared: &'a mut Shared,
@@ -32,42 +34,43 @@ pub(crate) struct Ctx<'a> {
 }
 
 impl Shared {
-    /// Pings are numbered from a random number on.
+    /// Creates the shared state. Ping sequence numbers start at a random value.
     pub(crate) fn new(config: SwimConfig, mut rng: Rng) -> Self {
         Self {
             config,
             counters: SwimCounters::default(),
-            spare: Spare::FULL,
-            late: 0,
-            last_seq: rng.u32(),
+            allowance: Allowance::FULL,
+            overload_level: 0,
+            last_seq: rng.next_u32(),
             rng,
         }
     }
 
-    /// The number of the next ping.
-    pub(crate) const fn next_seq(&mut self) -> u32 {
-        self.next_seqs(1)
+    /// Allocates the sequence number for the next ping.
+    pub(crate) const fn next_ping_seq(&mut self) -> u32 {
+        self.reserve_ping_seqs(1)
     }
 
-    /// The first of so many numbers in a row.
-    pub(crate) const fn next_seqs(&mut self, count: u32) -> u32 {
+    /// Allocates `count` consecutive ping sequence numbers and returns the first one.
+    pub(crate) const fn reserve_ping_seqs(&mut self, count: u32) -> u32 {
         let first = self.last_seq.wrapping_add(1);
         self.last_seq = self.last_seq.wrapping_add(count);
         first
     }
 
-    /// Bytes of rumors that one datagram has room for.
-    pub(crate) const fn room(&self) -> usize {
+    /// Returns the number of bytes that are available for rumors in one datagram.
+    pub(crate) const fn rumor_capacity_bytes(&self) -> usize {
         self.config.datagram_bytes.saturating_sub(PACKET_BYTES)
     }
 
-    /// How many times as long as usual a suspicion lasts, for this node is slow.
-    pub(crate) fn stretch(&self) -> u32 {
-        (self.late + 1).min(SUSPICION_STRETCH_MAX)
+    /// Returns the factor by which this node lengthens suspicion timeouts because it is overloaded.
+    pub(crate) fn suspicion_multiplier(&self) -> u32 {
+        (self.overload_level + 1).min(SUSPICION_STRETCH_MAX)
     }
 
-    /// The planted bug that takes every timeout at its word.
-    pub(crate) const fn trusts_blindly(&self) -> bool {
+    /// Returns `true` if the seeded bug is active that lets suspicions expire even though this node
+    /// was stalled, overloaded or isolated.
+    pub(crate) const fn is_stall_protection_disabled(&self) -> bool {
         self.config.mutations.on(Mutation::SuspicionAfterStall)
     }
 }

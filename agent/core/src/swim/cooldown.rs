@@ -1,27 +1,27 @@
-//! The least time between two of something, as opposed to a timer: when it is over nothing
-//! happens by itself.
+//! A minimum interval between two actions. Unlike a timer, a cooldown triggers nothing when it
+//! ends.
 
 use core::time::Duration;
 
 use watchfire_wire::Time;
 
-/// When the next one may be.
+/// The earliest time at which a rate-limited action may be repeated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cooldown(Time);
 
 impl Cooldown {
-    /// The first may be at once.
+    /// Creates a cooldown that has already elapsed at `now`.
     pub(crate) const fn new(now: Time) -> Self {
         Self(now)
     }
 
-    /// Another one may be.
-    pub(crate) fn is_over(self, now: Time) -> bool {
+    /// Returns `true` if the action may be repeated at `now`.
+    pub(crate) fn has_elapsed(self, now: Time) -> bool {
         now >= self.0
     }
 
-    /// One was just now.
-    pub(crate) fn begin(&mut self, now: Time, pause: Duration) {
-        self.0 = now + pause;
+    /// Blocks the action for `duration`, starting at `now`.
+    pub(crate) fn start(&mut self, now: Time, duration: Duration) {
+        self.0 = now + duration;
     }
 }

@@ -1,7 +1,7 @@
-//! What membership did and met, for metrics and tests.
+//! The counters of the membership protocol, for metrics and tests.
 
 crate::counters::counters! {
-    /// Counts since the start. Nothing depends on them.
+    /// Counts of membership events since startup. They do not affect the protocol.
     pub struct SwimCounters as "swim_" {
         /// Membership pings sent, including retries and pings on behalf of other members.
         pub pings: u64,

@@ -1,42 +1,42 @@
-//! Membership: who is in the POP, and who lives.
+//! The membership protocol, which tracks the agents in the POP and detects their failures.
 //!
-//! SWIM with Lifeguard's refinements, pushed rumors, epochs and proved joins.
-//! It knows nothing of checks and verdicts; it never opens a socket, reads a
-//! clock or blocks. Whoever drives it passes the time and carries out the
-//! [`Output`]s.
+//! The protocol is SWIM with the Lifeguard extensions, plus pushed rumors, epochs and address
+//! validation for joins. It is independent of checks and verdicts, and it never opens a socket,
+//! reads a clock or blocks. The caller passes in the time and performs the [`Output`]s.
 //!
-//! [`Membership`] is the front of four machines:
+//! [`Membership`] is the public interface to four components:
 //!
-//! | folder | what it answers |
+//! | directory | responsibility |
 //! | --- | --- |
-//! | `members` | who is there, and what does a rumor change? |
-//! | `detection` | who answers, and does this node hear at all? |
-//! | `dissemination` | how does everybody learn of it? |
-//! | `identity` | what is this node to the others? |
+//! | `members` | stores the member list and applies rumors to it |
+//! | `detection` | detects failed members and this node's own isolation |
+//! | `dissemination` | spreads rumors to all members |
+//! | `identity` | handles joining, leaving and name conflicts |
 //!
-//! `router` carries what one finds to the next, and `timer` lists all that they wait for.
+//! `router` passes results between the components, and `timer` lists their timers.
 //!
 //! Sources: Das, Gupta, Motivala, "SWIM" (2002); Dadgar, Phillips, Currey,
 //! "Lifeguard" (2018).
 
-mod arrival;
+mod anti_entropy;
 mod config;
 mod context;
 mod cooldown;
 mod counters;
+mod deprecated;
 mod detection;
 mod dissemination;
 mod identity;
 pub mod limits;
+mod local;
 mod members;
 mod outbox;
 mod output;
-mod own;
+mod receive;
 mod router;
 #[cfg(test)]
 mod tests;
 mod timer;
-mod views;
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -45,7 +45,6 @@ use std::collections::BTreeSet;
 use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim, Profile, Rumor};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use self::arrival::Sender;
 pub use self::config::SwimConfig;
 use self::context::Shared;
 pub use self::counters::SwimCounters;
@@ -53,31 +52,32 @@ use self::detection::Detector;
 use self::dissemination::Dissemination;
 use self::identity::Identity;
 use self::identity::admit::Admission;
+use self::identity::conflict::NameConflicts;
 use self::identity::join::Joining;
 use self::identity::leave::Presence;
-use self::identity::rival::Rivals;
+use self::local::LocalMember;
 use self::members::Members;
 use self::members::apply::Delivery;
 pub use self::members::member::{Member, State};
 pub use self::output::Output;
-use self::own::Own;
+use self::receive::Sender;
 use self::router::Router;
 use self::timer::Timer;
-use crate::budget::Spare;
+use crate::budget::Allowance;
 use crate::rng::Rng;
 
-/// The membership of one node.
+/// The state machine of the membership protocol for one node.
 #[derive(Clone, Debug)]
 pub struct Membership {
     router: Router,
-    /// When it should be called next.
+    /// The time at which the next call is expected. A much later call indicates a local stall.
     due: Time,
 }
 
 impl Membership {
-    /// The membership of a node that starts now and knows only its seeds. The
-    /// profile's address is the one that others reach it at. The first
-    /// [`tick`](Self::tick) is due at once.
+    /// Creates the state of a node that starts at `now` and knows only its `seeds`. The address in
+    /// `profile` must be the one at which other members reach this node. The first
+    /// [`tick`](Self::tick) is due immediately.
     #[must_use]
     pub fn new(
         config: SwimConfig,
@@ -87,23 +87,23 @@ impl Membership {
         now: Time,
         mut rng: Rng,
     ) -> Self {
-        // Rounds of different nodes must not fall together.
-        let phase_us = rng.below(config.period.as_micros() as usize);
+        // A random phase keeps the rounds of different nodes from coinciding.
+        let phase_us = rng.random_below(config.period.as_micros() as usize);
         let first_round = now + Duration::from_micros(phase_us as u64);
         let router = Router {
             members: Members::new(me, 0),
             detector: Detector::new(now, first_round),
-            news: Dissemination::new(now),
+            dissemination: Dissemination::new(now),
             identity: Identity {
                 joining: Joining::new(seeds, profile.addr, now, &mut rng),
-                presence: Presence::Here,
-                door: Admission::new(rng.bytes()),
-                rivals: Rivals::new(now),
+                presence: Presence::Active,
+                admission: Admission::new(rng.random_bytes()),
+                name_conflicts: NameConflicts::new(now),
             },
-            own: Own::new(me, profile),
+            local: LocalMember::new(me, profile),
             epoch_max: limits::EPOCH_MAX,
-            barred: BTreeSet::new(),
-            next_retry: now + config.dead_retry,
+            banned_nodes: BTreeSet::new(),
+            next_dead_retry: now + config.dead_retry,
             next_sweep: now + limits::SWEEP,
             shared: Shared::new(config, rng),
         };
@@ -117,13 +117,14 @@ impl Membership {
 
     /// Replaces the seeds.
     pub(crate) fn set_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
-        let me = self.router.own.profile().addr;
+        let me = self.router.local.profile().addr;
         self.router.identity.joining.set_seeds(seeds, me, now);
     }
 
-    /// A packet with a membership body arrived. Its rumors are heard here too,
-    /// where the body allows it; do not pass them to [`hear`](Self::hear).
-    pub fn handle(
+    /// Processes a membership message that `sender` sent from the address `from`. This method also
+    /// applies the packet's `rumors` if the message type allows it, so do not pass them to
+    /// [`handle_rumors`](Self::handle_rumors) as well.
+    pub fn handle_message(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -132,14 +133,14 @@ impl Membership {
         rumors: &[ArchivedRumor],
         out: &mut Vec<Output>,
     ) {
-        if let Some(sender) = self.listen(now, from, sender, out) {
-            self.router.take_in(now, sender, body, rumors, out);
-            self.end_call(now, out);
+        if let Some(sender) = self.record_packet_and_identify_sender(now, from, sender, out) {
+            self.router.dispatch_message(now, sender, body, rumors, out);
+            self.flush_and_reschedule(now, out);
         }
     }
 
-    /// Rumors arrived on a packet of another kind.
-    pub fn hear(
+    /// Applies `rumors` that were piggybacked on a packet without a membership message.
+    pub fn handle_rumors(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -147,299 +148,316 @@ impl Membership {
         rumors: &[ArchivedRumor],
         out: &mut Vec<Output>,
     ) {
-        if let Some(sender) = self.listen(now, from, sender, out) {
-            let home = sender.home();
-            self.router.hear_all(now, home, rumors, Delivery::News, out);
-            self.end_call(now, out);
+        if let Some(sender) = self.record_packet_and_identify_sender(now, from, sender, out) {
+            let known_addr = sender.known_addr();
+            self.router
+                .apply_rumors(now, known_addr, rumors, Delivery::Gossip, out);
+            self.flush_and_reschedule(now, out);
         }
     }
 
-    /// The time that [`next_timeout`](Self::next_timeout) named has come. An
-    /// early or late call does no harm.
+    /// Handles all timers that are due at `now`. Call this method at
+    /// [`next_timeout`](Self::next_timeout); an early or late call is harmless.
     pub fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.wake(now);
+        self.detect_late_wakeup(now);
         for timer in Timer::ALL {
-            if self.is_gone() {
+            if self.has_stopped() {
                 break;
             }
-            // It moves their deadlines, so it comes before these are looked at, each time.
+            // This step moves suspicion deadlines, so it must run before each check of them.
             if timer == Timer::Suspicion {
-                self.router.weigh_silence(now, out);
+                self.router.adjust_suspicion_deadlines(now, out);
             }
-            if self.router.deadline(timer) <= now {
-                self.router.expire(timer, now, out);
+            if self.router.timer_deadline(timer) <= now {
+                self.router.on_timer_expired(timer, now, out);
             }
         }
         self.due = self.next_timeout().max(now);
     }
 
-    /// The other members that live, in order.
+    /// Returns the sorted IDs of the other living members.
     pub(crate) fn living_ids(&self) -> &[NodeId] {
         self.router.members.living_ids()
     }
 
-    /// When to call [`tick`](Self::tick) next.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        if self.is_gone() {
+        if self.has_stopped() {
             return Time::NEVER;
         }
-        // These are worth no wake-up of their own: the next round is soon enough.
+        // These timers need no wakeup of their own, because the next round is soon enough.
         let wakes = |timer: &Timer| !matches!(timer, Timer::DeadMember | Timer::Sweep);
         let deadlines = Timer::ALL
             .into_iter()
             .filter(wakes)
-            .map(|it| self.router.deadline(it));
+            .map(|timer| self.router.timer_deadline(timer));
         deadlines.min().unwrap_or(Time::NEVER)
     }
 
-    /// A packet came; nothing if it is not to be heard.
-    fn listen(
+    /// Records the arrival of a packet and checks whether it came from the sender's known address.
+    /// Returns `None` if the packet must be ignored, because this node has stopped or sent it
+    /// itself.
+    fn record_packet_and_identify_sender(
         &mut self,
         now: Time,
         addr: SocketAddr,
         actor: Actor,
         out: &mut Vec<Output>,
     ) -> Option<Sender> {
-        self.wake(now);
-        if self.is_gone() || actor == self.actor() {
+        self.detect_late_wakeup(now);
+        if self.has_stopped() || actor == self.actor() {
             return None;
         }
         let known = self.member(actor.node);
-        let is_home = known.is_some_and(|member| member.actor == actor && member.addr == addr);
-        if is_home && self.is_living(actor) {
-            self.router.heard_member(now, actor, out);
+        let is_known_addr =
+            known.is_some_and(|member| member.actor == actor && member.addr == addr);
+        if is_known_addr && self.is_living(actor) {
+            self.router.on_packet_from_member(now, actor, out);
         }
         Some(Sender {
             actor,
             addr,
-            is_home,
+            is_known_addr,
         })
     }
 
-    fn end_call(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.router.push(now, out);
+    /// Pushes any urgent rumors that are due, and records when the next call is expected.
+    fn flush_and_reschedule(&mut self, now: Time, out: &mut Vec<Output>) {
+        self.router.push_urgent_rumors(now, out);
         self.due = self.next_timeout().max(now);
     }
 
-    /// All members that are remembered, this node not among them, in the order
-    /// of their ids.
+    /// Returns all other known members in ID order, including dead and departed ones.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.router.members.all()
+        self.router.members.iter()
     }
 
-    /// What is remembered of this node.
+    /// Returns the record of the member `node`, or `None` if the member is unknown.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.router.members.get(node)
     }
 
-    /// Living members, this node not among them.
+    /// Returns the number of other members that are alive or suspect.
     #[must_use]
-    pub const fn living(&self) -> usize {
-        self.router.members.living()
+    pub const fn living_count(&self) -> usize {
+        self.router.members.living_count()
     }
 
-    /// The sender is a living member, in its present life.
+    /// Returns `true` if `actor` is the current instance of a member that is alive or suspect.
     #[must_use]
     pub fn is_living(&self, actor: Actor) -> bool {
-        self.router.members.living_actor(actor).is_some()
+        self.router.members.get_living(actor).is_some()
     }
 
-    /// This node has been admitted, or is alone because it has no seeds.
+    /// Returns `true` if this node has joined the POP, or is running alone because it has no seeds.
     #[must_use]
     pub const fn is_admitted(&self) -> bool {
         self.router.is_admitted()
     }
 
-    /// It has left or stood down, and says and hears nothing any more.
-    fn is_gone(&self) -> bool {
-        self.router.identity.presence == Presence::Gone
+    /// Returns `true` if this node has left or has withdrawn after a name conflict. A stopped node
+    /// ignores all packets and timers.
+    fn has_stopped(&self) -> bool {
+        self.router.identity.presence == Presence::Stopped
     }
 
-    /// This node, in its present life.
+    /// Returns the identity of this node's current agent instance.
     #[must_use]
     pub const fn actor(&self) -> Actor {
-        self.router.own.actor()
+        self.router.local.actor()
     }
 
-    /// This node's own incarnation.
+    /// Returns this node's incarnation, which increases with each refutation and profile change.
     #[must_use]
     pub const fn incarnation(&self) -> u32 {
-        self.router.own.incarnation()
+        self.router.local.incarnation()
     }
 
-    /// What this node says of itself.
+    /// Returns the profile that this node publishes about itself.
     #[must_use]
     pub const fn profile(&self) -> &Profile {
-        self.router.own.profile()
+        self.router.local.profile()
     }
 
-    /// A digest of who lives, this node among them: equal for nodes that know
-    /// the same members at the same incarnations.
+    /// Returns a digest of all living members, including this node. Two nodes have the same digest
+    /// if they know the same members at the same incarnations.
     #[must_use]
-    pub fn view(&self) -> u64 {
-        self.router.members.view().digest()
+    pub fn view_digest(&self) -> u64 {
+        self.router.members.view_digests().digest()
     }
 
-    /// Lifeguard's local health score: 0 is well, greater is slower.
+    /// Returns Lifeguard's local health score. Zero is healthy, and a higher score slows down
+    /// failure detection.
     #[must_use]
-    pub const fn health(&self) -> u32 {
+    pub const fn local_health_score(&self) -> u32 {
         self.router.detector.health.score()
     }
 
-    /// What happened so far.
+    /// Returns the membership counters, which accumulate from startup.
     #[must_use]
     pub const fn counters(&self) -> &SwimCounters {
         &self.router.shared.counters
     }
 
-    /// The protocol version to speak: the newest that every living member
-    /// understands, as far as this node understands it too.
+    /// Returns the protocol version to send: the newest one that every living member supports,
+    /// clamped to the range that this node supports.
     #[must_use]
-    pub fn protocol(&self) -> u8 {
+    pub fn negotiated_protocol(&self) -> u8 {
         let living = self.members().filter(|member| member.state.is_living());
         let newest = living.map(|member| member.profile.protocol_max).min();
-        let own = self.profile();
+        let own_profile = self.profile();
         let newest = newest.unwrap_or(u8::MAX);
-        newest.clamp(own.protocol_min, own.protocol_max)
+        newest.clamp(own_profile.protocol_min, own_profile.protocol_max)
     }
 
-    /// For how long no member was heard while that is more likely to be this node's
-    /// trouble than theirs; zero where it is not.
+    /// Returns the time for which no member's packet has arrived, if a local fault is the likely
+    /// cause. Returns zero if a failure of the other members is at least as likely. A silence that
+    /// has just ended still counts for [`DEAF_ECHO`](limits::DEAF_ECHO).
     #[must_use]
-    pub fn silence(&self, now: Time) -> Duration {
-        self.router.detector.hearing.silence(now, self.living())
+    pub fn silence_duration(&self, now: Time) -> Duration {
+        self.router
+            .detector
+            .isolation
+            .silence_duration(now, self.living_count())
     }
 
-    /// Returns when the last [`silence`](Self::silence) ended, and how long it lasted.
+    /// Returns the end time and the length of the last period in which this node was isolated from
+    /// all members. See [`silence_duration`](Self::silence_duration).
     #[must_use]
     pub fn last_silence(&self, now: Time) -> Option<(Time, Duration)> {
-        (self.router.detector.hearing).last_silence(now, self.living())
+        (self.router.detector.isolation).last_silence(now, self.living_count())
     }
 
-    /// Either this node is deaf since then or they are all gone: whether origins answer
-    /// it meanwhile would tell.
+    /// Returns the time of the last received packet if this node appears to be isolated and no
+    /// origin has answered it since. A successful probe would then suggest that the other members
+    /// have failed, and not this node's network.
     pub(crate) fn in_doubt_since(&self, now: Time) -> Option<Time> {
-        let hearing = &self.router.detector.hearing;
-        let is_in_doubt = self.router.is_deaf(now) && !hearing.reaches_origins();
-        is_in_doubt.then_some(hearing.last())
+        let isolation = &self.router.detector.isolation;
+        let is_in_doubt = self.router.is_isolated(now) && !isolation.can_reach_origins();
+        is_in_doubt.then_some(isolation.last_received())
     }
 
-    /// Origins have answered this node since it last heard a member.
+    /// Records that an origin has answered a probe since the last packet from a member.
     pub(crate) const fn set_reaches_origins(&mut self) {
-        self.router.detector.hearing.set_reaches_origins();
+        self.router.detector.isolation.mark_origins_reachable();
     }
 
-    /// A seed answered within this time, or a member was heard: others are there.
+    /// Returns `true` if a seed replied or a living member sent a packet within `time` before
+    /// `now`.
     #[must_use]
-    pub fn was_answered_within(&self, now: Time, time: Duration) -> bool {
-        let heard = (self.living() > 0).then_some(self.router.detector.hearing.last());
-        let last = self.router.identity.joining.answered().max(heard);
+    pub fn had_peer_contact_within(&self, now: Time, time: Duration) -> bool {
+        let heard =
+            (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
+        let last = self.router.identity.joining.last_seed_reply().max(heard);
         last.is_some_and(|last| now.since(last) < time)
     }
 
-    /// Rumors to ride on a packet that goes out, of at most this many bytes.
-    /// Each counts as told.
+    /// Returns rumors of up to `budget_bytes` in total to piggyback on an outgoing packet. Each
+    /// returned rumor counts as transmitted once.
     #[must_use]
-    pub fn ride(&mut self, budget_bytes: usize) -> Vec<Rumor> {
+    pub fn take_piggyback_rumors(&mut self, budget_bytes: usize) -> Vec<Rumor> {
         let mut rumors = Vec::new();
-        let (config, living) = (&self.router.shared.config, self.router.members.living());
-        let news = &mut self.router.news;
-        news.ride(budget_bytes, config, living, &mut rumors);
+        let (config, living) = (
+            &self.router.shared.config,
+            self.router.members.living_count(),
+        );
+        let dissemination = &mut self.router.dissemination;
+        dissemination.append_rumors(budget_bytes, config, living, &mut rumors);
         rumors
     }
 
-    /// What may be sent from now on, until this is said again.
-    pub const fn set_spare(&mut self, spare: Spare) {
-        self.router.shared.spare = spare;
+    /// Sets the part of the send budget that the following calls may spend.
+    pub const fn set_send_allowance(&mut self, allowance: Allowance) {
+        self.router.shared.allowance = allowance;
     }
 
-    /// Whether this node is late with its own work, 0 being on time: then it
-    /// calls no roll, and its suspicions last longer.
-    pub const fn set_late(&mut self, late: u32) {
-        self.router.shared.late = late;
+    /// Sets how overloaded this node is, where zero means not overloaded. An overloaded node starts
+    /// no roll calls, and its suspicions last longer.
+    pub const fn set_overload_level(&mut self, overload_level: u32) {
+        self.router.shared.overload_level = overload_level;
     }
 
-    /// Rumors of a greater epoch are refused, until this is said again.
+    /// Sets the highest plausible epoch. Rumors with a higher epoch are rejected.
     pub fn set_epoch_max(&mut self, epoch_max: u64) {
         self.router.epoch_max = epoch_max.min(limits::EPOCH_MAX);
     }
 
-    /// This node is no member from now on, whatever is said of it; nothing is
-    /// remembered of it, its floor neither. To the node's other parts it has left.
-    pub fn bar(&mut self, node: NodeId, out: &mut Vec<Output>) {
-        self.router.barred.insert(node);
-        let member = self.router.members.erase(node);
+    /// Removes `node`, including its epoch floor, and ignores all further rumors about it. If the
+    /// member was living, this method emits [`Output::Left`].
+    pub fn ban_node(&mut self, node: NodeId, out: &mut Vec<Output>) {
+        self.router.banned_nodes.insert(node);
+        let member = self.router.members.remove_completely(node);
         if let Some(member) = member.filter(|member| member.state.is_living()) {
             out.push(Output::Left(member.actor));
         }
     }
 
-    /// It may be one again, if it comes.
-    pub fn unbar(&mut self, node: NodeId) {
-        self.router.barred.remove(&node);
+    /// Lifts the ban on `node`, so that it can join again.
+    pub fn unban_node(&mut self, node: NodeId) {
+        self.router.banned_nodes.remove(&node);
     }
 
-    /// This node was late with its own work for a while.
+    /// Worsens the local health score by one, because this node has been overloaded.
     pub(crate) fn worsen(&mut self) {
         self.router.detector.health.worsen(1);
     }
 
-    /// This server's wall clock, for acks from now on.
-    pub const fn set_wall(&mut self, at_zero_ms: u64, synchronised: bool) {
-        self.router.own.wall = (at_zero_ms, synchronised);
+    /// Sets the wall clock that this node reports in acks. `at_zero_ms` is the Unix time in
+    /// milliseconds at monotonic time zero.
+    pub const fn set_wall_clock(&mut self, at_zero_ms: u64, synchronised: bool) {
+        self.router.local.wall_clock = (at_zero_ms, synchronised);
     }
 
-    /// The time of the POP, milliseconds since 1970, if it is known: by it members share
-    /// out whom they ping.
+    /// Sets the current POP time in milliseconds since the Unix epoch, or `None` if it is unknown.
+    /// Members derive their common ping schedule from POP time.
     pub fn set_pop_time(&mut self, now: Time, pop_ms: Option<u64>) {
         self.router.detector.rounds.set_pop_time(now, pop_ms);
     }
 
-    /// The digest of the replicated state, for pings and acks from now on.
-    pub const fn set_digest(&mut self, digest: u64) {
-        self.router.own.digest = digest;
+    /// Sets the digest of the replicated state that this node includes in pings and acks.
+    pub const fn set_replica_digest(&mut self, digest: u64) {
+        self.router.local.digest = digest;
     }
 
-    /// Says something new of this node: a new incarnation, pushed at once.
-    /// What it already says changes nothing.
+    /// Publishes `profile` under a new incarnation. Does nothing if the profile is unchanged.
     pub fn set_profile(&mut self, now: Time, profile: Profile, out: &mut Vec<Output>) {
         if *self.profile() != profile {
-            self.wake(now);
-            self.router.present(profile, out);
-            self.end_call(now, out);
+            self.detect_late_wakeup(now);
+            self.router.publish_profile(profile, out);
+            self.flush_and_reschedule(now, out);
         }
     }
 
-    /// This node takes a greater epoch: another life to all others. One that is
-    /// not greater changes nothing.
-    pub fn take_epoch(&mut self, now: Time, epoch: u64, out: &mut Vec<Output>) {
+    /// Switches this node to `epoch`, which makes it a new agent instance for the other members.
+    /// Does nothing unless `epoch` is higher than the current one.
+    pub fn adopt_epoch(&mut self, now: Time, epoch: u64, out: &mut Vec<Output>) {
         if epoch > self.actor().epoch {
-            self.wake(now);
-            self.router.take_epoch(now, epoch);
-            self.end_call(now, out);
+            self.detect_late_wakeup(now);
+            self.router.adopt_epoch(now, epoch);
+            self.flush_and_reschedule(now, out);
         }
     }
 
-    /// Says goodbye; ends with [`Output::Departed`], after which this node is
-    /// silent.
+    /// Starts announcing this node's departure. The announcement ends with [`Output::Departed`],
+    /// after which the node sends nothing.
     pub fn leave(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.wake(now);
+        self.detect_late_wakeup(now);
         let presence = &mut self.router.identity.presence;
-        if *presence == Presence::Here {
-            *presence = Presence::leaving(now);
-            self.router.expire(Timer::Goodbye, now, out);
+        if *presence == Presence::Active {
+            *presence = Presence::new_leaving(now);
+            self.router.on_timer_expired(Timer::Leave, now, out);
         }
         self.due = self.next_timeout().max(now);
     }
 
-    /// Looks at the time that has passed since this node should have been
-    /// called. What ran out while it could not listen proves nothing.
-    fn wake(&mut self, now: Time) {
-        let late = now.since(self.due);
-        if late >= limits::LATE && !self.router.shared.trusts_blindly() {
-            self.router.was_late(now, late);
+    /// Extends or restarts timeouts if this call is much later than expected. A timeout that
+    /// expired while this node could not read its socket is not evidence of a failure.
+    fn detect_late_wakeup(&mut self, now: Time) {
+        let delay = now.since(self.due);
+        if delay >= limits::LATE && !self.router.shared.is_stall_protection_disabled() {
+            self.router.on_late_wakeup(now, delay);
             self.due = now;
         }
     }

@@ -1,4 +1,4 @@
-//! Sending: a message says who this node is and carries what else is worth telling.
+//! Builds outgoing membership packets, charges them to the send budget and piggybacks rumors.
 
 use core::net::SocketAddr;
 
@@ -7,36 +7,36 @@ use watchfire_wire::message::swim::{News, Rumor, Swim as Body, rumor_bytes};
 
 use super::context::Ctx;
 use super::dissemination::Dissemination;
+use super::local::LocalMember;
 use super::members::Members;
 use super::members::member::State;
 use super::output::Output;
-use super::own::Own;
 use crate::budget::Class;
 
-/// What messages are made of, for one call.
+/// The borrowed state that is needed to build and send membership packets during one call.
 pub(crate) struct Outbox<'a> {
     pub(crate) ctx: Ctx<'a>,
-    pub(crate) own: &'a Own,
+    pub(crate) local: &'a LocalMember,
     pub(crate) members: &'a Members,
-    pub(crate) news: &'a mut Dissemination,
+    pub(crate) dissemination: &'a mut Dissemination,
 }
 
-/// A ping that is to be sent.
+/// The parameters of an outgoing ping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ping {
     pub(crate) class: Class,
     pub(crate) to: SocketAddr,
     pub(crate) target: NodeId,
     pub(crate) seq: u32,
-    /// It says who sends it, first of all: the target may not know this node yet, and would
-    /// not answer one that it does not know.
-    pub(crate) introduces: bool,
+    /// Whether the ping carries this node's alive rumor. The target may not know this node yet, and
+    /// it does not answer unknown senders.
+    pub(crate) includes_alive_rumor: bool,
 }
 
 impl Outbox<'_> {
-    /// Sends a body with these rumors first, and others as far as they fit;
-    /// false, and nothing was told, if there is no room for one of that class.
-    pub(crate) fn send(
+    /// Sends `body` with `rumors`, followed by as many queued rumors as fit. Returns `false` and
+    /// sends nothing if the send budget does not allow a datagram of `class`.
+    pub(crate) fn send_with_rumors(
         &mut self,
         class: Class,
         to: SocketAddr,
@@ -44,14 +44,15 @@ impl Outbox<'_> {
         mut rumors: Vec<Rumor>,
     ) -> bool {
         let shared = &mut *self.ctx.shared;
-        if !shared.spare.take(class) {
+        if !shared.allowance.try_spend(class) {
             shared.counters.withheld += 1;
             return false;
         }
         let taken: usize = rumors.iter().map(rumor_bytes).sum();
-        let left = shared.room().saturating_sub(taken);
-        let living = self.members.living();
-        self.news.ride(left, &shared.config, living, &mut rumors);
+        let left = shared.rumor_capacity_bytes().saturating_sub(taken);
+        let living = self.members.living_count();
+        self.dissemination
+            .append_rumors(left, &shared.config, living, &mut rumors);
         self.ctx.out.push(Output::Send {
             class,
             to,
@@ -61,10 +62,10 @@ impl Outbox<'_> {
         true
     }
 
-    /// Sends a body and nothing else.
-    pub(crate) fn send_bare(&mut self, class: Class, to: SocketAddr, body: Body) {
+    /// Sends `body` without piggybacked rumors, if the send budget allows a datagram of `class`.
+    pub(crate) fn send_without_rumors(&mut self, class: Class, to: SocketAddr, body: Body) {
         let shared = &mut *self.ctx.shared;
-        if !shared.spare.take(class) {
+        if !shared.allowance.try_spend(class) {
             shared.counters.withheld += 1;
             return;
         }
@@ -76,10 +77,10 @@ impl Outbox<'_> {
         });
     }
 
-    /// Sends this rumor to one member at once, if there is room for it.
+    /// Sends `rumor` to `to` in its own datagram, if the send budget allows a datagram of `class`.
     pub(crate) fn send_rumor(&mut self, class: Class, to: SocketAddr, rumor: Rumor) {
         let shared = &mut *self.ctx.shared;
-        if shared.spare.take(class) {
+        if shared.allowance.try_spend(class) {
             shared.counters.pushes += 1;
             self.ctx.out.push(Output::Send {
                 class,
@@ -92,14 +93,15 @@ impl Outbox<'_> {
         }
     }
 
-    /// Pings a member; false if there is no room for it. Who is suspected or held for dead
-    /// hears so first (Lifeguard's buddy system).
-    pub(crate) fn ping(&mut self, ping: Ping) -> bool {
-        let by = self.own.node();
-        let is_quiet = self.members.suspicions().is_quiet(ping.target);
-        let belief = self.members.get(ping.target).and_then(|member| {
+    /// Sends `ping`, and returns `false` if the send budget does not allow it. If the target is
+    /// dead or publicly suspected, the ping's first rumor notifies it of that (Lifeguard's buddy
+    /// system).
+    pub(crate) fn send_ping(&mut self, ping: Ping) -> bool {
+        let by = self.local.node();
+        let is_local = self.members.suspicions().is_local(ping.target);
+        let state_rumor = self.members.get(ping.target).and_then(|member| {
             let news = match member.state {
-                State::Suspect if !is_quiet => News::Suspect { by },
+                State::Suspect if !is_local => News::Suspect { by },
                 State::Dead => News::Dead { by },
                 State::Suspect | State::Alive | State::Left => return None,
             };
@@ -109,31 +111,32 @@ impl Outbox<'_> {
                 news,
             })
         });
-        let introduction = ping.introduces.then(|| self.own.introduction());
-        let first = belief.into_iter().chain(introduction).collect();
+        let alive_rumor = ping.includes_alive_rumor.then(|| self.local.alive_rumor());
+        let first = state_rumor.into_iter().chain(alive_rumor).collect();
         let body = Body::Ping {
             seq: ping.seq,
             to: ping.target,
-            digest: self.own.digest,
-            view: self.members.view().digest(),
+            digest: self.local.digest,
+            view: self.members.view_digests().digest(),
         };
-        let sent = self.send(ping.class, ping.to, body, first);
+        let sent = self.send_with_rumors(ping.class, ping.to, body, first);
         self.ctx.shared.counters.pings += u64::from(sent);
         sent
     }
 
-    /// Asks a dead member whether it lives after all; it hears that it is dead here.
-    pub(crate) fn retry(&mut self, node: NodeId) {
+    /// Pings the dead member `node` to detect whether it has returned. The ping carries the rumor
+    /// of its death, so that it can refute the rumor.
+    pub(crate) fn ping_dead_member(&mut self, node: NodeId) {
         if let Some(member) = self.members.get(node) {
             let to = member.addr;
-            let seq = self.ctx.shared.next_seq();
+            let seq = self.ctx.shared.next_ping_seq();
             self.ctx.shared.counters.dead_retries += 1;
-            self.ping(Ping {
+            self.send_ping(Ping {
                 class: Class::Retry,
                 to,
                 target: node,
                 seq,
-                introduces: true,
+                includes_alive_rumor: true,
             });
         }
     }

@@ -1,4 +1,4 @@
-//! What membership wants done and what it has to say.
+//! The actions and events that the membership protocol returns to its caller.
 
 use core::net::SocketAddr;
 
@@ -7,66 +7,66 @@ use watchfire_wire::{Actor, NodeId};
 
 use crate::budget::Class;
 
-/// An effect of membership, in order.
+/// An action or event of the membership protocol. The caller must process outputs in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Send this packet. Losing it is allowed.
+    /// Requests that a packet be sent. The protocol tolerates the loss of the packet.
     Send {
-        /// What gives way before it and after it.
+        /// The traffic class, which determines the packet's priority in the send budget.
         class: Class,
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
-        /// What it says.
+        /// The membership message.
         body: Body,
-        /// What rides along; already within the datagram's budget.
+        /// The piggybacked rumors, which are already limited to fit in the datagram.
         rumors: Vec<Rumor>,
     },
-    /// This node is a member now, or is alone because it has no seeds. Said
-    /// once.
+    /// This node has joined the POP, or is running alone because it has no seeds. This output is
+    /// emitted only once.
     Admitted,
-    /// A member became known, or came back to life.
+    /// A new member has joined, or a dead member has returned.
     Joined(Actor),
-    /// A member is suspected.
+    /// A member is suspected of having failed.
     Suspected(Actor),
-    /// A suspicion ended with a proof of life.
+    /// A suspected member has proved that it is running.
     Refuted(Actor),
-    /// A member is dead, or another life of its node took its place (then
-    /// [`Output::Joined`] follows at once).
+    /// A member was declared dead, or was replaced by a newer instance of the same node. After a
+    /// replacement by a living instance, [`Output::Joined`] follows immediately.
     Died(Actor),
-    /// A member left by its own word.
+    /// A member announced its own shutdown, or was banned.
     Left(Actor),
-    /// A living member says something new of itself.
+    /// A living member published a new profile.
     ProfileChanged(Actor),
     /// A living member sent the digest of its replicated state.
     PeerDigest {
-        /// Who.
+        /// The member that sent the digest.
         actor: Actor,
-        /// Its digest.
+        /// The digest of the member's replicated state.
         digest: u64,
-        /// Where it listens.
+        /// The member's gossip address.
         addr: SocketAddr,
     },
-    /// A member answered this node's ping with what its wall clock shows.
+    /// A member reported its wall-clock time in the ack to this node's ping.
     PeerClock {
-        /// Who.
+        /// The member that sent the ack.
         node: NodeId,
-        /// Milliseconds since 1970, now but for the way that it took.
+        /// The member's wall-clock time when it sent the ack, in milliseconds since the Unix epoch.
         wall_ms: u64,
-        /// Something keeps that clock right.
+        /// Whether the member's clock is synchronized, for example by NTP.
         synchronised: bool,
     },
-    /// The POP remembers this node's name at an epoch not below its own: it
-    /// must take one of at least this, write it to disk, and tell membership
-    /// by [`take_epoch`](super::Membership::take_epoch).
+    /// The POP remembers this node's name with an epoch that is at least as high as the node's own.
+    /// The caller must choose an epoch of at least the given value, persist it and pass it to
+    /// [`adopt_epoch`](super::Membership::adopt_epoch).
     EpochNeeded(u64),
-    /// Another live process bears this node's name, and this one must go. It
-    /// is silent from here on, without a goodbye.
+    /// Another running process has this node's name, and this node must exit. The node stops
+    /// sending and does not announce its departure.
     Conflict {
-        /// Where the other one is.
+        /// The address of the other process.
         addr: SocketAddr,
-        /// Who it is.
+        /// The agent instance of the other process.
         actor: Actor,
     },
-    /// The goodbye that [`leave`](super::Membership::leave) began is out.
+    /// The departure that [`leave`](super::Membership::leave) started has been announced.
     Departed,
 }

@@ -1,7 +1,7 @@
-//! The four machines of membership, and what passes between them.
+//! Connects the four components of the membership protocol.
 //!
-//! They read each other's books and send by themselves. What one finds that changes another's
-//! comes back as a value, and goes on from here.
+//! The components read each other's state and send packets directly. If a component's result must
+//! change another component, the result is returned as a value and this module dispatches it.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -18,36 +18,36 @@ use super::dissemination::Dissemination;
 use super::identity::Identity;
 use super::identity::leave::Presence;
 use super::limits::{DISPUTED, LATE_SUSPICION_MAX, SWEEP};
+use super::local::{LocalMember, Reaction};
 use super::members::Members;
-use super::members::apply::{self, Audience, Delivery, Update};
-use super::members::member::{Belief, State};
-use super::members::merge::order;
+use super::members::apply::{self, Delivery, Forwarding, Update};
+use super::members::member::{MemberStatus, State};
+use super::members::merge::compare_instances;
 use super::members::suspicion::Suspicion;
 use super::outbox::Outbox;
 use super::output::Output;
-use super::own::{Own, Reaction};
 use super::timer::Timer;
 use crate::budget::Class;
 use crate::mutations::Mutation;
 
-/// All of membership but its front.
+/// The complete state of the membership protocol behind the public `Membership` interface.
 #[derive(Clone, Debug)]
 pub(super) struct Router {
     pub(super) shared: Shared,
     pub(super) members: Members,
     pub(super) detector: Detector,
-    pub(super) news: Dissemination,
-    pub(super) own: Own,
+    pub(super) dissemination: Dissemination,
+    pub(super) local: LocalMember,
     pub(super) identity: Identity,
-    /// Greatest epoch that is plausible now.
+    /// The highest epoch that is currently plausible. Rumors with a higher epoch are rejected.
     pub(super) epoch_max: u64,
-    /// Who is not to be a member, whatever is said.
-    pub(super) barred: BTreeSet<NodeId>,
-    pub(super) next_retry: Time,
+    /// The nodes that may not be members. All rumors about them are rejected.
+    pub(super) banned_nodes: BTreeSet<NodeId>,
+    pub(super) next_dead_retry: Time,
     pub(super) next_sweep: Time,
 }
 
-/// What sends, and whom it may change.
+/// Disjoint borrows of a [`Router`]: an outbox and the components that send through it.
 pub(super) struct Parts<'a> {
     pub(super) outbox: Outbox<'a>,
     pub(super) detector: &'a mut Detector,
@@ -55,8 +55,8 @@ pub(super) struct Parts<'a> {
 }
 
 impl Router {
-    /// For one call: what sends, and what that may change.
-    pub(super) fn parts<'a>(&'a mut self, now: Time, out: &'a mut Vec<Output>) -> Parts<'a> {
+    /// Splits the router into an outbox and the components that send through it, for one call.
+    pub(super) fn borrow_parts<'a>(&'a mut self, now: Time, out: &'a mut Vec<Output>) -> Parts<'a> {
         Parts {
             outbox: Outbox {
                 ctx: Ctx {
@@ -64,105 +64,117 @@ impl Router {
                     shared: &mut self.shared,
                     out,
                 },
-                own: &self.own,
+                local: &self.local,
                 members: &self.members,
-                news: &mut self.news,
+                dissemination: &mut self.dissemination,
             },
             detector: &mut self.detector,
             identity: &mut self.identity,
         }
     }
 
-    /// The same: the members, and what is needed to change them.
-    fn books<'a>(&'a mut self, now: Time, out: &'a mut Vec<Output>) -> (&'a mut Members, Ctx<'a>) {
+    /// Splits the router into the mutable member list and the context that is needed to change it.
+    fn borrow_members_and_ctx<'a>(
+        &'a mut self,
+        now: Time,
+        out: &'a mut Vec<Output>,
+    ) -> (&'a mut Members, Ctx<'a>) {
         let shared = &mut self.shared;
         (&mut self.members, Ctx { now, shared, out })
     }
 
-    /// When this timer runs out.
-    pub(super) fn deadline(&self, timer: Timer) -> Time {
+    /// Returns the deadline of `timer`, or [`Time::NEVER`] if the timer is inactive.
+    pub(super) fn timer_deadline(&self, timer: Timer) -> Time {
         match timer {
-            Timer::Goodbye => self.identity.presence.next(),
-            Timer::Ping => self.detector.rounds.next_ping(),
-            Timer::Round => self.detector.rounds.next(),
-            Timer::RollCall => self.detector.roll_calls.next(),
-            Timer::Recall if self.accuses_somebody() => self.detector.roll_calls.next_recall(),
-            Timer::Recall => Time::NEVER,
-            Timer::Suspicion => self.members.suspicions().next(),
-            Timer::Relay => self.detector.relays.next(),
-            Timer::Rival => self.identity.rivals.next(),
-            Timer::Join => self.identity.joining.next(),
-            Timer::DeadMember => self.next_retry,
-            Timer::HearingTest if self.members.living() > 1 && self.is_admitted() => {
-                self.detector.hearing.next_test(&self.shared.config)
+            Timer::Leave => self.identity.presence.next_deadline(),
+            Timer::Ping => self.detector.rounds.next_ping_deadline(),
+            Timer::Round => self.detector.rounds.next_round_start(),
+            Timer::RollCall => self.detector.roll_calls.next_deadline(),
+            Timer::RepingSuspects if self.is_accusing_any_member() => {
+                self.detector.roll_calls.next_reping_deadline()
             }
-            Timer::HearingTest => Time::NEVER,
+            Timer::RepingSuspects => Time::NEVER,
+            Timer::Suspicion => self.members.suspicions().next_deadline(),
+            Timer::Relay => self.detector.relays.next_deadline(),
+            Timer::NameConflict => self.identity.name_conflicts.next_deadline(),
+            Timer::Join => self.identity.joining.next_deadline(),
+            Timer::DeadMember => self.next_dead_retry,
+            Timer::ConnectivityTest if self.members.living_count() > 1 && self.is_admitted() => {
+                self.detector
+                    .isolation
+                    .next_test_deadline(&self.shared.config)
+            }
+            Timer::ConnectivityTest => Time::NEVER,
             Timer::Sweep => self.next_sweep,
-            Timer::Push => self.news.next_push(),
+            Timer::Push => self.dissemination.next_push_deadline(),
         }
     }
 
-    /// This timer has run out.
-    pub(super) fn expire(&mut self, timer: Timer, now: Time, out: &mut Vec<Output>) {
-        let mut it = self.parts(now, out);
+    /// Performs the work that is due when `timer` expires.
+    pub(super) fn on_timer_expired(&mut self, timer: Timer, now: Time, out: &mut Vec<Output>) {
+        let Parts {
+            mut outbox,
+            detector,
+            identity,
+        } = self.borrow_parts(now, out);
         match timer {
-            Timer::Goodbye => it.identity.presence.go_on(&mut it.outbox),
+            Timer::Leave => identity.presence.advance_leave(&mut outbox),
             Timer::Ping => {
-                if let Some(failed) = it.detector.go_on(&mut it.outbox) {
-                    self.accuse(now, failed.target, out);
-                    if failed.is_large {
-                        self.call_roll(now, out);
+                if let Some(failed) = detector.advance_round(&mut outbox) {
+                    self.suspect_member(now, failed.target, out);
+                    if failed.are_most_relays_silent {
+                        self.start_roll_call(now, out);
                     }
                 }
             }
-            Timer::Round => self.begin_round(now, out),
-            Timer::RollCall => self.go_on_calling(now, out),
-            Timer::Recall => it.detector.roll_calls.recall(&mut it.outbox),
-            Timer::Suspicion => self.end_suspicions(now, out),
+            Timer::Round => self.start_round(now, out),
+            Timer::RollCall => self.advance_roll_call(now, out),
+            Timer::RepingSuspects => detector.roll_calls.reping_suspects(&mut outbox),
+            Timer::Suspicion => self.expire_suspicions(now, out),
             Timer::Relay => {
-                let wait = it.detector.ack_wait(&it.outbox.ctx.shared.config);
-                it.detector.relays.go_on(&mut it.outbox, wait);
+                let timeout = detector.ack_timeout(&outbox.ctx.shared.config);
+                detector.relays.send_due_messages(&mut outbox, timeout);
             }
-            Timer::Rival => {
-                if let Some(holder) = it.identity.rivals.go_on(&mut it.outbox) {
-                    it.identity.joining.ask_again_without_rival(now);
-                    if order(holder, self.own.actor()).is_gt() {
-                        self.need_epoch(holder.epoch, out);
+            Timer::NameConflict => {
+                if let Some(holder) = identity.name_conflicts.advance_inquiry(&mut outbox) {
+                    identity.joining.retry_without_conflict(now);
+                    if compare_instances(holder, self.local.actor()).is_gt() {
+                        self.request_higher_epoch(holder.epoch, out);
                     }
                 }
             }
             Timer::Join => {
-                if !it.identity.joining.go_on(&mut it.outbox) {
-                    self.admit_myself(out);
+                if !identity.joining.contact_seeds(&mut outbox) {
+                    self.complete_join(out);
                 }
             }
             Timer::DeadMember => {
-                let shared = &mut *it.outbox.ctx.shared;
+                let shared = &mut *outbox.ctx.shared;
                 let next = now + shared.config.dead_retry;
-                if let Some(node) = it.outbox.members.pick_dead(&mut shared.rng) {
-                    it.outbox.retry(node);
+                if let Some(node) = outbox.members.pick_random_dead(&mut shared.rng) {
+                    outbox.ping_dead_member(node);
                 }
-                self.next_retry = next;
+                self.next_dead_retry = next;
             }
-            Timer::HearingTest => it.detector.hearing.test(&mut it.outbox),
+            Timer::ConnectivityTest => detector.isolation.send_test_pings(&mut outbox),
             Timer::Sweep => {
                 self.next_sweep = now + SWEEP;
                 let config = &self.shared.config;
-                self.members.sweep(now, |state| match state {
+                self.members.forget_expired(now, |state| match state {
                     State::Left => config.left_memory,
                     State::Alive | State::Suspect | State::Dead => config.dead_memory,
                 });
             }
-            Timer::Push => self.push(now, out),
+            Timer::Push => self.push_urgent_rumors(now, out),
         }
     }
 
-    /// Takes the rumors of one packet. If its sender is known at the address
-    /// that it came from, `home` is that address.
-    pub(super) fn hear_all(
+    /// Applies the rumors of one packet. `known_addr` is the packet's source address if that is the
+    /// sender's known address, and `None` otherwise.
+    pub(super) fn apply_rumors(
         &mut self,
         now: Time,
-        home: Option<SocketAddr>,
+        known_addr: Option<SocketAddr>,
         rumors: &[ArchivedRumor],
         delivery: Delivery,
         out: &mut Vec<Output>,
@@ -170,53 +182,54 @@ impl Router {
         let mut disputed: SmallVec<[NodeId; DISPUTED]> = SmallVec::new();
         for rumor in rumors.iter().take(RUMORS_PER_PACKET) {
             let (about, incarnation) = (Actor::from(&rumor.about), rumor.incarnation.to_native());
-            let is_barred = self.barred.contains(&about.node);
-            if is_barred || about.epoch > self.epoch_max || incarnation == u32::MAX {
+            let is_banned = self.banned_nodes.contains(&about.node);
+            if is_banned || about.epoch > self.epoch_max || incarnation == u32::MAX {
                 self.shared.counters.rumors_refused += 1;
-            } else if about.node == self.own.node() {
-                self.hear_of_me(now, home, about, incarnation, &rumor.news, out);
-            } else if self.apply(now, &Update::heard(rumor, delivery), out)
-                && delivery == Delivery::Record
+            } else if about.node == self.local.node() {
+                self.on_rumor_about_self(now, known_addr, about, incarnation, &rumor.news, out);
+            } else if self.apply_update(now, &Update::from_rumor(rumor, delivery), out)
+                && delivery == Delivery::MemberList
                 && disputed.len() < DISPUTED
             {
                 disputed.push(about.node);
             }
         }
-        // Somebody else holds these dead members for alive: they are asked at once, and hear
-        // that they are dead here. At the limit the rest is left to the next records.
+        // The sender lists these dead members as alive. Ping them immediately, which also lets them
+        // refute their death. Members beyond the limit wait for the next member list.
         for node in disputed {
-            self.parts(now, out).outbox.retry(node);
+            self.borrow_parts(now, out).outbox.ping_dead_member(node);
         }
     }
 
-    /// Takes one of another member; true if somebody holds for alive who is dead here.
-    fn apply(&mut self, now: Time, update: &Update<'_>, out: &mut Vec<Output>) -> bool {
-        let (members, mut ctx) = self.books(now, out);
-        match apply::apply(members, &mut ctx, update) {
-            Audience::Nobody => {}
-            Audience::Riding(rumor) => self.news.tell(rumor),
-            Audience::Pushed(rumor) => self.news.announce(rumor),
-            Audience::PushedFirst(rumor) => self.news.announce_first(rumor),
-            Audience::Itself(addr, rumor) => {
-                let outbox = &mut self.parts(now, out).outbox;
+    /// Applies `update`, which is about another member, and forwards it as needed. Returns `true`
+    /// if the update reports a member as alive that this node lists as dead.
+    fn apply_update(&mut self, now: Time, update: &Update<'_>, out: &mut Vec<Output>) -> bool {
+        let (members, mut ctx) = self.borrow_members_and_ctx(now, out);
+        match apply::apply_update(members, &mut ctx, update) {
+            Forwarding::Skip => {}
+            Forwarding::Piggyback(rumor) => self.dissemination.queue_piggyback(rumor),
+            Forwarding::Push(rumor) => self.dissemination.queue_push(rumor),
+            Forwarding::PushFirst(rumor) => self.dissemination.queue_priority_push(rumor),
+            Forwarding::ToSubject(addr, rumor) => {
+                let outbox = &mut self.borrow_parts(now, out).outbox;
                 outbox.send_rumor(Class::Retry, addr, rumor);
             }
-            Audience::Disputed => return true,
+            Forwarding::Disputed => return true,
         }
         false
     }
 
-    /// A rumor speaks of this node's name.
-    fn hear_of_me(
+    /// Handles a rumor about this node's own name, for example by refuting it.
+    fn on_rumor_about_self(
         &mut self,
         now: Time,
-        home: Option<SocketAddr>,
+        known_addr: Option<SocketAddr>,
         about: Actor,
         incarnation: u32,
         news: &ArchivedNews,
         out: &mut Vec<Output>,
     ) {
-        let is_accusation = about == self.own.actor()
+        let is_accusation = about == self.local.actor()
             && matches!(
                 news,
                 ArchivedNews::Suspect { .. } | ArchivedNews::Dead { .. }
@@ -224,129 +237,143 @@ impl Router {
         if is_accusation && self.shared.config.mutations.on(Mutation::NoRefutation) {
             return;
         }
-        let is_leaving = self.identity.presence != Presence::Here;
-        match self.own.react(about, incarnation, news, is_leaving) {
+        let is_leaving = self.identity.presence != Presence::Active;
+        match self
+            .local
+            .reaction_to_rumor(about, incarnation, news, is_leaving)
+        {
             Reaction::Nothing => {}
-            Reaction::Correct => self.correct(now, home, out),
-            Reaction::Outbid => self.raise(incarnation, true, out),
+            Reaction::SendCorrection => self.send_correction(now, known_addr, out),
+            Reaction::RaiseIncarnation => self.raise_incarnation(incarnation, true, out),
             Reaction::Refute { is_suspicion } => {
                 self.shared.counters.refutations += 1;
                 if is_suspicion {
                     self.detector.health.worsen(1);
                 }
-                self.raise(incarnation, true, out);
-                self.correct(now, home, out);
+                self.raise_incarnation(incarnation, true, out);
+                self.send_correction(now, known_addr, out);
             }
-            Reaction::Rise { above } => self.need_epoch(above, out),
-            Reaction::Rival { at } => {
-                let it = &mut self.parts(now, out);
-                it.identity.rivals.ask(&mut it.outbox, about, at);
+            Reaction::RaiseEpoch { above } => self.request_higher_epoch(above, out),
+            Reaction::NameConflict { at } => {
+                let parts = &mut self.borrow_parts(now, out);
+                parts
+                    .identity
+                    .name_conflicts
+                    .start_inquiry(&mut parts.outbox, about, at);
             }
         }
     }
 
-    /// A member that holds an old belief about this node hears the present. To
-    /// an address that is not its own nothing goes: the packet may be a replay.
-    fn correct(&mut self, now: Time, home: Option<SocketAddr>, out: &mut Vec<Output>) {
-        if let Some(home) = home {
-            let introduction = self.own.introduction();
-            let outbox = &mut self.parts(now, out).outbox;
-            outbox.send_rumor(Class::Retry, home, introduction);
+    /// Sends this node's current record to a member that has outdated information about it. Sends
+    /// nothing if `known_addr` is `None`, because a packet from another address may be a replay.
+    fn send_correction(
+        &mut self,
+        now: Time,
+        known_addr: Option<SocketAddr>,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some(known_addr) = known_addr {
+            let alive_rumor = self.local.alive_rumor();
+            let outbox = &mut self.borrow_parts(now, out).outbox;
+            outbox.send_rumor(Class::Retry, known_addr, alive_rumor);
         }
     }
 
-    /// Takes an incarnation above this one and announces it.
-    /// What is not urgent rides on pings and acks.
-    fn raise(&mut self, above: u32, is_urgent: bool, out: &mut Vec<Output>) {
-        // The last one is refused by everybody, so that this cannot overflow.
+    /// Sets this node's incarnation to `above + 1` and announces it. The announcement is pushed if
+    /// `is_urgent` is set, and is only piggybacked otherwise.
+    fn raise_incarnation(&mut self, above: u32, is_urgent: bool, out: &mut Vec<Output>) {
+        // All members reject the incarnation `u32::MAX`, so the counter cannot overflow.
         if above >= u32::MAX - 1 {
-            return self.need_epoch(self.own.actor().epoch, out);
+            return self.request_higher_epoch(self.local.actor().epoch, out);
         }
-        self.change_own(|own| own.set_incarnation(above + 1));
-        let introduction = self.own.introduction();
+        self.update_local_member(|local| local.set_incarnation(above + 1));
+        let alive_rumor = self.local.alive_rumor();
         if is_urgent {
-            self.news.announce_first(introduction);
+            self.dissemination.queue_priority_push(alive_rumor);
         } else {
-            self.news.tell(introduction);
+            self.dissemination.queue_piggyback(alive_rumor);
         }
     }
 
-    /// The POP remembers this epoch of this node's name: asks for a greater
-    /// one, once.
-    fn need_epoch(&mut self, remembered: u64, out: &mut Vec<Output>) {
+    /// Asks the caller for an epoch above `remembered`, which is the epoch that the POP has for
+    /// this node's name. The same epoch is requested only once.
+    fn request_higher_epoch(&mut self, remembered: u64, out: &mut Vec<Output>) {
         let mutations = self.shared.config.mutations;
         if mutations.on(Mutation::EpochBelowFloorIgnored) {
             return;
         }
-        if let Some(needed) = self.own.ask_epoch(remembered) {
+        if let Some(needed) = self.local.request_epoch_above(remembered) {
             self.shared.counters.epochs_needed += 1;
             out.push(Output::EpochNeeded(needed));
         }
     }
 
-    /// This node says something new of itself.
-    pub(super) fn present(&mut self, profile: Profile, out: &mut Vec<Output>) {
-        let is_urgent = !profile.differs_in_files_only(self.own.profile());
-        self.own.set_profile(profile);
-        self.raise(self.own.incarnation(), is_urgent, out);
+    /// Replaces this node's profile and announces it under a new incarnation.
+    pub(super) fn publish_profile(&mut self, profile: Profile, out: &mut Vec<Output>) {
+        let is_urgent = !profile.differs_in_files_only(self.local.profile());
+        self.local.set_profile(profile);
+        self.raise_incarnation(self.local.incarnation(), is_urgent, out);
     }
 
-    /// This node takes a greater epoch.
-    pub(super) fn take_epoch(&mut self, now: Time, epoch: u64) {
-        self.change_own(|own| own.set_epoch(epoch));
+    /// Switches this node to `epoch`, and then announces the new instance or retries the join.
+    pub(super) fn adopt_epoch(&mut self, now: Time, epoch: u64) {
+        self.update_local_member(|local| local.set_epoch(epoch));
         if self.is_admitted() {
-            self.news.announce(self.own.introduction());
+            self.dissemination.queue_push(self.local.alive_rumor());
         } else {
-            self.identity.joining.hurry(now);
+            self.identity.joining.retry_immediately(now);
         }
     }
 
-    /// This node has another life or incarnation, which counts in the view.
-    fn change_own(&mut self, change: impl FnOnce(&mut Own)) {
-        let before = (self.own.actor(), self.own.incarnation());
-        change(&mut self.own);
-        let after = (self.own.actor(), self.own.incarnation());
-        self.members.renew_me(before, after);
+    /// Applies `change` to this node's epoch or incarnation, and updates the view digest to match.
+    fn update_local_member(&mut self, change: impl FnOnce(&mut LocalMember)) {
+        let before = (self.local.actor(), self.local.incarnation());
+        change(&mut self.local);
+        let after = (self.local.actor(), self.local.incarnation());
+        self.members.update_local_digest(before, after);
     }
 
-    /// This node is a member, or alone.
+    /// Returns `true` if this node has joined the POP or is running alone.
     pub(super) const fn is_admitted(&self) -> bool {
         self.identity.joining.is_admitted()
     }
 
-    /// A seed lets this node in, or says why not yet: a floor that it must
-    /// rise above, or another holder of its name.
-    pub(super) fn welcomed(&mut self, epoch_floor: u64, out: &mut Vec<Output>) {
-        if epoch_floor >= self.own.actor().epoch && epoch_floor < self.epoch_max {
-            self.need_epoch(epoch_floor, out);
+    /// Handles a seed's reply to a join. The join completes unless this node first needs an epoch
+    /// above `epoch_floor` or is still resolving a name conflict.
+    pub(super) fn on_welcome(&mut self, epoch_floor: u64, out: &mut Vec<Output>) {
+        if epoch_floor >= self.local.actor().epoch && epoch_floor < self.epoch_max {
+            self.request_higher_epoch(epoch_floor, out);
         }
-        if !self.own.is_below() && !self.identity.rivals.is_asking() {
-            self.admit_myself(out);
+        if !self.local.is_awaiting_new_epoch() && !self.identity.name_conflicts.is_inquiry_pending()
+        {
+            self.complete_join(out);
         }
     }
 
-    fn admit_myself(&mut self, out: &mut Vec<Output>) {
-        if self.identity.joining.admit() {
-            self.news.announce(self.own.introduction());
+    fn complete_join(&mut self, out: &mut Vec<Output>) {
+        if self.identity.joining.mark_admitted() {
+            self.dissemination.queue_push(self.local.alive_rumor());
             out.push(Output::Admitted);
         }
     }
 
-    /// Another process of this node's name answered.
-    pub(super) fn rival_answered(
+    /// Handles an ack from another process with this node's name, and stops this node if it loses
+    /// the conflict.
+    pub(super) fn on_conflict_ack(
         &mut self,
         now: Time,
         sender: Actor,
         seq: u32,
         out: &mut Vec<Output>,
     ) {
-        let it = &mut self.parts(now, out);
-        let is_newcomer = !it.identity.joining.is_admitted();
-        let rivals = &mut it.identity.rivals;
-        let rival = rivals.answered(&mut it.outbox, sender, seq, is_newcomer);
-        if let Some(addr) = rival {
+        let parts = &mut self.borrow_parts(now, out);
+        let is_newcomer = !parts.identity.joining.is_admitted();
+        let name_conflicts = &mut parts.identity.name_conflicts;
+        let winner_addr =
+            name_conflicts.on_ack_received(&mut parts.outbox, sender, seq, is_newcomer);
+        if let Some(addr) = winner_addr {
             self.shared.counters.conflicts += 1;
-            self.identity.presence = Presence::Gone;
+            self.identity.presence = Presence::Stopped;
             out.push(Output::Conflict {
                 addr,
                 actor: sender,
@@ -354,179 +381,217 @@ impl Router {
         }
     }
 
-    /// The next member is pinged until the round after this one.
-    fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
-        let (me, period) = (self.own.node(), self.shared.config.period);
-        let window = self.detector.window(&self.shared.config, self.shared.late);
-        let turn = self.detector.rounds.plan_next(now, me, period, window);
-        let target = self.members.next_target(me, turn, &mut self.shared.rng);
+    /// Schedules the next failure detection round, and starts this one by pinging the next target.
+    fn start_round(&mut self, now: Time, out: &mut Vec<Output>) {
+        let (me, period) = (self.local.node(), self.shared.config.period);
+        let window = self
+            .detector
+            .round_duration(&self.shared.config, self.shared.overload_level);
+        let period_index = self
+            .detector
+            .rounds
+            .schedule_next_round(now, me, period, window);
+        let target = self
+            .members
+            .next_ping_target(me, period_index, &mut self.shared.rng);
         let member = target.and_then(|target| self.members.get(target));
         if let Some((actor, addr)) = member.map(|member| (member.actor, member.addr)) {
-            let it = &mut self.parts(now, out);
-            let wait = it.detector.ack_wait(&it.outbox.ctx.shared.config);
-            it.detector.rounds.begin(&mut it.outbox, actor, addr, wait);
+            let parts = &mut self.borrow_parts(now, out);
+            let timeout = parts.detector.ack_timeout(&parts.outbox.ctx.shared.config);
+            parts
+                .detector
+                .rounds
+                .start_round(&mut parts.outbox, actor, addr, timeout);
         }
     }
 
-    /// This node's own finding: the member did not answer. The suspect hears of
-    /// it first.
-    pub(super) fn accuse(&mut self, now: Time, suspect: Actor, out: &mut Vec<Output>) {
-        let Some(member) = self.members.living_actor(suspect) else {
+    /// Marks `suspect` as suspected because it did not answer this node. The suspect is notified
+    /// first, so that it can refute the suspicion quickly.
+    pub(super) fn suspect_member(&mut self, now: Time, suspect: Actor, out: &mut Vec<Output>) {
+        let Some(member) = self.members.get_living(suspect) else {
             return;
         };
-        let (incarnation, addr, by) = (member.incarnation, member.addr, self.own.node());
+        let (incarnation, addr, by) = (member.incarnation, member.addr, self.local.node());
         self.shared.counters.accusations += 1;
         let rumor = Rumor {
             about: suspect,
             incarnation,
             news: News::Suspect { by },
         };
-        let outbox = &mut self.parts(now, out).outbox;
+        let outbox = &mut self.borrow_parts(now, out).outbox;
         outbox.send_rumor(Class::Retry, addr, rumor);
-        self.believe(now, suspect, State::Suspect, out);
+        self.declare_member_state(now, suspect, State::Suspect, out);
     }
 
-    /// This node says so itself of a life that it knows.
-    fn believe(&mut self, now: Time, actor: Actor, state: State, out: &mut Vec<Output>) {
+    /// Applies and gossips this node's own conclusion that `actor` is in `state`. Does nothing
+    /// unless `actor` is the known instance of its node.
+    fn declare_member_state(
+        &mut self,
+        now: Time,
+        actor: Actor,
+        state: State,
+        out: &mut Vec<Output>,
+    ) {
         let known = self.members.get(actor.node);
         if let Some(member) = known.filter(|member| member.actor == actor) {
-            let belief = Belief {
+            let status = MemberStatus {
                 actor,
                 incarnation: member.incarnation,
                 state,
             };
-            self.apply(now, &Update::found(self.own.node(), belief), out);
+            self.apply_update(
+                now,
+                &Update::from_local_detection(self.local.node(), status),
+                out,
+            );
         }
     }
 
-    fn accuses_somebody(&self) -> bool {
-        let mut accused = self.members.suspicions().by(self.own.node());
+    fn is_accusing_any_member(&self) -> bool {
+        let mut accused = self.members.suspicions().accused_by(self.local.node());
         accused.next().is_some()
     }
 
-    /// The fault is larger than one member: everybody is asked.
-    fn call_roll(&mut self, now: Time, out: &mut Vec<Output>) {
-        let it = &mut self.parts(now, out);
-        if it.detector.roll_calls.begin(&mut it.outbox) {
-            self.go_on_calling(now, out);
+    /// Starts a roll call, which pings all members because more than one seems to have failed.
+    fn start_roll_call(&mut self, now: Time, out: &mut Vec<Output>) {
+        let parts = &mut self.borrow_parts(now, out);
+        if parts.detector.roll_calls.try_start(&mut parts.outbox) {
+            self.advance_roll_call(now, out);
         }
     }
 
-    fn go_on_calling(&mut self, now: Time, out: &mut Vec<Output>) {
-        let it = &mut self.parts(now, out);
-        let reaches_origins = it.detector.hearing.reaches_origins();
-        let roll_calls = &mut it.detector.roll_calls;
-        let Some(silent) = roll_calls.go_on(&mut it.outbox, reaches_origins) else {
+    /// Continues the current roll call. When it ends, suspects the members that did not answer.
+    fn advance_roll_call(&mut self, now: Time, out: &mut Vec<Output>) {
+        let parts = &mut self.borrow_parts(now, out);
+        let reaches_origins = parts.detector.isolation.can_reach_origins();
+        let roll_calls = &mut parts.detector.roll_calls;
+        let Some(silent) = roll_calls.advance_roll_call(&mut parts.outbox, reaches_origins) else {
             return;
         };
-        let me = self.own.node();
+        let me = self.local.node();
         for actor in silent.members {
-            let (members, mut ctx) = self.books(now, out);
-            apply::suspect_quietly(members, &mut ctx, actor, me);
-            if silent.is_mass && silent.was_answered {
-                self.believe(now, actor, State::Suspect, out);
+            let (members, mut ctx) = self.borrow_members_and_ctx(now, out);
+            apply::suspect_locally(members, &mut ctx, actor, me);
+            if silent.is_mass_failure && silent.was_answered {
+                self.declare_member_state(now, actor, State::Suspect, out);
             }
         }
-        if silent.is_mass {
-            let all = self.members.suspicions_mut().all();
-            all.for_each(Suspicion::need_nobody);
+        if silent.is_mass_failure {
+            let suspicions = self.members.suspicions_mut().iter_mut();
+            suspicions.for_each(Suspicion::waive_confirmations);
         }
     }
 
-    /// Suspicions that have run out become deaths.
-    fn end_suspicions(&mut self, now: Time, out: &mut Vec<Output>) {
-        while let Some(node) = self.members.suspicions().run_out(now) {
+    /// Declares the members dead whose suspicions have timed out.
+    fn expire_suspicions(&mut self, now: Time, out: &mut Vec<Output>) {
+        while let Some(node) = self.members.suspicions().find_expired(now) {
             let Some(actor) = self.members.get(node).map(|member| member.actor) else {
                 return;
             };
-            // With a fifth of all datagrams lost 60 of 168 miss a roll call, more than can be called
-            // again in time. Nobody has told them, so they have had no chance to refute.
-            if self.detector.roll_calls.is_lossy()
-                && let Some(suspicion) = self.members.suspicions_mut().of(node)
-                && suspicion.is_quiet()
+            // At 20% packet loss, 60 of 168 members miss a roll call, which is more than can be
+            // pinged again in time. A local suspicion was never broadcast, so the suspect has had
+            // no chance to refute it.
+            if self.detector.roll_calls.has_seen_packet_loss()
+                && let Some(suspicion) = self.members.suspicions_mut().get_mut(node)
+                && suspicion.is_local()
             {
                 suspicion.restart(now);
-                self.accuse(now, actor, out);
+                self.suspect_member(now, actor, out);
                 continue;
             }
             self.shared.counters.deaths += 1;
-            self.believe(now, actor, State::Dead, out);
+            self.declare_member_state(now, actor, State::Dead, out);
         }
     }
 
-    /// What silence and lateness mean for suspicions that would run out now.
-    pub(super) fn weigh_silence(&mut self, now: Time, out: &mut Vec<Output>) {
+    /// Postpones expired suspicions while this node is isolated or overloaded. After the isolation
+    /// limit, shortens all suspicions to their minimum timeout.
+    pub(super) fn adjust_suspicion_deadlines(&mut self, now: Time, out: &mut Vec<Output>) {
         let until = now + self.shared.config.period;
-        if self.is_deaf(now) {
-            let all = self.members.suspicions_mut().all();
-            all.for_each(|suspicion| suspicion.postpone(now, until));
-            if self.detector.hearing.reaches_origins() {
-                // They may all be gone: whoever is not is asked.
-                self.call_roll(now, out);
+        if self.is_isolated(now) {
+            let suspicions = self.members.suspicions_mut().iter_mut();
+            suspicions.for_each(|suspicion| suspicion.postpone_if_expired(now, until));
+            if self.detector.isolation.can_reach_origins() {
+                // Origins answer, so the other members may all have failed. Find any survivors.
+                self.start_roll_call(now, out);
             }
             return;
         }
-        if self.detector.hearing.has_lost_all(now) {
-            // Nobody is left who could confirm them.
-            let all = self.members.suspicions_mut().all();
-            all.for_each(Suspicion::need_nobody);
+        if self.detector.isolation.has_isolation_expired(now) {
+            // No member is left that could confirm the suspicions.
+            let suspicions = self.members.suspicions_mut().iter_mut();
+            suspicions.for_each(Suspicion::waive_confirmations);
         }
-        if self.shared.late > 0 && !self.shared.trusts_blindly() {
-            // What would end them may wait behind this node's own work.
-            let all = self.members.suspicions_mut().all();
-            all.filter(|suspicion| suspicion.age(now) < LATE_SUSPICION_MAX)
-                .for_each(|suspicion| suspicion.postpone(now, until));
+        if self.shared.overload_level > 0 && !self.shared.is_stall_protection_disabled() {
+            // A refutation may be queued behind this node's own backlog.
+            let suspicions = self.members.suspicions_mut().iter_mut();
+            suspicions
+                .filter(|suspicion| suspicion.age(now) < LATE_SUSPICION_MAX)
+                .for_each(|suspicion| suspicion.postpone_if_expired(now, until));
         }
     }
 
-    /// Nobody was heard for a few periods: the fault is the more likely here.
-    pub(super) fn is_deaf(&self, now: Time) -> bool {
-        let (living, config) = (self.members.living(), &self.shared.config);
-        !self.shared.trusts_blindly() && self.detector.hearing.is_deaf(now, living, config)
+    /// Returns `true` if no member's packet has arrived for several periods and a local fault is
+    /// the likely cause.
+    pub(super) fn is_isolated(&self, now: Time) -> bool {
+        let (living, config) = (self.members.living_count(), &self.shared.config);
+        !self.shared.is_stall_protection_disabled()
+            && self.detector.isolation.is_isolated(now, living, config)
     }
 
-    /// A living member was heard at its own address. If that ended a long silence, what ran
-    /// out meanwhile proves nothing, as after a stall: the answers may be right behind it.
-    pub(super) fn heard_member(&mut self, now: Time, sender: Actor, out: &mut Vec<Output>) {
-        let (living, shared) = (self.members.living(), &self.shared);
-        if self.detector.hearing.heard(now, sender, living, shared) {
-            let all = self.members.suspicions_mut().all();
-            all.for_each(|suspicion| suspicion.hear_again(now));
-            for quiet in self.members.quietly_suspected() {
-                self.lift(now, quiet, out);
+    /// Records a packet from the known address of the living member `sender`. If the packet ends an
+    /// isolation, gives all suspects more time and clears local suspicions, because the missing
+    /// replies may be about to arrive.
+    pub(super) fn on_packet_from_member(
+        &mut self,
+        now: Time,
+        sender: Actor,
+        out: &mut Vec<Output>,
+    ) {
+        let (living, shared) = (self.members.living_count(), &self.shared);
+        if self
+            .detector
+            .isolation
+            .on_packet_received(now, sender, living, shared)
+        {
+            let suspicions = self.members.suspicions_mut().iter_mut();
+            suspicions.for_each(|suspicion| suspicion.on_isolation_ended(now));
+            for suspect in self.members.locally_suspected_members() {
+                self.clear_local_suspicion(now, suspect, out);
             }
         }
     }
 
-    /// This member lives: if it is suspected quietly, that is over.
-    pub(super) fn lift(&mut self, now: Time, actor: Actor, out: &mut Vec<Output>) {
-        let (members, mut ctx) = self.books(now, out);
-        apply::lift(members, &mut ctx, actor);
+    /// Marks `actor` as alive again if only this node suspects it.
+    pub(super) fn clear_local_suspicion(&mut self, now: Time, actor: Actor, out: &mut Vec<Output>) {
+        let (members, mut ctx) = self.borrow_members_and_ctx(now, out);
+        apply::clear_local_suspicion(members, &mut ctx, actor);
     }
 
-    /// This node looks so much later than it should have: what ran out while it could not
-    /// listen proves nothing.
-    pub(super) fn was_late(&mut self, now: Time, late: Duration) {
+    /// Handles a call that came `delay` after its deadline. A short delay grants expired timeouts a
+    /// grace period. A delay of a period or more counts as a stall and restarts all suspicions.
+    pub(super) fn on_late_wakeup(&mut self, now: Time, delay: Duration) {
         let period = self.shared.config.period;
-        let suspicions = self.members.suspicions_mut().all();
-        if late < period {
+        let suspicions = self.members.suspicions_mut().iter_mut();
+        if delay < period {
             let wait = period / 4;
-            suspicions.for_each(|suspicion| suspicion.grace(now, wait));
-            self.detector.rounds.grace(now, wait);
+            suspicions.for_each(|suspicion| suspicion.grant_grace_period(now, wait));
+            self.detector.rounds.grant_grace_period(now, wait);
         } else {
             self.shared.counters.stalls += 1;
             suspicions.for_each(|suspicion| suspicion.restart(now));
-            self.detector.forget_silence(now, period);
+            self.detector.reset_after_stall(now, period);
         }
     }
 
-    /// Pushes what is urgent.
-    pub(super) fn push(&mut self, now: Time, out: &mut Vec<Output>) {
+    /// Broadcasts the queued urgent rumors if a push is due.
+    pub(super) fn push_urgent_rumors(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut ctx = Ctx {
             now,
             shared: &mut self.shared,
             out,
         };
-        self.news.push(&mut ctx, self.own.node(), &self.members);
+        self.dissemination
+            .push_urgent_rumors(&mut ctx, self.local.node(), &self.members);
     }
 }

@@ -1,55 +1,56 @@
-//! Everything that membership waits for.
+//! The timers of the membership protocol.
 
-/// One of them. When it is due says the router's `deadline`, and what happens then its
-/// `expire`.
+/// A timer of the membership protocol. `Router::timer_deadline` returns its deadline, and
+/// `Router::on_timer_expired` handles its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {
-    /// Goodbye is said once more, or this node is gone.
-    Goodbye,
-    /// The round's ping is repeated, or the round is over without an answer.
+    /// Repeats the leave announcement, or completes the departure.
+    Leave,
+    /// Repeats the current round's ping, or ends the round as failed.
     Ping,
-    /// The next member is pinged.
+    /// Starts the next failure detection round.
     Round,
-    /// Those who are silent in a roll call are pinged again, or it ends.
+    /// Pings the members that have not answered a roll call again, or ends the roll call.
     RollCall,
-    /// Some whom this node accuses are pinged again.
-    Recall,
-    /// A suspicion has run out.
+    /// Pings some of the members that this node suspects again.
+    RepingSuspects,
+    /// Declares a member dead because its suspicion has timed out.
     Suspicion,
-    /// A ping for another is repeated, or it hears that there was no answer.
+    /// Repeats an indirect ping for another member, or sends that member a nack.
     Relay,
-    /// Another holder of this node's name is asked again, or given up.
-    Rival,
-    /// Seeds are asked.
+    /// Pings another process with this node's name again, or concludes that the process is gone.
+    NameConflict,
+    /// Sends join requests to seeds.
     Join,
-    /// One dead member is asked whether it lives.
+    /// Pings one dead member to detect whether it has returned.
     DeadMember,
-    /// Nobody was heard for a while: those who were heard last are pinged.
-    HearingTest,
-    /// Who is gone for long is forgotten.
+    /// Tests this node's connectivity after a silence by pinging the most recent senders.
+    ConnectivityTest,
+    /// Forgets dead and departed members whose retention time has passed.
     Sweep,
-    /// Urgent news is pushed.
+    /// Broadcasts the queued urgent rumors.
     Push,
 }
 
-// One that is forgotten here would never run out.
+// A timer that is missing from `ALL` would never expire.
 const _: () = assert!(Timer::ALL.len() == Timer::Push as usize + 1);
 
 impl Timer {
-    /// In the order in which those that are due together are dealt with: a round may
-    /// confirm a suspicion before that ends, and what all of them tell is pushed last.
+    /// All timers, in the order in which they are handled when several are due. Rounds come before
+    /// suspicions, because a failed round can confirm a suspicion. The push comes last, so that it
+    /// includes the rumors that the other timers produce.
     pub(crate) const ALL: [Self; 13] = [
-        Self::Goodbye,
+        Self::Leave,
         Self::Ping,
         Self::Round,
         Self::RollCall,
-        Self::Recall,
+        Self::RepingSuspects,
         Self::Suspicion,
         Self::Relay,
-        Self::Rival,
+        Self::NameConflict,
         Self::Join,
         Self::DeadMember,
-        Self::HearingTest,
+        Self::ConnectivityTest,
         Self::Sweep,
         Self::Push,
     ];

@@ -1,34 +1,34 @@
-//! Lifeguard's local health: how far this node's own judgement can be trusted.
+//! Lifeguard's local health score, which estimates how unreliable this node's own failure detection
+//! is.
 //!
-//! A node that misses acks, nacks and deadlines is more likely slow itself
-//! than surrounded by failures. Its score stretches the failure detector's
-//! waits.
+//! If a node misses acks, nacks and deadlines, it is more likely to be slow itself than to have
+//! many failed peers. A worse score lengthens the node's failure detection rounds.
 
 use core::time::Duration;
 
 use crate::swim::limits::HEALTH_MAX;
 
-/// 0 is well; [`HEALTH_MAX`] is the worst.
+/// The local health score, from 0 (healthy) to [`HEALTH_MAX`] (worst).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalHealth(u32);
 
 impl LocalHealth {
-    /// Something went wrong that may be our own fault.
+    /// Raises the score by `by`, after a failure that this node may have caused itself.
     pub(crate) fn worsen(&mut self, by: u32) {
         self.0 = self.0.saturating_add(by).min(HEALTH_MAX);
     }
 
-    /// A round went well.
-    pub(crate) fn better(&mut self) {
+    /// Lowers the score by one, after a successful round.
+    pub(crate) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// The wait, as long as the score makes it.
-    pub(crate) fn stretch(self, wait: Duration) -> Duration {
-        wait * (self.0 + 1)
+    /// Returns `timeout` multiplied by the score plus one.
+    pub(crate) fn scale_timeout(self, timeout: Duration) -> Duration {
+        timeout * (self.0 + 1)
     }
 
-    /// The score.
+    /// Returns the score, where 0 is healthy.
     pub(crate) const fn score(self) -> u32 {
         self.0
     }

@@ -1,13 +1,13 @@
-//! Who answers, and whether this node can tell.
+//! The failure detector.
 //!
-//! Each period one member is pinged in a [`round`], directly and by [`relay`]s. Where more
-//! than one member seems to be gone all are asked ([`rollcall`]), and where nobody is heard
-//! this node asks itself whether it hears ([`hearing`]). It finds and accuses nobody: what
-//! a failed round means is for whoever composes membership.
+//! In each period, one member is pinged in a [`round`], directly and through [`relay`]s. If several
+//! members seem to have failed, a [`rollcall`] pings all of them. If no packets arrive at all, this
+//! node tests its own connectivity ([`isolation`]). The detector only reports its results; the
+//! router decides which members to suspect.
 
-pub(crate) mod answer;
+pub(crate) mod ack;
 mod health;
-pub(crate) mod hearing;
+pub(crate) mod isolation;
 pub(crate) mod relay;
 pub(crate) mod rollcall;
 pub(crate) mod round;
@@ -17,10 +17,10 @@ use core::time::Duration;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use self::health::LocalHealth;
-use self::hearing::Hearing;
+use self::isolation::IsolationDetector;
 use self::relay::Relays;
 use self::rollcall::RollCalls;
-use self::round::{Failed, Rounds};
+use self::round::{FailedRound, Rounds};
 use super::config::SwimConfig;
 use super::limits::WINDOW_MAX;
 use super::outbox::Outbox;
@@ -32,99 +32,110 @@ pub(crate) struct Detector {
     pub(crate) rounds: Rounds,
     pub(crate) relays: Relays,
     pub(crate) roll_calls: RollCalls,
-    pub(crate) hearing: Hearing,
+    pub(crate) isolation: IsolationDetector,
     pub(crate) health: LocalHealth,
     rtt: RoundTrip,
 }
 
-/// What an ack answered.
+/// The kind of ping that a received ack answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acked {
-    /// The ping of the round that is under way.
+pub(crate) enum AckMatch {
+    /// The ack answers a ping of the current round.
     Round,
-    /// Another one that this node sent: of an earlier round, for a relay, or to many.
+    /// The ack answers a ping of an earlier round, an indirect ping, a roll call or a connectivity
+    /// test.
     Other,
-    /// None.
+    /// The ack matches no ping that this node remembers.
     Nothing,
 }
 
 impl Detector {
-    /// Its first round begins then.
+    /// Creates a detector whose first round starts at `first_round`.
     pub(crate) fn new(now: Time, first_round: Time) -> Self {
         Self {
             rounds: Rounds::new(first_round),
             relays: Relays::default(),
             roll_calls: RollCalls::new(now),
-            hearing: Hearing::new(now),
+            isolation: IsolationDetector::new(now),
             health: LocalHealth::default(),
             rtt: RoundTrip::default(),
         }
     }
 
-    /// How long to wait for an ack before asking again.
-    pub(crate) fn ack_wait(&self, config: &SwimConfig) -> Duration {
+    /// Returns the time to wait for an ack before a ping is repeated.
+    pub(crate) fn ack_timeout(&self, config: &SwimConfig) -> Duration {
         self.rtt.timeout(config.ping_timeout, config.period)
     }
 
-    /// How long a round has to last for its answer to come. Who is late is seldom so alone, and
-    /// waits a period more for each degree of it.
-    pub(crate) fn window(&self, config: &SwimConfig, late: u32) -> Duration {
+    /// Returns the length of a round, based on the local health score and the round-trip time. An
+    /// overloaded node allows one more period per `overload_level`, because its peers are usually
+    /// overloaded too.
+    pub(crate) fn round_duration(&self, config: &SwimConfig, overload_level: u32) -> Duration {
         let window = self
             .health
-            .stretch(config.period)
-            .max(config.period * (1 + late));
+            .scale_timeout(config.period)
+            .max(config.period * (1 + overload_level));
         window.max((self.rtt.expected() * 2).min(WINDOW_MAX))
     }
 
-    /// Repeats the round's ping, or ends the round without an answer.
-    pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>) -> Option<Failed> {
-        let wait = self.ack_wait(&outbox.ctx.shared.config);
-        let failed = self.rounds.go_on(outbox, wait)?;
-        self.health.worsen(failed.blame);
+    /// Repeats the current round's ping if that is due. If the round has timed out, updates the
+    /// local health score and returns the failure.
+    pub(crate) fn advance_round(&mut self, outbox: &mut Outbox<'_>) -> Option<FailedRound> {
+        let timeout = self.ack_timeout(&outbox.ctx.shared.config);
+        let failed = self.rounds.advance_round(outbox, timeout)?;
+        self.health.worsen(failed.health_penalty);
         Some(failed)
     }
 
-    /// A member answered.
-    pub(crate) fn acked(&mut self, outbox: &mut Outbox<'_>, sender: Actor, seq: u32) -> Acked {
+    /// Processes an ack from `sender` with the sequence number `seq`, and returns which kind of
+    /// ping it answers.
+    pub(crate) fn on_ack_received(
+        &mut self,
+        outbox: &mut Outbox<'_>,
+        sender: Actor,
+        seq: u32,
+    ) -> AckMatch {
         let now = outbox.ctx.now;
-        if let Some(took) = self.rounds.acked(now, sender, seq) {
-            self.rtt.sample(took);
-            self.health.better();
-            return Acked::Round;
+        if let Some(rtt) = self.rounds.on_ack_received(now, sender, seq) {
+            self.rtt.sample(rtt);
+            self.health.improve();
+            return AckMatch::Round;
         }
-        if self.relays.acked(outbox, sender, seq)
-            || self.roll_calls.asked(seq)
-            || self.hearing.asked(seq)
+        if self.relays.on_ack_received(outbox, sender, seq)
+            || self.roll_calls.is_roll_call_ping(seq)
+            || self.isolation.is_test_ping(seq)
         {
-            return Acked::Other;
+            return AckMatch::Other;
         }
-        let Some(took) = self.rounds.acked_late(now, sender, seq) else {
-            return Acked::Nothing;
+        let Some(rtt) = self.rounds.on_late_ack_received(now, sender, seq) else {
+            return AckMatch::Nothing;
         };
         outbox.ctx.shared.counters.late_acks += 1;
-        self.rtt.sample(took);
-        Acked::Other
+        self.rtt.sample(rtt);
+        AckMatch::Other
     }
 
-    /// A relay says that the target answered it.
-    pub(crate) fn relayed(
+    /// Processes the report from `relay` that `target` answered an indirect ping.
+    pub(crate) fn on_relayed_ack_received(
         &mut self,
         outbox: &mut Outbox<'_>,
         relay: Actor,
         target: NodeId,
         seq: u32,
     ) {
-        if self.rounds.relayed(relay, target, seq) {
+        if self.rounds.on_relayed_ack_received(relay, target, seq) {
             outbox.ctx.shared.counters.saved_by_relay += 1;
-            self.health.better();
+            self.health.improve();
         }
     }
 
-    /// This node stood still for a period or longer: no silence of that time proves anything.
-    pub(crate) fn forget_silence(&mut self, now: Time, period: Duration) {
+    /// Discards the current round, indirect pings and roll call after this node stalled for at
+    /// least one period, and worsens the local health score. Missing replies from that time are not
+    /// evidence of a failure.
+    pub(crate) fn reset_after_stall(&mut self, now: Time, period: Duration) {
         self.health.worsen(1);
-        self.rounds.drop_round(now + period);
+        self.rounds.cancel_round(now + period);
         self.relays.clear();
-        self.roll_calls.drop_call(now, period);
+        self.roll_calls.cancel_roll_call(now, period);
     }
 }

@@ -1,5 +1,5 @@
-//! Pings for others: this node asks the target and reports an answer, or says
-//! in time that it heard none.
+//! Indirect pings on behalf of other members. This node pings the target and forwards its ack, or
+//! sends a nack before the requester's round ends.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -12,15 +12,15 @@ use crate::mutations::Mutation;
 use crate::swim::limits::{HEALTH_MAX, RELAY_TRIES, RELAYS};
 use crate::swim::outbox::{Outbox, Ping};
 
-/// The ping requests of others that this node carries.
+/// The indirect pings that this node is currently performing for other members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relays(Vec<Relay>);
 
 #[derive(Clone, Debug)]
 struct Relay {
-    asker: Actor,
-    asker_addr: SocketAddr,
-    asker_seq: u32,
+    requester: Actor,
+    requester_addr: SocketAddr,
+    requester_seq: u32,
     target: Actor,
     target_addr: SocketAddr,
     seq: u32,
@@ -29,40 +29,42 @@ struct Relay {
     nack_at: Time,
 }
 
-/// A ping request as it arrived.
+/// A received request to ping `target` on behalf of `requester`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PingRequest {
-    pub(crate) asker: Actor,
-    pub(crate) asker_addr: SocketAddr,
+    pub(crate) requester: Actor,
+    pub(crate) requester_addr: SocketAddr,
     pub(crate) seq: u32,
     pub(crate) target: NodeId,
-    /// How long the asker still waits.
+    /// The time that remains in the requester's round, in microseconds.
     pub(crate) window_us: u32,
 }
 
 impl Relays {
-    /// When something is to be done for one of them.
-    pub(crate) fn next(&self) -> Time {
-        let next = self.0.iter().map(Relay::next).min();
+    /// Returns the earliest time at which a ping must be repeated or a nack must be sent.
+    pub(crate) fn next_deadline(&self) -> Time {
+        let next = self.0.iter().map(Relay::next_deadline).min();
         next.unwrap_or(Time::NEVER)
     }
 
-    /// A living member asks for a ping.
-    pub(crate) fn serve(
+    /// Starts the indirect ping that a living member requested. Ignores duplicate requests and
+    /// requests beyond the limit.
+    pub(crate) fn on_ping_request(
         &mut self,
         outbox: &mut Outbox<'_>,
         request: PingRequest,
-        ack_wait: Duration,
+        ack_timeout: Duration,
     ) {
         let Some(target) = outbox.members.get(request.target) else {
-            // Nothing will be heard of who is no member; say so at once.
+            // An unknown target cannot be pinged, so send the nack immediately.
             outbox.ctx.shared.counters.nacks += 1;
             let body = Body::Nack { seq: request.seq };
-            outbox.send(Class::Retry, request.asker_addr, body, Vec::new());
+            outbox.send_with_rumors(Class::Retry, request.requester_addr, body, Vec::new());
             return;
         };
-        let is_known =
-            |relay: &Relay| relay.asker == request.asker && relay.asker_seq == request.seq;
+        let is_known = |relay: &Relay| {
+            relay.requester == request.requester && relay.requester_seq == request.seq
+        };
         if self.0.iter().any(is_known) {
             return;
         }
@@ -71,8 +73,8 @@ impl Relays {
             shared.counters.relays_refused += 1;
             return;
         }
-        // The nack must reach the asker before it stops waiting, so it goes by
-        // the asker's remaining time and not by this node's own period.
+        // The nack must arrive before the requester's round ends, so its deadline derives from the
+        // requester's remaining time and not from this node's period.
         let window = Duration::from_micros(u64::from(request.window_us))
             .min(shared.config.period * (HEALTH_MAX + 1));
         let share = if shared.config.mutations.on(Mutation::LateNack) {
@@ -81,21 +83,21 @@ impl Relays {
             0.8
         };
         self.0.push(Relay {
-            asker: request.asker,
-            asker_addr: request.asker_addr,
-            asker_seq: request.seq,
+            requester: request.requester,
+            requester_addr: request.requester_addr,
+            requester_seq: request.seq,
             target: target.actor,
             target_addr: target.addr,
-            seq: shared.next_seq(),
+            seq: shared.next_ping_seq(),
             tries: 0,
             next_try: outbox.ctx.now,
             nack_at: outbox.ctx.now + window.mul_f64(share),
         });
-        self.go_on(outbox, ack_wait);
+        self.send_due_messages(outbox, ack_timeout);
     }
 
-    /// Repeats pings that are due and sends the nacks whose time has come.
-    pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>, ack_wait: Duration) {
+    /// Sends the repeated pings and the nacks that are due.
+    pub(crate) fn send_due_messages(&mut self, outbox: &mut Outbox<'_>, ack_timeout: Duration) {
         let now = outbox.ctx.now;
         let mut at = 0;
         while let Some(relay) = self.0.get_mut(at) {
@@ -103,50 +105,56 @@ impl Relays {
                 let relay = self.0.swap_remove(at);
                 outbox.ctx.shared.counters.nacks += 1;
                 let body = Body::Nack {
-                    seq: relay.asker_seq,
+                    seq: relay.requester_seq,
                 };
-                outbox.send(Class::Retry, relay.asker_addr, body, Vec::new());
+                outbox.send_with_rumors(Class::Retry, relay.requester_addr, body, Vec::new());
                 continue;
             }
             at += 1;
             if relay.next_try <= now && relay.tries < RELAY_TRIES {
                 relay.tries += 1;
-                relay.next_try = now + ack_wait * 2;
-                outbox.ping(Ping {
+                relay.next_try = now + ack_timeout * 2;
+                outbox.send_ping(Ping {
                     class: Class::Retry,
                     to: relay.target_addr,
                     target: relay.target.node,
                     seq: relay.seq,
-                    introduces: true,
+                    includes_alive_rumor: true,
                 });
             }
         }
     }
 
-    /// The target of a relayed ping answered; true if it was one. Another life
-    /// of its node does not answer for it, or nobody would ever find out.
-    pub(crate) fn acked(&mut self, outbox: &mut Outbox<'_>, sender: Actor, seq: u32) -> bool {
+    /// Forwards the ack to the requester if it answers an indirect ping, and returns `true` in that
+    /// case. An ack from another instance of the target's node does not count, because it would
+    /// hide the restart.
+    pub(crate) fn on_ack_received(
+        &mut self,
+        outbox: &mut Outbox<'_>,
+        sender: Actor,
+        seq: u32,
+    ) -> bool {
         let mut relays = self.0.iter();
         let Some(at) = relays.position(|relay| relay.seq == seq && relay.target == sender) else {
             return false;
         };
         let relay = self.0.swap_remove(at);
         let body = Body::Relayed {
-            seq: relay.asker_seq,
+            seq: relay.requester_seq,
             target: relay.target.node,
         };
-        outbox.send(Class::Retry, relay.asker_addr, body, Vec::new());
+        outbox.send_with_rumors(Class::Retry, relay.requester_addr, body, Vec::new());
         true
     }
 
-    /// None of them is carried any further.
+    /// Abandons all indirect pings without sending nacks.
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
 }
 
 impl Relay {
-    fn next(&self) -> Time {
+    fn next_deadline(&self) -> Time {
         if self.tries < RELAY_TRIES {
             self.next_try.min(self.nack_at)
         } else {

@@ -1,16 +1,15 @@
-//! The roll call: when neither the target nor most relays of a round are heard,
-//! the fault is larger than one member, and everybody is pinged at once.
+//! The roll call, which pings all members at once. It starts when neither the target nor most
+//! relays of a round reply, because the fault then affects more than one member.
 //!
-//! One member a period is too slow for a node that was cut off: its successors
-//! in every check would wait for as many periods as there are members. Who is
-//! silent in a roll call is suspected here, and nobody is told: it may well be
-//! this node that cannot hear. An answer of the member ends such a suspicion. Some of those whom
-//! this node suspects or accuses are called again once a second: a suspect that
-//! cannot be heard now may be heard before its time is up.
+//! Testing one member per period is too slow for an isolated node: taking over the checks of the
+//! others would need as many periods as there are members. A member that misses a roll call is
+//! suspected only locally, because the fault may be on this node's side, and its next ack ends the
+//! suspicion. Once per second, this node pings some of the members that it suspects again, because
+//! they may become reachable before their suspicions time out.
 //!
-//! Its pings are repeated ones to the budget: they go out as fast as that
-//! allows, and whoever was not pinged is not silent. A node that is late itself
-//! calls no roll, for the silence is then its own.
+//! Roll call pings use the retry traffic class and are sent as fast as the send budget allows. A
+//! member that was never pinged is not suspected. An overloaded node starts no roll call, because
+//! its own delays would explain the missing acks.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -23,36 +22,37 @@ use crate::swim::limits::{MASS_PERCENT, RECALLED, ROLL_CALL_GAP, ROLL_CALL_TRIES
 use crate::swim::members::member::State;
 use crate::swim::outbox::{Outbox, Ping};
 
-/// The roll call that is under way, and what is left of those before it.
+/// The current roll call, and the state that outlasts a roll call.
 #[derive(Clone, Debug)]
 pub(crate) struct RollCalls {
     current: Option<RollCall>,
-    pause: Cooldown,
+    cooldown: Cooldown,
     seq: u32,
-    next_recall: Time,
-    recall_seq: u32,
-    /// One who was called again has answered since the quiet suspicions that run began.
+    next_reping: Time,
+    reping_seq: u32,
+    /// Whether a suspect has answered a repeated ping since the current local suspicions began,
+    /// which indicates packet loss.
     is_lossy: bool,
 }
 
-/// Bounded by the members.
+/// A roll call in progress. The number of members bounds its size.
 #[derive(Clone, Debug)]
 struct RollCall {
-    /// Who has not answered, and how often each was pinged.
+    /// The members that have not answered, with the number of pings sent to each.
     silent: BTreeMap<Actor, u32>,
-    called: usize,
+    member_count: usize,
     next: Time,
     ends: Time,
 }
 
-/// Who did not answer a roll call.
+/// The result of a roll call, which lists the members that did not answer.
 #[derive(Debug)]
-pub(crate) struct Silent {
+pub(crate) struct RollCallResult {
     pub(crate) members: Vec<Actor>,
-    /// Most died at once, or are out of reach of those who answer too: those who could
-    /// confirm it are silent themselves.
-    pub(crate) is_mass: bool,
-    /// Somebody answered, so that others may be told.
+    /// Whether most members failed together or are partitioned away. Too few members are then left
+    /// to confirm the suspicions.
+    pub(crate) is_mass_failure: bool,
+    /// Whether any member answered, so that broadcasting the suspicions is possible.
     pub(crate) was_answered: bool,
 }
 
@@ -60,44 +60,50 @@ impl RollCalls {
     pub(crate) const fn new(now: Time) -> Self {
         Self {
             current: None,
-            pause: Cooldown::new(now),
+            cooldown: Cooldown::new(now),
             seq: 0,
-            next_recall: now,
-            recall_seq: 0,
+            next_reping: now,
+            reping_seq: 0,
             is_lossy: false,
         }
     }
 
-    /// When the roll call goes on.
-    pub(crate) fn next(&self) -> Time {
+    /// Returns the time of the current roll call's next step, or [`Time::NEVER`] if there is none.
+    pub(crate) fn next_deadline(&self) -> Time {
         self.current.as_ref().map_or(Time::NEVER, |call| call.next)
     }
 
-    /// When those whom this node accuses are pinged again.
-    pub(crate) const fn next_recall(&self) -> Time {
-        self.next_recall
+    /// Returns the time at which the members that this node suspects are pinged again.
+    pub(crate) const fn next_reping_deadline(&self) -> Time {
+        self.next_reping
     }
 
-    /// Calls the roll, unless that was just done or this node is in no state to. What comes
-    /// of it says [`go_on`](Self::go_on), which is due at once.
-    pub(crate) fn begin(&mut self, outbox: &mut Outbox<'_>) -> bool {
+    /// Starts a roll call, unless one is running or has just ended, this node is overloaded, or the
+    /// send budget is too low. If this method returns `true`,
+    /// [`advance_roll_call`](Self::advance_roll_call) is due immediately.
+    pub(crate) fn try_start(&mut self, outbox: &mut Outbox<'_>) -> bool {
         let now = outbox.ctx.now;
-        if self.current.is_some() || !self.pause.is_over(now) {
+        if self.current.is_some() || !self.cooldown.has_elapsed(now) {
             return false;
         }
         let shared = &mut *outbox.ctx.shared;
-        if shared.late > 0 || !shared.spare.has(Class::Retry) {
+        if shared.overload_level > 0 || !shared.allowance.allows(Class::Retry) {
             shared.counters.roll_calls_withheld += 1;
             return false;
         }
-        let alive = outbox.members.all().filter(|m| m.state == State::Alive);
+        let alive = outbox.members.iter().filter(|m| m.state == State::Alive);
         let silent: BTreeMap<Actor, u32> = alive.map(|member| (member.actor, 0)).collect();
-        self.seq = shared.next_seq();
-        // Those who missed an earlier one keep the benefit of the doubt.
-        self.is_lossy &= outbox.members.suspicions().quiet().next().is_some();
+        self.seq = shared.next_ping_seq();
+        // Keep the evidence of packet loss while local suspicions from an earlier roll call remain.
+        self.is_lossy &= outbox
+            .members
+            .suspicions()
+            .locally_suspected()
+            .next()
+            .is_some();
         shared.counters.roll_calls += 1;
         self.current = Some(RollCall {
-            called: silent.len(),
+            member_count: silent.len(),
             silent,
             next: now,
             ends: now + shared.config.period * 3,
@@ -105,31 +111,31 @@ impl RollCalls {
         true
     }
 
-    /// Repeats the pings of those who are silent, or ends the roll call. Where nobody
-    /// answered it, origins that do say that this node hears.
-    pub(crate) fn go_on(
+    /// Pings the members that have not answered, or ends the roll call and returns its result. If
+    /// no member answered, `reaches_origins` serves as the proof of this node's connectivity.
+    pub(crate) fn advance_roll_call(
         &mut self,
         outbox: &mut Outbox<'_>,
         reaches_origins: bool,
-    ) -> Option<Silent> {
+    ) -> Option<RollCallResult> {
         let now = outbox.ctx.now;
         let mut call = self.current.take_if(|call| call.next <= now)?;
         let period = outbox.ctx.shared.config.period;
-        // If most are silent it is this node that is cut off, or they died
-        // together, and one ping each says so; a few are given another chance.
-        let wanted = if call.silent.len() * 2 > call.called {
+        // If most members are silent, this node is isolated or they failed together, and one ping
+        // each is enough. If only a few are silent, they get another ping.
+        let wanted = if call.silent.len() * 2 > call.member_count {
             1
         } else {
             ROLL_CALL_TRIES
         };
         let is_waiting = call.silent.values().any(|&tries| tries < wanted);
         if !is_waiting || call.ends <= now {
-            self.pause.begin(now, ROLL_CALL_GAP);
-            return Some(self.end(now, period, call, wanted, reaches_origins));
+            self.cooldown.start(now, ROLL_CALL_GAP);
+            return Some(self.finish_roll_call(now, period, call, wanted, reaches_origins));
         }
         for (actor, tries) in &mut call.silent {
             if *tries < wanted {
-                if !ping(outbox, actor.node, self.seq) {
+                if !ping_member(outbox, actor.node, self.seq) {
                     break;
                 }
                 *tries += 1;
@@ -140,90 +146,92 @@ impl RollCalls {
         None
     }
 
-    /// Who was pinged so many times and is silent has not answered. Of a mass of them those
-    /// for whom there was no room are called next.
-    fn end(
+    /// Returns the members that did not answer `wanted` pings. After a mass failure, starts a
+    /// follow-up roll call for the members that the send budget left unpinged.
+    fn finish_roll_call(
         &mut self,
         now: Time,
         period: Duration,
         call: RollCall,
         wanted: u32,
         reaches_origins: bool,
-    ) -> Silent {
-        let heard = call.called - call.silent.len();
-        let hears = heard > 0 || reaches_origins;
+    ) -> RollCallResult {
+        let replies = call.member_count - call.silent.len();
+        let is_connected = replies > 0 || reaches_origins;
         // On a low datagram budget most were never pinged: their silence proves nothing.
-        let asked_in_vain = call.silent.values().filter(|&&tries| tries > 0).count();
-        let is_mass = hears
-            && call.silent.len() * 100 > call.called * MASS_PERCENT
-            && asked_in_vain * 100 >= (asked_in_vain + heard) * MASS_PERCENT;
+        let unanswered = call.silent.values().filter(|&&tries| tries > 0).count();
+        let is_mass_failure = is_connected
+            && call.silent.len() * 100 > call.member_count * MASS_PERCENT
+            && unanswered * 100 >= (unanswered + replies) * MASS_PERCENT;
         let (rest, silent): (BTreeMap<_, _>, BTreeMap<_, _>) = call
             .silent
             .into_iter()
             .partition(|(_, tries)| *tries < wanted);
-        if is_mass && !rest.is_empty() {
+        if is_mass_failure && !rest.is_empty() {
             self.current = Some(RollCall {
-                called: rest.len() + heard,
+                member_count: rest.len() + replies,
                 silent: rest,
                 next: now + period / 2,
                 ends: now + period * 3,
             });
         }
-        Silent {
+        RollCallResult {
             members: silent.into_keys().collect(),
-            is_mass,
-            was_answered: heard > 0,
+            is_mass_failure,
+            was_answered: replies > 0,
         }
     }
 
-    /// Pings some of those whom this node accuses once more.
-    pub(crate) fn recall(&mut self, outbox: &mut Outbox<'_>) {
-        self.next_recall = outbox.ctx.now + ROLL_CALL_GAP;
+    /// Pings a random sample of the members that this node suspects again.
+    pub(crate) fn reping_suspects(&mut self, outbox: &mut Outbox<'_>) {
+        self.next_reping = outbox.ctx.now + ROLL_CALL_GAP;
         let shared = &mut *outbox.ctx.shared;
-        self.recall_seq = shared.next_seq();
-        let accused = outbox.members.suspicions().by(outbox.own.node());
+        self.reping_seq = shared.next_ping_seq();
+        let accused = outbox.members.suspicions().accused_by(outbox.local.node());
         let mut accused: Vec<NodeId> = accused.collect();
         shared.rng.shuffle(&mut accused);
         for node in accused.into_iter().take(RECALLED) {
-            ping(outbox, node, self.recall_seq);
+            ping_member(outbox, node, self.reping_seq);
         }
     }
 
-    /// Silence in a roll call has proved to be lost datagrams, for some at least.
-    pub(crate) const fn is_lossy(&self) -> bool {
+    /// Returns `true` if packet loss is known to explain at least some missed roll call pings.
+    pub(crate) const fn has_seen_packet_loss(&self) -> bool {
         self.is_lossy
     }
 
-    /// This ping belonged to a roll call.
-    pub(crate) const fn asked(&self, seq: u32) -> bool {
-        seq == self.seq || seq == self.recall_seq
+    /// Returns `true` if `seq` belongs to the latest roll call or the latest repeated pings to
+    /// suspects.
+    pub(crate) const fn is_roll_call_ping(&self, seq: u32) -> bool {
+        seq == self.seq || seq == self.reping_seq
     }
 
-    /// This member answered something: it is not silent.
-    pub(crate) fn answered(&mut self, sender: Actor, seq: u32) {
-        self.is_lossy |= seq == self.recall_seq;
+    /// Removes `sender` from the silent members of the current roll call. An ack to a repeated ping
+    /// to a suspect also counts as evidence of packet loss.
+    pub(crate) fn on_ack_received(&mut self, sender: Actor, seq: u32) {
+        self.is_lossy |= seq == self.reping_seq;
         if let Some(call) = &mut self.current {
             call.silent.remove(&sender);
         }
     }
 
-    /// A stall makes all silence of this roll call our own.
-    pub(crate) fn drop_call(&mut self, now: Time, pause: Duration) {
+    /// Discards the current roll call after a local stall, and blocks new ones for `duration`.
+    pub(crate) fn cancel_roll_call(&mut self, now: Time, duration: Duration) {
         self.current = None;
-        self.pause.begin(now, pause);
+        self.cooldown.start(now, duration);
     }
 }
 
-/// Pings a member outside of any round; false if there is no room for it.
-fn ping(outbox: &mut Outbox<'_>, node: NodeId, seq: u32) -> bool {
+/// Pings `node` outside of a round. Returns `false` if the send budget does not allow the ping.
+fn ping_member(outbox: &mut Outbox<'_>, node: NodeId, seq: u32) -> bool {
     let Some(member) = outbox.members.get(node) else {
         return true;
     };
-    outbox.ping(Ping {
+    outbox.send_ping(Ping {
         class: Class::Retry,
         to: member.addr,
         target: node,
         seq,
-        introduces: false,
+        includes_alive_rumor: false,
     })
 }

@@ -1,10 +1,9 @@
-//! The failure detector's round: one member is pinged, directly and through
-//! others, until it answers or the period ends.
+//! A failure detection round, in which one member is pinged directly and through relays until it
+//! answers or the round ends.
 //!
-//! A lost datagram is no suspicion: the direct ping is repeated all through
-//! the period, beside two waves of indirect ones. Each ping has a number of its
-//! own, so that an ack that comes late, even after its round, says how long
-//! acks take now; the next rounds then wait for as long.
+//! One lost datagram must not cause a suspicion, so the direct ping is repeated throughout the
+//! round, alongside two waves of indirect pings. Each ping has its own sequence number. Even an ack
+//! that arrives after its round therefore yields a round-trip time, to which later rounds adapt.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -16,51 +15,52 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Class;
 use crate::swim::limits::{PAST_ROUNDS, TRIES, TRY_SPACING};
-use crate::swim::members::turns::Turns;
+use crate::swim::members::schedule::PingSchedule;
 use crate::swim::outbox::{Outbox, Ping};
 
-/// The round that is under way, and those before it.
+/// The current failure detection round, the recent failed rounds and the round schedule.
 #[derive(Clone, Debug)]
 pub(crate) struct Rounds {
     current: Option<Round>,
-    /// The last ones that ended without an answer.
+    /// The pings of the most recent failed rounds, which are kept to match late acks.
     past: VecDeque<Pings>,
-    /// When the next one begins.
+    /// The start time of the next round.
     next: Time,
-    turns: Turns,
+    schedule: PingSchedule,
 }
 
-/// A round that ended without an answer.
+/// The result of a round in which the target did not answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Failed {
+pub(crate) struct FailedRound {
     pub(crate) target: Actor,
-    /// How much of it may be this node's own fault. Lifeguard: relays that are silent even
-    /// about their failure make that the likelier cause.
-    pub(crate) blame: u32,
-    /// Most relays were silent, too: the fault is larger than one member.
-    pub(crate) is_large: bool,
+    /// The amount by which the local health score worsens. As in Lifeguard, relays that do not even
+    /// send a nack suggest a local fault.
+    pub(crate) health_penalty: u32,
+    /// Whether most relays of the first wave did not reply either, which suggests that the fault
+    /// affects more than one member.
+    pub(crate) are_most_relays_silent: bool,
 }
 
 #[derive(Clone, Debug)]
 struct Round {
     pings: Pings,
     addr: SocketAddr,
-    began: Time,
+    started_at: Time,
     deadline: Time,
     next_try: Time,
-    /// Relays of both waves.
-    asked: SmallVec<[NodeId; 8]>,
-    /// How many of them were in the first wave: their nacks are expected.
-    expected: usize,
+    /// The relays that were asked to ping the target, in both waves.
+    relays_asked: SmallVec<[NodeId; 8]>,
+    /// The number of relays in the first wave. Only their nacks are expected.
+    expected_nacks: usize,
     nacked: SmallVec<[NodeId; 8]>,
-    graced: bool,
+    had_grace_period: bool,
 }
 
-/// The pings of one round: numbered from `first` on.
+/// The direct pings of one round, which have consecutive sequence numbers from `first_seq`.
 #[derive(Clone, Debug)]
 struct Pings {
     target: Actor,
-    first: u32,
+    first_seq: u32,
     sent: SmallVec<[Time; TRIES as usize]>,
 }
 
@@ -70,73 +70,81 @@ impl Rounds {
             current: None,
             past: VecDeque::new(),
             next,
-            turns: Turns::default(),
+            schedule: PingSchedule::default(),
         }
     }
 
-    /// When the next round begins.
-    pub(crate) const fn next(&self) -> Time {
+    /// Returns the start time of the next round.
+    pub(crate) const fn next_round_start(&self) -> Time {
         self.next
     }
 
-    /// When something is to be done for the round that is under way.
-    pub(crate) fn next_ping(&self) -> Time {
-        self.current.as_ref().map_or(Time::NEVER, Round::next)
+    /// Returns the time at which the current round sends its next ping or times out.
+    pub(crate) fn next_ping_deadline(&self) -> Time {
+        self.current
+            .as_ref()
+            .map_or(Time::NEVER, Round::next_deadline)
     }
 
-    /// By the time of the POP, if it is known, members share out whom they ping.
+    /// Sets the POP time, from which the members derive their common ping schedule.
     pub(crate) fn set_pop_time(&mut self, now: Time, pop_ms: Option<u64>) {
-        self.turns.set(now, pop_ms);
+        self.schedule.set_pop_time(now, pop_ms);
     }
 
-    /// Says when the next round begins if one of `window` begins now. Gives the number of
-    /// the POP's turn, if that is known.
-    pub(crate) fn plan_next(
+    /// Sets the start time of the next round, given that a round of length `window` starts at
+    /// `now`. Returns the index of the current period, or `None` if POP time is unknown.
+    pub(crate) fn schedule_next_round(
         &mut self,
         now: Time,
         me: NodeId,
         period: Duration,
         window: Duration,
     ) -> Option<u64> {
-        let in_turn = self.turns.next(now, me, period);
-        let in_turn = in_turn.filter(|_| window <= period);
-        self.next = in_turn.unwrap_or(now + window);
-        self.turns.number(now, period)
+        let scheduled = self.schedule.next_round_start(now, me, period);
+        let scheduled = scheduled.filter(|_| window <= period);
+        self.next = scheduled.unwrap_or(now + window);
+        self.schedule.period_index(now, period)
     }
 
-    /// Pings a member until the [next round](Self::plan_next) begins.
-    pub(crate) fn begin(
+    /// Starts a round that pings `target` until it answers or the [next
+    /// round](Self::schedule_next_round) starts.
+    pub(crate) fn start_round(
         &mut self,
         outbox: &mut Outbox<'_>,
         target: Actor,
         addr: SocketAddr,
-        ack_wait: Duration,
+        ack_timeout: Duration,
     ) {
         let now = outbox.ctx.now;
         let round = self.current.insert(Round {
             pings: Pings {
                 target,
-                first: outbox.ctx.shared.next_seqs(TRIES),
+                first_seq: outbox.ctx.shared.reserve_ping_seqs(TRIES),
                 sent: SmallVec::new(),
             },
             addr,
-            began: now,
+            started_at: now,
             deadline: self.next,
             next_try: now,
-            asked: SmallVec::new(),
-            expected: 0,
+            relays_asked: SmallVec::new(),
+            expected_nacks: 0,
             nacked: SmallVec::new(),
-            graced: false,
+            had_grace_period: false,
         });
-        round.try_again(outbox, ack_wait);
+        round.send_next_ping(outbox, ack_timeout);
     }
 
-    /// Repeats the ping if that is due, or ends the round without an answer.
-    pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>, ack_wait: Duration) -> Option<Failed> {
+    /// Repeats the ping if that is due. If the round has timed out, ends it and returns the
+    /// failure.
+    pub(crate) fn advance_round(
+        &mut self,
+        outbox: &mut Outbox<'_>,
+        ack_timeout: Duration,
+    ) -> Option<FailedRound> {
         let now = outbox.ctx.now;
         if let Some(round) = self.current.take_if(|round| round.deadline <= now) {
             outbox.ctx.shared.counters.failed_rounds += 1;
-            let failed = round.failed();
+            let failed = round.to_failed_round();
             if self.past.len() >= PAST_ROUNDS {
                 self.past.pop_front();
             }
@@ -145,97 +153,114 @@ impl Rounds {
         }
         if let Some(round) = &mut self.current
             && round.next_try <= now
-            && round.pings.tries() < TRIES
+            && round.pings.sent_count() < TRIES
         {
-            round.try_again(outbox, ack_wait);
+            round.send_next_ping(outbox, ack_timeout);
         }
         None
     }
 
-    /// The target answered this node itself, after so long.
-    pub(crate) fn acked(&mut self, now: Time, sender: Actor, seq: u32) -> Option<Duration> {
+    /// Ends the current round if the ack from `sender` answers one of its pings, and returns the
+    /// round-trip time.
+    pub(crate) fn on_ack_received(
+        &mut self,
+        now: Time,
+        sender: Actor,
+        seq: u32,
+    ) -> Option<Duration> {
         let sent = self.current.as_ref()?.pings.sent_at(sender, seq)?;
         self.current = None;
         Some(now.since(sent))
     }
 
-    /// It was one of a round that is over: the answer took longer than this
-    /// node waited.
-    pub(crate) fn acked_late(&mut self, now: Time, sender: Actor, seq: u32) -> Option<Duration> {
+    /// Returns the round-trip time if the ack from `sender` answers a ping of a recent failed
+    /// round.
+    pub(crate) fn on_late_ack_received(
+        &mut self,
+        now: Time,
+        sender: Actor,
+        seq: u32,
+    ) -> Option<Duration> {
         let mut past = self.past.iter().enumerate();
         let (at, sent) = past.find_map(|(at, pings)| Some((at, pings.sent_at(sender, seq)?)))?;
         self.past.remove(at);
         Some(now.since(sent))
     }
 
-    /// A relay says that the target answered it; true if that was asked of it.
-    pub(crate) fn relayed(&mut self, relay: Actor, target: NodeId, seq: u32) -> bool {
-        let heard = self.current.take_if(|round| {
-            round.pings.first == seq
+    /// Ends the current round if `relay` was asked to ping `target` in it. Returns `true` if the
+    /// round ended.
+    pub(crate) fn on_relayed_ack_received(
+        &mut self,
+        relay: Actor,
+        target: NodeId,
+        seq: u32,
+    ) -> bool {
+        let ended = self.current.take_if(|round| {
+            round.pings.first_seq == seq
                 && round.pings.target.node == target
-                && round.asked.contains(&relay.node)
+                && round.relays_asked.contains(&relay.node)
         });
-        heard.is_some()
+        ended.is_some()
     }
 
-    /// A relay says that it heard nothing either.
-    pub(crate) fn nacked(&mut self, relay: Actor, seq: u32) {
+    /// Records that `relay`, if it belongs to the first wave, got no ack from the target either.
+    pub(crate) fn on_nack_received(&mut self, relay: Actor, seq: u32) {
         if let Some(round) = &mut self.current
-            && round.pings.first == seq
-            && round.asked[..round.expected].contains(&relay.node)
+            && round.pings.first_seq == seq
+            && round.relays_asked[..round.expected_nacks].contains(&relay.node)
             && !round.nacked.contains(&relay.node)
         {
             round.nacked.push(relay.node);
         }
     }
 
-    /// This node was late to look: waits once more for answers that may stand
-    /// in the socket.
-    pub(crate) fn grace(&mut self, now: Time, wait: Duration) {
+    /// Extends the current round to `now + wait` if it has timed out, at most once. After a late
+    /// wakeup, the ack may be waiting unread in the socket.
+    pub(crate) fn grant_grace_period(&mut self, now: Time, wait: Duration) {
         let Some(round) = &mut self.current else {
             return;
         };
-        if !round.graced && round.deadline <= now {
-            round.graced = true;
+        if !round.had_grace_period && round.deadline <= now {
+            round.had_grace_period = true;
             round.deadline = now + wait;
         }
         self.next = self.next.max(round.deadline);
     }
 
-    /// The round that is under way proves nothing; the next one begins then.
-    pub(crate) fn drop_round(&mut self, next: Time) {
+    /// Discards the current round without a result, and schedules the next one for `next`.
+    pub(crate) fn cancel_round(&mut self, next: Time) {
         self.current = None;
         self.next = next;
     }
 }
 
 impl Round {
-    fn next(&self) -> Time {
-        if self.pings.tries() < TRIES {
+    fn next_deadline(&self) -> Time {
+        if self.pings.sent_count() < TRIES {
             self.next_try.min(self.deadline)
         } else {
             self.deadline
         }
     }
 
-    fn try_again(&mut self, outbox: &mut Outbox<'_>, ack_wait: Duration) {
+    fn send_next_ping(&mut self, outbox: &mut Outbox<'_>, ack_timeout: Duration) {
         let now = outbox.ctx.now;
-        let window = self.deadline.since(self.began);
-        let ceiling = ack_wait.max(window / TRY_SPACING);
-        let tries = self.pings.tries();
-        let wait = ack_wait.mul_f64(1.5_f64.powi(tries as i32)).min(ceiling);
+        let window = self.deadline.since(self.started_at);
+        let ceiling = ack_timeout.max(window / TRY_SPACING);
+        let tries = self.pings.sent_count();
+        let wait = ack_timeout.mul_f64(1.5_f64.powi(tries as i32)).min(ceiling);
         self.next_try = now + wait;
         self.pings.sent.push(now);
         let tries = tries + 1;
-        // From the third ping on others help, and once more with other helpers when half of the
-        // window has gone. On a fast network the last ping comes before that, and the second wave
-        // with it: unless so many rounds fail that it would use up the budget.
+        // The first wave of relays starts with the third ping. A second wave with other relays
+        // starts after half of the round. On a fast network, the last ping comes earlier than that,
+        // and the second wave starts with it unless the send budget is running low.
         let first_wave = tries == 3;
-        let is_last_chance = tries == TRIES && outbox.ctx.shared.spare.is_ample();
-        let second_wave = !self.asked.is_empty()
-            && (now.since(self.began) * 2 >= window || is_last_chance)
-            && self.asked.len() == self.expected;
-        outbox.ping(Ping {
+        let is_last_chance = tries == TRIES && outbox.ctx.shared.allowance.is_ample();
+        let second_wave = !self.relays_asked.is_empty()
+            && (now.since(self.started_at) * 2 >= window || is_last_chance)
+            && self.relays_asked.len() == self.expected_nacks;
+        outbox.send_ping(Ping {
             class: if tries == 1 {
                 Class::Vital
             } else {
@@ -243,60 +268,66 @@ impl Round {
             },
             to: self.addr,
             target: self.pings.target.node,
-            seq: self.pings.first.wrapping_add(tries - 1),
-            introduces: tries > 1,
+            seq: self.pings.first_seq.wrapping_add(tries - 1),
+            includes_alive_rumor: tries > 1,
         });
         if first_wave || second_wave {
-            self.ask_others(outbox);
+            self.send_ping_requests(outbox);
         }
     }
 
-    fn ask_others(&mut self, outbox: &mut Outbox<'_>) {
-        let mut except = self.asked.to_vec();
+    fn send_ping_requests(&mut self, outbox: &mut Outbox<'_>) {
+        let mut except = self.relays_asked.to_vec();
         except.push(self.pings.target.node);
         let shared = &mut *outbox.ctx.shared;
-        let relays = outbox
-            .members
-            .pick(shared.config.indirect, &except, &mut shared.rng);
+        let relays =
+            outbox
+                .members
+                .pick_random_living(shared.config.indirect, &except, &mut shared.rng);
         let window_us = self.deadline.since(outbox.ctx.now).as_micros();
         let body = Body::PingReq {
-            seq: self.pings.first,
+            seq: self.pings.first_seq,
             target: self.pings.target.node,
             window_us: u32::try_from(window_us).unwrap_or(u32::MAX),
         };
-        let first_wave = self.asked.is_empty();
+        let first_wave = self.relays_asked.is_empty();
         for relay in relays {
             let Some(addr) = outbox.members.get(relay).map(|member| member.addr) else {
                 continue;
             };
-            // Whoever was not asked is not expected to answer.
-            if !outbox.send(Class::Retry, addr, body.clone(), Vec::new()) {
+            // A relay whose request was withheld is not expected to reply.
+            if !outbox.send_with_rumors(Class::Retry, addr, body.clone(), Vec::new()) {
                 break;
             }
             outbox.ctx.shared.counters.ping_reqs += 1;
-            self.asked.push(relay);
-            self.expected += usize::from(first_wave);
+            self.relays_asked.push(relay);
+            self.expected_nacks += usize::from(first_wave);
         }
     }
 
-    fn failed(&self) -> Failed {
-        let silent = self.expected.saturating_sub(self.nacked.len());
-        Failed {
+    fn to_failed_round(&self) -> FailedRound {
+        let silent = self.expected_nacks.saturating_sub(self.nacked.len());
+        FailedRound {
             target: self.pings.target,
-            blame: if self.expected == 0 { 1 } else { silent as u32 },
-            is_large: silent * 2 > self.expected,
+            health_penalty: if self.expected_nacks == 0 {
+                1
+            } else {
+                silent as u32
+            },
+            are_most_relays_silent: silent * 2 > self.expected_nacks,
         }
     }
 }
 
 impl Pings {
-    fn tries(&self) -> u32 {
+    fn sent_count(&self) -> u32 {
         self.sent.len() as u32
     }
 
-    /// When the ping of this number was sent, if it was one of these.
+    /// Returns the send time of the ping `seq`, if it belongs to this round and `sender` is its
+    /// target.
     fn sent_at(&self, sender: Actor, seq: u32) -> Option<Time> {
-        let at = seq.wrapping_sub(self.first) as usize;
+        let at = seq.wrapping_sub(self.first_seq) as usize;
         let at = self.sent.get(at).copied();
         at.filter(|_| self.target == sender)
     }

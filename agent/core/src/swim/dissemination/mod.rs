@@ -1,5 +1,5 @@
-//! How news reaches everybody: pushed at once, and piggybacked on other messages. Whom both
-//! miss finds it by comparing views.
+//! Spreads rumors by pushing them immediately and by piggybacking them on other packets. A node
+//! that misses both learns the change by comparing views.
 
 pub(crate) mod pack;
 mod piggyback;
@@ -15,13 +15,13 @@ use super::context::Ctx;
 use super::cooldown::Cooldown;
 use super::members::Members;
 
-/// What is still worth telling.
+/// The queues of rumors that this node still has to spread.
 #[derive(Clone, Debug)]
 pub(crate) struct Dissemination {
     piggyback: Piggyback,
     push: Push,
-    /// Between two views that this node sends because another's digest differs.
-    pub(crate) view_pause: Cooldown,
+    /// Limits how often this node sends its view summary in response to a differing digest.
+    pub(crate) view_cooldown: Cooldown,
 }
 
 impl Dissemination {
@@ -29,29 +29,31 @@ impl Dissemination {
         Self {
             piggyback: Piggyback::default(),
             push: Push::new(now),
-            view_pause: Cooldown::new(Time::ZERO),
+            view_cooldown: Cooldown::new(Time::ZERO),
         }
     }
 
-    /// This rumor rides on other messages from now on.
-    pub(crate) fn tell(&mut self, rumor: Rumor) {
-        self.piggyback.tell(rumor);
+    /// Queues `rumor` to be piggybacked on outgoing packets.
+    pub(crate) fn queue_piggyback(&mut self, rumor: Rumor) {
+        self.piggyback.enqueue(rumor);
     }
 
-    /// The same, and it is pushed at once.
-    pub(crate) fn announce(&mut self, rumor: Rumor) {
-        self.push.add(rumor.about.node);
-        self.piggyback.tell(rumor);
+    /// Queues `rumor` for the next push, and also for piggybacking.
+    pub(crate) fn queue_push(&mut self, rumor: Rumor) {
+        self.push.enqueue(rumor.about.node);
+        self.piggyback.enqueue(rumor);
     }
 
-    /// The same, before all other news: it takes a wrong suspicion back.
-    pub(crate) fn announce_first(&mut self, rumor: Rumor) {
-        self.push.add_first(rumor.about.node);
-        self.piggyback.tell(rumor);
+    /// Queues `rumor` at the front of the next push, and also for piggybacking. Refutations use
+    /// this method, because they revoke a false suspicion.
+    pub(crate) fn queue_priority_push(&mut self, rumor: Rumor) {
+        self.push.enqueue_front(rumor.about.node);
+        self.piggyback.enqueue(rumor);
     }
 
-    /// Adds rumors of at most so many bytes to a message that goes out. Each counts as told.
-    pub(crate) fn ride(
+    /// Appends queued rumors of up to `budget_bytes` to `rumors`, and counts each as transmitted.
+    /// `living` is the number of other living members.
+    pub(crate) fn append_rumors(
         &mut self,
         budget_bytes: usize,
         config: &SwimConfig,
@@ -59,26 +61,26 @@ impl Dissemination {
         rumors: &mut Vec<Rumor>,
     ) {
         self.piggyback
-            .ride(budget_bytes, tellings(config, living), rumors);
+            .append_rumors(budget_bytes, transmit_limit(config, living), rumors);
     }
 
-    /// When urgent news is pushed.
-    pub(crate) fn next_push(&self) -> Time {
-        self.push.next()
+    /// Returns the time of the next push, or [`Time::NEVER`] if no urgent rumor is queued.
+    pub(crate) fn next_push_deadline(&self) -> Time {
+        self.push.next_deadline()
     }
 
-    /// Pushes what is urgent, unless the last push was only just now or there
-    /// is no room for it. What has to wait rides on pings and acks meanwhile.
-    pub(crate) fn push(&mut self, ctx: &mut Ctx<'_>, me: NodeId, members: &Members) {
-        if self.push.next() <= ctx.now {
-            let tellings = tellings(&ctx.shared.config, members.living());
+    /// Broadcasts the urgent rumors, unless the last push was too recent or the send budget is too
+    /// low. Rumors that have to wait are still piggybacked on pings and acks.
+    pub(crate) fn push_urgent_rumors(&mut self, ctx: &mut Ctx<'_>, me: NodeId, members: &Members) {
+        if self.push.next_deadline() <= ctx.now {
+            let transmit_limit = transmit_limit(&ctx.shared.config, members.living_count());
             self.push
-                .send(ctx, me, members, &mut self.piggyback, tellings);
+                .send_pending(ctx, me, members, &mut self.piggyback, transmit_limit);
         }
     }
 }
 
-/// How many times a rumor is told.
-fn tellings(config: &SwimConfig, living: usize) -> u32 {
+/// Returns how many times a rumor is sent in a POP with `living` other members.
+fn transmit_limit(config: &SwimConfig, living: usize) -> u32 {
     config.retransmit_mult * ((living + 1).ilog10() + 1)
 }

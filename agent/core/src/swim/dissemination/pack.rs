@@ -1,16 +1,16 @@
-//! Rumors in as few datagrams as they fit.
+//! Splits a list of rumors into datagrams.
 
 use watchfire_wire::message::swim::{Rumor, rumor_bytes};
 
-/// Rumors in datagrams of at most `room` bytes each.
-pub(crate) fn pack(rumors: Vec<Rumor>, room: usize) -> Vec<Vec<Rumor>> {
+/// Splits `rumors`, in order, into groups of at most `capacity_bytes` each.
+pub(crate) fn pack_rumors(rumors: Vec<Rumor>, capacity_bytes: usize) -> Vec<Vec<Rumor>> {
     let mut datagrams = vec![Vec::new()];
-    let mut left = room;
+    let mut left = capacity_bytes;
     for rumor in rumors {
         let bytes = rumor_bytes(&rumor);
         if bytes > left {
             datagrams.push(Vec::new());
-            left = room;
+            left = capacity_bytes;
         }
         left = left.saturating_sub(bytes);
         if let Some(last) = datagrams.last_mut() {

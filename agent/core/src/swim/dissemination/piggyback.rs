@@ -1,71 +1,77 @@
-//! Rumors that ride along: at most one per member, each told a number of times
-//! that grows with the logarithm of the POP, the least told first.
+//! The queue of piggybacked rumors. It holds at most one rumor per member and sends the least
+//! transmitted ones first. The transmit limit grows with the logarithm of the POP's size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use watchfire_wire::NodeId;
 use watchfire_wire::message::swim::{Rumor, rumor_bytes};
 
-/// What is still worth telling. Bounded by the members that are remembered:
-/// a newer rumor of one member replaces the older.
+/// The rumors that wait to be piggybacked. The number of known members bounds the queue, because a
+/// newer rumor about a member replaces the older one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Piggyback {
     rumors: BTreeMap<NodeId, Queued>,
-    /// Least told first, of those the newest.
-    order: BTreeSet<Place>,
+    /// The send order: the fewest transmissions first, and among those the newest rumor first.
+    order: BTreeSet<Priority>,
     counter: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Queued {
     rumor: Rumor,
-    place: Place,
+    priority: Priority,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    told: u32,
-    /// Counts down, so that the newest is the least.
-    newest: u64,
+struct Priority {
+    transmissions: u32,
+    /// A sequence number that counts down, so that the newest rumor sorts first.
+    reverse_seq: u64,
     node: NodeId,
 }
 
 impl Piggyback {
-    /// From now on this is what is told of its member.
-    pub(super) fn tell(&mut self, rumor: Rumor) {
-        self.forget(rumor.about.node);
+    /// Queues `rumor`, replacing any queued rumor about the same member.
+    pub(super) fn enqueue(&mut self, rumor: Rumor) {
+        self.remove(rumor.about.node);
         self.counter += 1;
-        let place = Place {
-            told: 0,
-            newest: u64::MAX - self.counter,
+        let priority = Priority {
+            transmissions: 0,
+            reverse_seq: u64::MAX - self.counter,
             node: rumor.about.node,
         };
-        self.order.insert(place);
-        self.rumors.insert(place.node, Queued { rumor, place });
+        self.order.insert(priority);
+        self.rumors
+            .insert(priority.node, Queued { rumor, priority });
     }
 
-    /// Nothing is told of this member any more.
-    pub(super) fn forget(&mut self, node: NodeId) {
+    /// Removes the queued rumor about `node`, if there is one.
+    pub(super) fn remove(&mut self, node: NodeId) {
         if let Some(entry) = self.rumors.remove(&node) {
-            self.order.remove(&entry.place);
+            self.order.remove(&entry.priority);
         }
     }
 
-    /// What is told of this member.
-    pub(super) fn about(&self, node: NodeId) -> Option<&Rumor> {
+    /// Returns the queued rumor about `node`.
+    pub(super) fn get(&self, node: NodeId) -> Option<&Rumor> {
         self.rumors.get(&node).map(|entry| &entry.rumor)
     }
 
-    /// Rumors of at most so many bytes, except of the members already spoken
-    /// of. Each counts as told; after `limit` times it is dropped.
-    pub(super) fn ride(&mut self, mut budget_bytes: usize, limit: u32, rumors: &mut Vec<Rumor>) {
+    /// Appends queued rumors to `rumors`, up to `budget_bytes`. Skips members that are already in
+    /// `rumors`. A rumor leaves the queue after `limit` transmissions.
+    pub(super) fn append_rumors(
+        &mut self,
+        mut budget_bytes: usize,
+        limit: u32,
+        rumors: &mut Vec<Rumor>,
+    ) {
         if self.rumors.is_empty() {
             return;
         }
         let mut chosen = Vec::new();
-        for place in &self.order {
-            let rumor = &self.rumors[&place.node].rumor;
-            if rumors.iter().any(|other| other.about.node == place.node) {
+        for priority in &self.order {
+            let rumor = &self.rumors[&priority.node].rumor;
+            if rumors.iter().any(|other| other.about.node == priority.node) {
                 continue;
             }
             let bytes = rumor_bytes(rumor);
@@ -73,25 +79,26 @@ impl Piggyback {
                 break;
             }
             budget_bytes -= bytes;
-            chosen.push(place.node);
+            chosen.push(priority.node);
         }
         for node in chosen {
             rumors.push(self.rumors[&node].rumor.clone());
-            self.told(node, 1, limit);
+            self.record_transmissions(node, 1, limit);
         }
     }
 
-    /// The rumor of this member was told so many more times.
-    pub(super) fn told(&mut self, node: NodeId, times: u32, limit: u32) {
+    /// Counts `times` more transmissions of the rumor about `node`, and drops the rumor when it
+    /// reaches `limit`.
+    pub(super) fn record_transmissions(&mut self, node: NodeId, times: u32, limit: u32) {
         let Some(entry) = self.rumors.get_mut(&node) else {
             return;
         };
-        self.order.remove(&entry.place);
-        entry.place.told += times;
-        if entry.place.told >= limit {
+        self.order.remove(&entry.priority);
+        entry.priority.transmissions += times;
+        if entry.priority.transmissions >= limit {
             self.rumors.remove(&node);
         } else {
-            self.order.insert(entry.place);
+            self.order.insert(entry.priority);
         }
     }
 }
@@ -103,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    fn rumor(node: u64) -> Rumor {
+    fn leave_rumor(node: u64) -> Rumor {
         Rumor {
             about: Actor {
                 node: NodeId(node),
@@ -116,31 +123,31 @@ mod tests {
     }
 
     #[test]
-    fn the_least_told_goes_first_and_each_ends() {
+    fn least_sent_rumor_goes_first_and_is_dropped_at_the_limit() {
         let mut piggyback = Piggyback::default();
-        piggyback.tell(rumor(1));
-        piggyback.tell(rumor(2));
-        let one = rumor_bytes(&rumor(1));
-        let mut heard = Vec::new();
+        piggyback.enqueue(leave_rumor(1));
+        piggyback.enqueue(leave_rumor(2));
+        let one = rumor_bytes(&leave_rumor(1));
+        let mut sent = Vec::new();
         for _ in 0..6 {
             let mut rumors = Vec::new();
-            piggyback.ride(one, 3, &mut rumors);
-            heard.extend(rumors.iter().map(|rumor| rumor.about.node.0));
+            piggyback.append_rumors(one, 3, &mut rumors);
+            sent.extend(rumors.iter().map(|rumor| rumor.about.node.0));
         }
-        assert_eq!(heard, [2, 1, 2, 1, 2, 1]);
+        assert_eq!(sent, [2, 1, 2, 1, 2, 1]);
         assert!(piggyback.rumors.is_empty() && piggyback.order.is_empty());
     }
 
     #[test]
     fn a_newer_rumor_replaces_the_older() {
         let mut piggyback = Piggyback::default();
-        piggyback.tell(rumor(1));
-        piggyback.tell(Rumor {
+        piggyback.enqueue(leave_rumor(1));
+        piggyback.enqueue(Rumor {
             incarnation: 5,
-            ..rumor(1)
+            ..leave_rumor(1)
         });
         let mut rumors = Vec::new();
-        piggyback.ride(usize::MAX, 10, &mut rumors);
+        piggyback.append_rumors(usize::MAX, 10, &mut rumors);
         assert_eq!(rumors.len(), 1);
         assert_eq!(rumors[0].incarnation, 5);
     }

@@ -1,6 +1,5 @@
-//! Urgent news is pushed at once and not only carried along: each member that
-//! learns it passes it on to a few others, so it crosses the POP in a few round
-//! trips.
+//! Pushes urgent rumors without waiting for a packet to piggyback on. Each member that learns such
+//! a rumor forwards it to a few others, so it crosses the POP in a few round trips.
 
 use core::time::Duration;
 
@@ -8,13 +7,13 @@ use watchfire_wire::message::swim::{Rumor, Swim as Body, rumor_bytes};
 use watchfire_wire::{NodeId, Time};
 
 use super::piggyback::Piggyback;
-use crate::budget::{Class, Spare};
+use crate::budget::{Allowance, Class};
 use crate::swim::context::Ctx;
 use crate::swim::limits::{PUSH_DATAGRAMS, PUSH_GAP, PUSH_GAP_LOW, PUSH_QUEUE};
 use crate::swim::members::Members;
 use crate::swim::output::Output;
 
-/// What waits to be pushed.
+/// The queue of members whose latest rumor waits to be pushed.
 #[derive(Clone, Debug)]
 pub(super) struct Push {
     urgent: Vec<NodeId>,
@@ -29,21 +28,21 @@ impl Push {
         }
     }
 
-    /// The rumor of this member is to be pushed.
-    pub(super) fn add(&mut self, node: NodeId) {
+    /// Queues the rumor about `node` for a push, unless it is already queued or the queue is full.
+    pub(super) fn enqueue(&mut self, node: NodeId) {
         if self.urgent.len() < PUSH_QUEUE && !self.urgent.contains(&node) {
             self.urgent.push(node);
         }
     }
 
-    /// The same, before all others.
-    pub(super) fn add_first(&mut self, node: NodeId) {
+    /// Puts the rumor about `node` at the front of the push queue.
+    pub(super) fn enqueue_front(&mut self, node: NodeId) {
         self.urgent.retain(|&other| other != node);
         self.urgent.insert(0, node);
     }
 
-    /// When the next push is due.
-    pub(super) fn next(&self) -> Time {
+    /// Returns the time of the next push, or [`Time::NEVER`] if the queue is empty.
+    pub(super) fn next_deadline(&self) -> Time {
         if self.urgent.is_empty() {
             Time::NEVER
         } else {
@@ -51,33 +50,33 @@ impl Push {
         }
     }
 
-    /// Sends what is urgent to a few members. Each rumor counts as told so many times, and is
-    /// told `tellings` times at most.
-    pub(super) fn send(
+    /// Sends the queued rumors to this node's successor and a few random members. Each recipient
+    /// counts as one transmission toward a rumor's `transmit_limit`.
+    pub(super) fn send_pending(
         &mut self,
         ctx: &mut Ctx<'_>,
         me: NodeId,
         members: &Members,
         piggyback: &mut Piggyback,
-        tellings: u32,
+        transmit_limit: u32,
     ) {
         let shared = &mut *ctx.shared;
-        self.next = ctx.now + gap(shared.spare);
-        if !shared.spare.has(Class::News) {
+        self.next = ctx.now + push_interval(shared.allowance);
+        if !shared.allowance.allows(Class::News) {
             shared.counters.pushes_withheld += 1;
             return;
         }
-        let datagrams = self.pack(piggyback, shared.room());
-        // Random members reach almost all, and the successors the rest.
+        let datagrams = self.take_datagrams(piggyback, shared.rumor_capacity_bytes());
+        // Random targets reach almost all members, and the chain of successors reaches the rest.
         let mut targets: Vec<NodeId> = members.successor(me).into_iter().collect();
         let others = shared.config.fanout.saturating_sub(targets.len());
-        targets.extend(members.pick(others, &targets, &mut shared.rng));
+        targets.extend(members.pick_random_living(others, &targets, &mut shared.rng));
         for rumors in datagrams {
             for &target in &targets {
                 let Some(member) = members.get(target) else {
                     continue;
                 };
-                if !shared.spare.take(Class::News) {
+                if !shared.allowance.try_spend(Class::News) {
                     shared.counters.pushes_withheld += 1;
                     return;
                 }
@@ -90,26 +89,30 @@ impl Push {
                 });
             }
             for rumor in &rumors {
-                piggyback.told(rumor.about.node, targets.len() as u32, tellings);
+                piggyback.record_transmissions(
+                    rumor.about.node,
+                    targets.len() as u32,
+                    transmit_limit,
+                );
             }
         }
     }
 
-    /// The urgent rumors in as many datagrams as one push may have; those that
-    /// do not fit stay urgent.
-    fn pack(&mut self, piggyback: &Piggyback, room: usize) -> Vec<Vec<Rumor>> {
+    /// Dequeues urgent rumors and packs them into at most [`PUSH_DATAGRAMS`] datagrams. Rumors that
+    /// do not fit stay in the queue.
+    fn take_datagrams(&mut self, piggyback: &Piggyback, capacity_bytes: usize) -> Vec<Vec<Rumor>> {
         let mut datagrams: Vec<Vec<Rumor>> = Vec::new();
         let mut left = 0;
         let mut packed = 0;
         for node in &self.urgent {
-            if let Some(rumor) = piggyback.about(*node) {
+            if let Some(rumor) = piggyback.get(*node) {
                 let bytes = rumor_bytes(rumor);
                 if bytes > left {
-                    if datagrams.len() == PUSH_DATAGRAMS || bytes > room {
+                    if datagrams.len() == PUSH_DATAGRAMS || bytes > capacity_bytes {
                         break;
                     }
                     datagrams.push(Vec::new());
-                    left = room;
+                    left = capacity_bytes;
                 }
                 left -= bytes;
                 if let Some(last) = datagrams.last_mut() {
@@ -123,10 +126,10 @@ impl Push {
     }
 }
 
-/// The shortest time from one push to the next: the emptier the bucket, the
-/// more goes together.
-fn gap(spare: Spare) -> Duration {
-    match 10_u32.saturating_sub(spare.tenths()) {
+/// Returns the minimum interval between pushes. The interval grows as the send budget empties, so
+/// that more rumors are batched.
+fn push_interval(allowance: Allowance) -> Duration {
+    match 10_u32.saturating_sub(allowance.fill_tenths()) {
         0 | 1 => PUSH_GAP,
         missing => PUSH_GAP_LOW * missing,
     }

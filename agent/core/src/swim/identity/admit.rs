@@ -1,8 +1,9 @@
-//! Admitting others: the other side of a join.
+//! The seed's side of a join, which validates and admits other nodes.
 //!
-//! Nothing is kept for a stranger. Its token is a keyed hash of its address,
-//! its nonce and the time, and the answer is no larger than the question, so
-//! neither memory nor a third party's line can be filled with joins.
+//! A seed stores nothing for an unverified address. A join token is a keyed hash of the joiner's
+//! address, its nonce and the time, and the reply that carries the token is no larger than the
+//! request. Join requests therefore can neither exhaust memory nor amplify traffic to a third
+//! party.
 
 use core::net::{IpAddr, SocketAddr};
 
@@ -11,40 +12,40 @@ use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, Rumor, Swim as 
 use watchfire_wire::{Actor, Time};
 
 use crate::budget::Class;
-use crate::swim::dissemination::pack::pack;
+use crate::swim::dissemination::pack::pack_rumors;
 use crate::swim::limits::{TOKEN_WINDOW, WELCOME_DATAGRAMS, WELCOME_SHARE};
 use crate::swim::outbox::Outbox;
 use crate::swim::output::Output;
 
-/// Who comes in, and by which key tokens are made.
+/// Issues and validates join tokens with a secret key.
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
     key: [u8; 32],
 }
 
-/// The proof of an address, as it came back.
+/// The fields of a join message with which a joiner proves that it owns its source address.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Proof {
+pub(crate) struct AddressProof {
     pub(crate) nonce: u64,
     pub(crate) token: u64,
-    /// The joiner has asked another holder of its name, and got no answer.
-    pub(crate) asked: bool,
+    /// Whether the joiner has pinged the other holder of its name and received no answer.
+    pub(crate) found_no_conflict: bool,
 }
 
-/// A stranger that may come in.
+/// A joining node that has passed validation and may be admitted.
 #[derive(Clone, Copy)]
 pub(crate) struct Newcomer<'a> {
-    /// What it says of itself.
-    pub(crate) introduction: &'a ArchivedRumor,
+    /// The rumor in which the joiner announces its own profile.
+    pub(crate) alive_rumor: &'a ArchivedRumor,
     welcome: Welcome,
 }
 
-/// An answer to a join.
+/// The reply to a join message.
 #[derive(Clone, Copy, Debug)]
 struct Welcome {
     to: SocketAddr,
     nonce: u64,
-    /// The joiner must rise above it; 0 if it is let in.
+    /// The epoch that the joiner must exceed, or 0 if the joiner's epoch is not an obstacle.
     epoch_floor: u64,
 }
 
@@ -53,31 +54,34 @@ impl Admission {
         Self { key }
     }
 
-    /// A stranger asks to join: it gets a token at the address it spoke from.
-    pub(crate) fn give_token(&self, outbox: &mut Outbox<'_>, from: SocketAddr, nonce: u64) {
-        let token = self.token(from, nonce, window(outbox.ctx.now));
-        // Of many who ask at once, those who have their token are welcomed first.
-        outbox.send_bare(Class::View, from, Body::JoinToken { nonce, token });
+    /// Answers a join request by sending a token to its source address `from`.
+    pub(crate) fn send_join_token(&self, outbox: &mut Outbox<'_>, from: SocketAddr, nonce: u64) {
+        let token = self.compute_token(from, nonce, token_window_index(outbox.ctx.now));
+        // The token has a lower priority than a welcome, so that joins in progress finish first
+        // when many nodes join at once.
+        outbox.send_without_rumors(Class::View, from, Body::JoinToken { nonce, token });
     }
 
-    /// A stranger has proved its address, and introduces itself. It hears why if it may not
-    /// come in.
-    pub(crate) fn examine<'a>(
+    /// Validates a join message, and returns the newcomer if it may be admitted. If the joiner's
+    /// name is in use or its epoch is too low, sends it the reason. Drops the message without a
+    /// reply if the token or the alive rumor is invalid, or if the POP is full.
+    pub(crate) fn validate_join<'a>(
         &self,
         outbox: &mut Outbox<'_>,
         from: SocketAddr,
         sender: Actor,
-        proof: Proof,
+        proof: AddressProof,
         rumors: &'a [ArchivedRumor],
     ) -> Option<Newcomer<'a>> {
-        let window = window(outbox.ctx.now);
-        let is_good = [window, window.saturating_sub(1)]
+        let window = token_window_index(outbox.ctx.now);
+        let is_token_valid = [window, window.saturating_sub(1)]
             .into_iter()
-            .any(|window| self.token(from, proof.nonce, window) == proof.token);
+            .any(|window| self.compute_token(from, proof.nonce, window) == proof.token);
         let mut rumors = rumors.iter();
-        let own = rumors.find(|rumor| Actor::from(&rumor.about) == sender);
-        let Some((introduction, ArchivedNews::Alive(profile))) =
-            own.filter(|_| is_good).map(|rumor| (rumor, &rumor.news))
+        let sender_rumor = rumors.find(|rumor| Actor::from(&rumor.about) == sender);
+        let Some((alive_rumor, ArchivedNews::Alive(profile))) = sender_rumor
+            .filter(|_| is_token_valid)
+            .map(|rumor| (rumor, &rumor.news))
         else {
             outbox.ctx.shared.counters.bad_joins += 1;
             return None;
@@ -87,38 +91,38 @@ impl Admission {
             nonce: proof.nonce,
             epoch_floor: 0,
         };
-        if sender.node == outbox.own.node() {
-            welcome.epoch_floor = outbox.own.actor().epoch;
-            let holder = outbox.own.introduction();
-            return welcome.refuse(outbox, vec![holder]);
+        if sender.node == outbox.local.node() {
+            welcome.epoch_floor = outbox.local.actor().epoch;
+            let holder = outbox.local.alive_rumor();
+            return welcome.send_deferral(outbox, vec![holder]);
         }
         let known = outbox.members.get(sender.node);
         if let Some(member) = known.filter(|member| member.actor != sender) {
             let is_elsewhere = member.addr != SocketAddr::from(&profile.addr);
-            if member.state.is_living() && is_elsewhere && !proof.asked {
-                let holder = member.rumor(outbox.own.node());
-                return welcome.refuse(outbox, vec![holder]);
+            if member.state.is_living() && is_elsewhere && !proof.found_no_conflict {
+                let holder = member.to_rumor(outbox.local.node());
+                return welcome.send_deferral(outbox, vec![holder]);
             }
             welcome.epoch_floor = member.actor.epoch;
         }
-        let floor = outbox.members.floor(sender.node);
+        let floor = outbox.members.epoch_floor(sender.node);
         welcome.epoch_floor = welcome.epoch_floor.max(floor.saturating_sub(1));
         if welcome.epoch_floor > 0 && sender.epoch <= welcome.epoch_floor {
-            return welcome.refuse(outbox, Vec::new());
+            return welcome.send_deferral(outbox, Vec::new());
         }
         welcome.epoch_floor = 0;
-        let is_crowded = outbox.members.living() + 1 >= MEMBERS;
-        if is_crowded && outbox.members.living_actor(sender).is_none() {
+        let is_at_member_limit = outbox.members.living_count() + 1 >= MEMBERS;
+        if is_at_member_limit && outbox.members.get_living(sender).is_none() {
             outbox.ctx.shared.counters.crowded += 1;
             return None;
         }
         Some(Newcomer {
-            introduction,
+            alive_rumor,
             welcome,
         })
     }
 
-    fn token(&self, from: SocketAddr, nonce: u64, window: u64) -> u64 {
+    fn compute_token(&self, from: SocketAddr, nonce: u64, window: u64) -> u64 {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         match from.ip() {
             IpAddr::V4(ip) => hasher.update(&ip.octets()),
@@ -135,34 +139,42 @@ impl Admission {
 }
 
 impl Newcomer<'_> {
-    /// Says who is there, in as many datagrams as it takes. What there is no room
-    /// for is found by comparing views.
-    pub(crate) fn welcome(self, outbox: &mut Outbox<'_>) {
-        let (to, me) = (self.welcome.to, outbox.own.node());
+    /// Sends the list of living members to the newcomer, in several datagrams if necessary. If the
+    /// send budget truncates the list, the newcomer learns the rest by comparing views.
+    pub(crate) fn send_welcome(self, outbox: &mut Outbox<'_>) {
+        let (to, me) = (self.welcome.to, outbox.local.node());
         outbox.ctx.shared.counters.admitted += 1;
-        let members = outbox.members.all();
+        let members = outbox.members.iter();
         let living = members.filter(|member| member.state.is_living() && member.addr != to);
-        let mut rumors: Vec<Rumor> = living.map(|member| member.rumor(me)).collect();
+        let mut rumors: Vec<Rumor> = living.map(|member| member.to_rumor(me)).collect();
         let shared = &mut *outbox.ctx.shared;
         shared.rng.shuffle(&mut rumors);
-        rumors.insert(0, outbox.own.introduction());
-        let share = shared.spare.count(Class::News) / WELCOME_SHARE;
-        let most = share.clamp(1, WELCOME_DATAGRAMS);
-        for rumors in pack(rumors, shared.room()).into_iter().take(most) {
-            shared.spare.spend();
-            outbox.ctx.out.push(self.welcome.output(rumors));
+        rumors.insert(0, outbox.local.alive_rumor());
+        let share = shared.allowance.available_datagrams(Class::News) / WELCOME_SHARE;
+        let max_datagrams = share.clamp(1, WELCOME_DATAGRAMS);
+        for rumors in pack_rumors(rumors, shared.rumor_capacity_bytes())
+            .into_iter()
+            .take(max_datagrams)
+        {
+            shared.allowance.force_spend();
+            outbox.ctx.out.push(self.welcome.into_output(rumors));
         }
     }
 }
 
 impl Welcome {
-    fn refuse<'a>(self, outbox: &mut Outbox<'_>, rumors: Vec<Rumor>) -> Option<Newcomer<'a>> {
+    /// Sends a reply that does not admit the joiner yet, and always returns `None`.
+    fn send_deferral<'a>(
+        self,
+        outbox: &mut Outbox<'_>,
+        rumors: Vec<Rumor>,
+    ) -> Option<Newcomer<'a>> {
         outbox.ctx.shared.counters.joins_deferred += 1;
-        outbox.ctx.out.push(self.output(rumors));
+        outbox.ctx.out.push(self.into_output(rumors));
         None
     }
 
-    fn output(self, rumors: Vec<Rumor>) -> Output {
+    fn into_output(self, rumors: Vec<Rumor>) -> Output {
         Output::Send {
             class: Class::Vital,
             to: self.to,
@@ -175,6 +187,6 @@ impl Welcome {
     }
 }
 
-const fn window(now: Time) -> u64 {
+const fn token_window_index(now: Time) -> u64 {
     now.as_micros() / TOKEN_WINDOW.as_micros() as u64
 }

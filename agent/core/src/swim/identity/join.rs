@@ -1,5 +1,5 @@
-//! Joining: a stranger asks, returns the token that it is sent, and is told who
-//! is there.
+//! The joiner's side of a join: a node requests a token from a seed, returns the token to prove its
+//! address, and receives the member list.
 //!
 //! After it has joined, a member continues to contact the seeds that are not live members, at a
 //! low rate, so that separated parts of a POP merge. The list of seeds can change at run time.
@@ -17,27 +17,28 @@ use crate::swim::members::Members;
 use crate::swim::outbox::Outbox;
 use crate::swim::output::Output;
 
-/// Where this node stands with its seeds.
+/// The state of this node's attempts to join the POP through its seeds.
 #[derive(Clone, Debug)]
 pub(crate) struct Joining {
     seeds: Vec<SocketAddr>,
-    /// The first list of seeds is still to come, so an empty list does not mean "alone".
+    /// Whether the first seed list is still pending, in which case an empty list does not mean that
+    /// this node is alone.
     awaits_seeds: bool,
     /// The number of attempts that follow quickly, because seeds were added.
     quick_attempts: usize,
-    /// It is a member, or alone.
+    /// Whether this node has joined the POP or is running alone.
     is_admitted: bool,
-    /// Of the last two attempts: an answer may come late.
+    /// The nonces of the last two attempts, because a reply may arrive late.
     nonces: [u64; 2],
     next: Time,
-    wait: Duration,
-    turn: usize,
-    /// The attempt whose token was returned: one seed is enough.
-    proved: Option<u64>,
-    /// Another holder of the name was asked and did not answer.
-    found_no_rival: bool,
-    /// When a seed last answered.
-    answered: Option<Time>,
+    backoff: Duration,
+    next_seed_index: usize,
+    /// The nonce of the attempt whose token was returned. Each attempt returns only one token.
+    proved_nonce: Option<u64>,
+    /// Whether another holder of this node's name was pinged and did not answer.
+    found_no_conflict: bool,
+    /// The time of the last valid reply from a seed.
+    last_seed_reply: Option<Time>,
 }
 
 impl Joining {
@@ -54,13 +55,13 @@ impl Joining {
             awaits_seeds: false,
             quick_attempts: 0,
             is_admitted: false,
-            nonces: [rng.u64(), rng.u64()],
+            nonces: [rng.next_u64(), rng.next_u64()],
             next: now,
-            wait: JOIN_WAIT_MIN,
-            turn: 0,
-            proved: None,
-            found_no_rival: false,
-            answered: None,
+            backoff: JOIN_WAIT_MIN,
+            next_seed_index: 0,
+            proved_nonce: None,
+            found_no_conflict: false,
+            last_seed_reply: None,
         }
     }
 
@@ -77,50 +78,51 @@ impl Joining {
         let added = seeds.partition_point(|seed| !self.seeds.contains(seed));
         self.seeds = seeds;
         if core::mem::take(&mut self.awaits_seeds) || added > 0 {
-            self.turn = 0;
+            self.next_seed_index = 0;
             self.quick_attempts = added;
-            self.hurry(now);
+            self.retry_immediately(now);
         }
     }
 
-    /// When the next attempt is due.
-    pub(crate) const fn next(&self) -> Time {
+    /// Returns the time of the next join attempt.
+    pub(crate) const fn next_deadline(&self) -> Time {
         self.next
     }
 
-    /// This node is a member, or alone because it has no seeds.
+    /// Returns `true` if this node has joined the POP, or is running alone because it has no seeds.
     pub(crate) const fn is_admitted(&self) -> bool {
         self.is_admitted
     }
 
-    /// When a seed last answered.
-    pub(crate) const fn answered(&self) -> Option<Time> {
-        self.answered
+    /// Returns the time of the last valid reply from a seed.
+    pub(crate) const fn last_seed_reply(&self) -> Option<Time> {
+        self.last_seed_reply
     }
 
-    /// The next attempt is due at once.
-    pub(crate) const fn hurry(&mut self, now: Time) {
+    /// Schedules the next join attempt for `now` and resets the backoff.
+    pub(crate) const fn retry_immediately(&mut self, now: Time) {
         self.next = now;
-        self.wait = JOIN_WAIT_MIN;
+        self.backoff = JOIN_WAIT_MIN;
     }
 
-    /// Nobody else bears this node's name, as far as it could find out: it asks again at
-    /// once, and says so.
-    pub(crate) const fn ask_again_without_rival(&mut self, now: Time) {
-        self.found_no_rival = true;
-        self.hurry(now);
+    /// Retries the join immediately. The next join message states that the other holder of this
+    /// node's name did not answer.
+    pub(crate) const fn retry_without_conflict(&mut self, now: Time) {
+        self.found_no_conflict = true;
+        self.retry_immediately(now);
     }
 
-    /// Asks seeds: a few at a time until admitted, then one at a time of those
-    /// that are no living members. False if there are none to ask: this node is alone.
-    pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>) -> bool {
+    /// Sends join requests and schedules the next attempt. Before admission, contacts a few seeds
+    /// at a time. After admission, contacts one seed that is not a living member. Returns `false`
+    /// if no seeds exist or are pending, which means that this node is alone.
+    pub(crate) fn contact_seeds(&mut self, outbox: &mut Outbox<'_>) -> bool {
         if self.seeds.is_empty() {
             self.next = Time::NEVER;
             return self.awaits_seeds;
         }
         let now = outbox.ctx.now;
         let shared = &mut *outbox.ctx.shared;
-        let asked: Vec<SocketAddr> = if self.is_admitted {
+        let targets: Vec<SocketAddr> = if self.is_admitted {
             let retry = shared.config.seed_retry;
             self.next = now
                 + if self.quick_attempts > 0 {
@@ -129,66 +131,71 @@ impl Joining {
                     retry
                 };
             self.quick_attempts = self.quick_attempts.saturating_sub(1);
-            self.lost_seed(outbox.members).into_iter().collect()
+            self.next_unconnected_seed(outbox.members)
+                .into_iter()
+                .collect()
         } else {
-            // Those who start together must not come back together.
-            let wait_us = self.wait.as_micros() as usize;
-            let spread = shared.rng.below(wait_us / 2 + 1) as u64;
-            self.next = now + self.wait + Duration::from_micros(spread);
-            self.wait = (self.wait * 2).min(JOIN_WAIT_MAX);
+            // Jitter keeps nodes that started together from retrying together.
+            let wait_us = self.backoff.as_micros() as usize;
+            let jitter_us = shared.rng.random_below(wait_us / 2 + 1) as u64;
+            self.next = now + self.backoff + Duration::from_micros(jitter_us);
+            self.backoff = (self.backoff * 2).min(JOIN_WAIT_MAX);
             let mut seeds = self.seeds.clone();
             shared.rng.shuffle(&mut seeds);
-            // Seeds that answer and let nobody in are short of datagrams: one is enough to ask.
-            let are_there = self
-                .answered
+            // Seeds that reply without admitting this node are low on send budget, so contact only
+            // one of them.
+            let are_seeds_responsive = self
+                .last_seed_reply
                 .is_some_and(|at| now.since(at) < JOIN_WAIT_MAX * 2);
-            seeds.truncate(if are_there && self.wait == JOIN_WAIT_MAX {
+            seeds.truncate(if are_seeds_responsive && self.backoff == JOIN_WAIT_MAX {
                 1
             } else {
                 JOIN_SEEDS
             });
             seeds
         };
-        if asked.is_empty() {
+        if targets.is_empty() {
             return true;
         }
-        let nonce = shared.rng.u64();
+        let nonce = shared.rng.next_u64();
         self.nonces = [nonce, self.nonces[0]];
-        for seed in asked {
+        for seed in targets {
             outbox.ctx.shared.counters.join_asks += 1;
-            // Without rumors: the answer must not be larger than this, and this
-            // need not be larger than the answer.
-            outbox.send_bare(Class::Vital, seed, Body::JoinAsk { nonce });
+            // The request carries no rumors. It must be at least as large as the reply, but it need
+            // not be larger.
+            outbox.send_without_rumors(Class::Vital, seed, Body::JoinAsk { nonce });
         }
         true
     }
 
-    /// A seed wants this address proved.
-    pub(crate) fn prove(
+    /// Returns `token` to the seed at `from` in a join message, which proves this node's address.
+    /// Ignores unexpected tokens and all but the first token of an attempt.
+    pub(crate) fn send_address_proof(
         &mut self,
         outbox: &mut Outbox<'_>,
         from: SocketAddr,
         nonce: u64,
         token: u64,
     ) {
-        if !self.accept_answer(outbox, from, nonce) || self.proved == Some(nonce) {
+        if !self.accept_seed_reply(outbox, from, nonce) || self.proved_nonce == Some(nonce) {
             return;
         }
-        self.proved = Some(nonce);
+        self.proved_nonce = Some(nonce);
         outbox.ctx.out.push(Output::Send {
             class: Class::Vital,
             to: from,
             body: Body::Join {
                 nonce,
                 token,
-                asked: self.found_no_rival,
+                asked: self.found_no_conflict,
             },
-            rumors: vec![outbox.own.introduction()],
+            rumors: vec![outbox.local.alive_rumor()],
         });
     }
 
-    /// Whether this answers a question of this node's to a seed; then seeds are there.
-    pub(crate) fn accept_answer(
+    /// Returns `true` if `from` is a seed and `nonce` belongs to a recent join attempt. Records the
+    /// time of such a reply, and counts any other reply as a message from a non-member.
+    pub(crate) fn accept_seed_reply(
         &mut self,
         outbox: &mut Outbox<'_>,
         from: SocketAddr,
@@ -196,32 +203,32 @@ impl Joining {
     ) -> bool {
         let is_expected = self.nonces.contains(&nonce) && self.seeds.contains(&from);
         if is_expected {
-            self.answered = Some(outbox.ctx.now);
+            self.last_seed_reply = Some(outbox.ctx.now);
         } else {
             outbox.ctx.shared.counters.non_member_messages += 1;
         }
         is_expected
     }
 
-    /// This node is let in, or alone; true if it was not yet.
-    pub(crate) const fn admit(&mut self) -> bool {
+    /// Marks this node as admitted. Returns `true` if it was not admitted before.
+    pub(crate) const fn mark_admitted(&mut self) -> bool {
         if self.is_admitted {
             return false;
         }
         self.is_admitted = true;
-        self.found_no_rival = false;
+        self.found_no_conflict = false;
         true
     }
 
-    /// The next seed, in turn, at whose address no living member is.
-    fn lost_seed(&mut self, members: &Members) -> Option<SocketAddr> {
-        let (before, after) = self.seeds.split_at(self.turn % self.seeds.len());
-        let is_lost = |seed: &&SocketAddr| {
-            let mut living = members.all().filter(|member| member.state.is_living());
+    /// Returns the next seed, in round-robin order, whose address belongs to no living member.
+    fn next_unconnected_seed(&mut self, members: &Members) -> Option<SocketAddr> {
+        let (before, after) = self.seeds.split_at(self.next_seed_index % self.seeds.len());
+        let is_unconnected = |seed: &&SocketAddr| {
+            let mut living = members.iter().filter(|member| member.state.is_living());
             !living.any(|member| member.addr == **seed)
         };
-        let seed = after.iter().chain(before).find(is_lost).copied();
-        self.turn = self.turn.wrapping_add(1);
+        let seed = after.iter().chain(before).find(is_unconnected).copied();
+        self.next_seed_index = self.next_seed_index.wrapping_add(1);
         seed
     }
 }

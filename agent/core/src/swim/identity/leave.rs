@@ -1,5 +1,5 @@
-//! Goodbye: a member that leaves says so, a few times to many, and is then
-//! silent. Nobody needs to suspect it.
+//! Graceful departure. A leaving member announces its departure several times and then stops
+//! sending, so the other members do not need to suspect it.
 
 use watchfire_wire::Time;
 use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
@@ -9,63 +9,71 @@ use crate::swim::limits::{GOODBYE_FANOUT, GOODBYE_GAP, GOODBYES};
 use crate::swim::outbox::Outbox;
 use crate::swim::output::Output;
 
-/// Whether this node takes part.
+/// Whether this node is participating in the POP, leaving it or stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It does.
-    Here,
-    /// It says goodbye so many times more, the next one then.
-    Leaving { goodbyes: u32, next: Time },
-    /// It has left or stood down, and says and hears nothing any more.
-    Gone,
+    /// The node participates normally.
+    Active,
+    /// The node is announcing its departure, and the next broadcast is due at `next`.
+    Leaving {
+        remaining_broadcasts: u32,
+        next: Time,
+    },
+    /// The node has left or has withdrawn after a name conflict. It ignores all packets and timers.
+    Stopped,
 }
 
 impl Presence {
-    /// It says goodbye from now on.
-    pub(crate) const fn leaving(now: Time) -> Self {
+    /// Returns the state of a node that starts announcing its departure at `now`.
+    pub(crate) const fn new_leaving(now: Time) -> Self {
         Self::Leaving {
-            goodbyes: GOODBYES,
+            remaining_broadcasts: GOODBYES,
             next: now,
         }
     }
 
-    /// When the next goodbye is due.
-    pub(crate) const fn next(self) -> Time {
+    /// Returns the time of the next leave announcement.
+    pub(crate) const fn next_deadline(self) -> Time {
         match self {
             Self::Leaving { next, .. } => next,
-            Self::Here | Self::Gone => Time::NEVER,
+            Self::Active | Self::Stopped => Time::NEVER,
         }
     }
 
-    /// Says goodbye once more, or is gone.
-    pub(crate) fn go_on(&mut self, outbox: &mut Outbox<'_>) {
+    /// Broadcasts the leave announcement again, or completes the departure if no broadcasts or no
+    /// living members remain.
+    pub(crate) fn advance_leave(&mut self, outbox: &mut Outbox<'_>) {
         let now = outbox.ctx.now;
-        let Self::Leaving { goodbyes, next } = self else {
+        let Self::Leaving {
+            remaining_broadcasts,
+            next,
+        } = self
+        else {
             return;
         };
-        if *goodbyes == 0 || outbox.members.living() == 0 {
-            *self = Self::Gone;
+        if *remaining_broadcasts == 0 || outbox.members.living_count() == 0 {
+            *self = Self::Stopped;
             outbox.ctx.out.push(Output::Departed);
             return;
         }
-        *goodbyes -= 1;
+        *remaining_broadcasts -= 1;
         *next = now + GOODBYE_GAP;
-        let goodbye = Rumor {
-            about: outbox.own.actor(),
-            incarnation: outbox.own.incarnation(),
+        let leave_rumor = Rumor {
+            about: outbox.local.actor(),
+            incarnation: outbox.local.incarnation(),
             news: News::Left,
         };
         let rng = &mut outbox.ctx.shared.rng;
-        for node in outbox.members.pick(GOODBYE_FANOUT, &[], rng) {
+        for node in outbox.members.pick_random_living(GOODBYE_FANOUT, &[], rng) {
             if let Some(member) = outbox.members.get(node) {
                 outbox.ctx.out.push(Output::Send {
                     class: Class::Vital,
                     to: member.addr,
                     body: Body::News,
-                    rumors: vec![goodbye.clone()],
+                    rumors: vec![leave_rumor.clone()],
                 });
             }
         }
-        outbox.news.tell(goodbye);
+        outbox.dissemination.queue_piggyback(leave_rumor);
     }
 }

@@ -1,21 +1,21 @@
-//! This node's place among the others: how it comes in ([`join`]), lets others in
-//! ([`admit`]) and goes ([`leave`]), and what it does about others of its name ([`rival`]).
+//! This node's own membership: joining ([`join`]), admitting other nodes ([`admit`]), leaving
+//! ([`leave`]) and resolving name conflicts ([`conflict`]).
 
 pub(crate) mod admit;
+pub(crate) mod conflict;
 pub(crate) mod join;
 pub(crate) mod leave;
-pub(crate) mod rival;
 
 use self::admit::Admission;
+use self::conflict::NameConflicts;
 use self::join::Joining;
 use self::leave::Presence;
-use self::rival::Rivals;
 
-/// All of it.
+/// The state for joining, admitting other nodes, leaving and resolving name conflicts.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) joining: Joining,
     pub(crate) presence: Presence,
-    pub(crate) door: Admission,
-    pub(crate) rivals: Rivals,
+    pub(crate) admission: Admission,
+    pub(crate) name_conflicts: NameConflicts,
 }

@@ -1,4 +1,5 @@
-//! Takes a rumor of another member: what it changes is done, said, and told on.
+//! Applies a rumor about another member: updates the member list, emits events and decides how the
+//! rumor is forwarded.
 
 use core::net::SocketAddr;
 
@@ -10,51 +11,53 @@ use watchfire_wire::message::swim::{
 use watchfire_wire::{Actor, NodeId};
 
 use super::Members;
-use super::member::{Belief, Member, State};
-use super::merge::{Change, merge};
+use super::member::{Member, MemberStatus, State};
+use super::merge::{Change, classify_rumor};
 use super::suspicion::Suspicion;
 use crate::swim::context::Ctx;
 use crate::swim::output::Output;
 
-/// How a rumor came.
+/// The way in which a rumor was delivered, which determines whether it is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// As news: it is told on.
-    News,
-    /// As one of another's records: it is not.
-    Record,
+    /// The rumor was pushed or piggybacked, and is forwarded if it changes anything.
+    Gossip,
+    /// The rumor is a record from a peer's member list. Such records are not forwarded, except for
+    /// suspicions.
+    MemberList,
 }
 
-/// What is said of a member.
+/// A reported change of a member's status, from a rumor or from the local failure detector.
 #[derive(Clone, Copy)]
 pub(crate) struct Update<'a> {
-    belief: Belief,
-    /// Who accuses a suspect, or found a dead one.
+    status: MemberStatus,
+    /// The member that raised the suspicion or declared the death.
     by: NodeId,
-    /// What a living one says of itself.
+    /// The member's profile, which is present only in an alive rumor.
     profile: Option<&'a ArchivedProfile>,
     delivery: Delivery,
 }
 
-/// Who is to hear of it.
+/// How a rumor must be forwarded after it has been applied.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Audience {
-    Nobody,
-    /// Everybody, as it rides on other messages.
-    Riding(Rumor),
-    /// Everybody, at once.
-    Pushed(Rumor),
-    /// Everybody, before all other news.
-    PushedFirst(Rumor),
-    /// The member itself, at this address.
-    Itself(SocketAddr, Rumor),
-    /// Nobody, but somebody holds this dead member for alive: it is to be asked.
+pub(crate) enum Forwarding {
+    Skip,
+    /// Piggyback the rumor on outgoing packets.
+    Piggyback(Rumor),
+    /// Broadcast the rumor immediately.
+    Push(Rumor),
+    /// Broadcast the rumor immediately, ahead of all other queued rumors.
+    PushFirst(Rumor),
+    /// Send the rumor only to the member that it is about, at the given address.
+    ToSubject(SocketAddr, Rumor),
+    /// Do not forward the rumor. It reports a dead member as alive, so that member should be
+    /// pinged.
     Disputed,
 }
 
 impl<'a> Update<'a> {
-    /// From a rumor that another member sent.
-    pub(crate) fn heard(rumor: &'a ArchivedRumor, delivery: Delivery) -> Self {
+    /// Creates an update from a rumor that another member sent.
+    pub(crate) fn from_rumor(rumor: &'a ArchivedRumor, delivery: Delivery) -> Self {
         let about = Actor::from(&rumor.about);
         let (state, by, profile) = match &rumor.news {
             ArchivedNews::Alive(profile) => (State::Alive, about.node, Some(profile)),
@@ -63,7 +66,7 @@ impl<'a> Update<'a> {
             ArchivedNews::Left => (State::Left, about.node, None),
         };
         Self {
-            belief: Belief {
+            status: MemberStatus {
                 actor: about,
                 incarnation: rumor.incarnation.to_native(),
                 state,
@@ -74,27 +77,28 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// This node's own finding: a member is suspect or dead.
-    pub(crate) const fn found(me: NodeId, belief: Belief) -> Self {
+    /// Creates an update for the conclusion of this node, `me`, that a member is suspect or dead.
+    pub(crate) const fn from_local_detection(me: NodeId, status: MemberStatus) -> Self {
         Self {
-            belief,
+            status,
             by: me,
             profile: None,
-            delivery: Delivery::News,
+            delivery: Delivery::Gossip,
         }
     }
 
-    const fn about(&self) -> Actor {
-        self.belief.actor
+    const fn subject(&self) -> Actor {
+        self.status.actor
     }
 
-    /// The rumor to pass on of whoever is not alive, which needs no profile.
-    const fn rumor(&self) -> Rumor {
+    /// Returns this update as a suspect, dead or left rumor. Do not call this method for an alive
+    /// update, whose rumor needs a profile.
+    const fn build_rumor(&self) -> Rumor {
         let by = self.by;
         Rumor {
-            about: self.belief.actor,
-            incarnation: self.belief.incarnation,
-            news: match self.belief.state {
+            about: self.status.actor,
+            incarnation: self.status.incarnation,
+            news: match self.status.state {
                 State::Dead => News::Dead { by },
                 State::Left => News::Left,
                 State::Suspect | State::Alive => News::Suspect { by },
@@ -102,52 +106,60 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// News is told on at once, and records are not.
-    fn pushed(&self) -> Audience {
+    /// Returns a push of this update if it arrived as gossip. Records from a member list are not
+    /// forwarded.
+    fn push_if_gossip(&self) -> Forwarding {
         match self.delivery {
-            Delivery::News => Audience::Pushed(self.rumor()),
-            Delivery::Record => Audience::Nobody,
+            Delivery::Gossip => Forwarding::Push(self.build_rumor()),
+            Delivery::MemberList => Forwarding::Skip,
         }
     }
 }
 
-/// Takes what is said of a member that is not this node.
-pub(crate) fn apply(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
-    let known = members.get(update.about().node);
-    let change = merge(known.map(Member::belief), update.belief);
+/// Applies `update`, which must be about another member, and returns how to forward it.
+pub(crate) fn apply_update(
+    members: &mut Members,
+    ctx: &mut Ctx<'_>,
+    update: &Update<'_>,
+) -> Forwarding {
+    let known = members.get(update.subject().node);
+    let change = classify_rumor(known.map(Member::status), update.status);
     match change {
-        Change::Nothing => Audience::Nobody,
-        Change::Disputed => Audience::Disputed,
-        Change::Joins | Change::Renews | Change::Refutes => take_alive(members, ctx, update),
-        Change::Suspected | Change::Returns => {
-            take_suspect(members, ctx, update, change == Change::Returns);
-            Audience::Pushed(update.rumor())
+        Change::Nothing => Forwarding::Skip,
+        Change::Disputed => Forwarding::Disputed,
+        Change::Joins | Change::UpdatesProfile | Change::Refutes => {
+            apply_alive(members, ctx, update)
+        }
+        Change::Suspected | Change::Revives => {
+            apply_suspect(members, ctx, update, change == Change::Revives);
+            Forwarding::Push(update.build_rumor())
         }
         Change::Confirmed => {
             let (now, grace) = (ctx.now, ctx.shared.config.period);
-            let suspicion = members.suspicions_mut().of(update.about().node);
-            let is_news =
-                suspicion.is_some_and(|it| it.speak_out() | it.confirm(now, update.by, grace));
-            if is_news {
-                Audience::Pushed(update.rumor())
+            let suspicion = members.suspicions_mut().get_mut(update.subject().node);
+            let is_new = suspicion.is_some_and(|running| {
+                running.start_gossiping() | running.add_confirmation(now, update.by, grace)
+            });
+            if is_new {
+                Forwarding::Push(update.build_rumor())
             } else {
-                Audience::Nobody
+                Forwarding::Skip
             }
         }
-        Change::Unfounded => look_for(members, update),
-        Change::Dies => take_dead(members, ctx, update),
+        Change::DeathUnverified => verify_reported_death(members, update),
+        Change::Dies => apply_dead(members, ctx, update),
         Change::Leaves => {
-            let gone = bury(members, ctx, update);
+            let gone = mark_dead_or_left(members, ctx, update);
             ctx.out.extend(gone.map(Output::Left));
-            update.pushed()
+            update.push_if_gossip()
         }
     }
 }
 
-/// Suspects a member and tells nobody: it may well be this node that cannot hear. An ack
-/// ends it.
-pub(crate) fn suspect_quietly(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor, me: NodeId) {
-    let known = members.living_actor(actor);
+/// Marks the alive member `actor` as suspect without broadcasting the suspicion, because the fault
+/// may be on this node's side. An ack ends the suspicion.
+pub(crate) fn suspect_locally(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor, me: NodeId) {
+    let known = members.get_living(actor);
     let Some(member) = known.filter(|member| member.state == State::Alive) else {
         return;
     };
@@ -156,16 +168,16 @@ pub(crate) fn suspect_quietly(members: &mut Members, ctx: &mut Ctx<'_>, actor: A
         since: ctx.now,
         ..member.clone()
     };
-    members.put(member, &mut ctx.shared.rng);
-    let suspicion = suspicion(members, ctx, me).quiet();
-    members.suspicions_mut().begin(actor.node, suspicion);
+    members.upsert(member, &mut ctx.shared.rng);
+    let suspicion = new_suspicion(members, ctx, me).into_local();
+    members.suspicions_mut().insert(actor.node, suspicion);
     ctx.out.push(Output::Suspected(actor));
 }
 
-/// This member lives: if it is suspected quietly, that is over.
-pub(crate) fn lift(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
-    let is_quiet = members.suspicions().is_quiet(actor.node);
-    let known = members.living_actor(actor).filter(|_| is_quiet);
+/// Marks `actor` as alive again if its suspicion is local. Does nothing otherwise.
+pub(crate) fn clear_local_suspicion(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
+    let is_local = members.suspicions().is_local(actor.node);
+    let known = members.get_living(actor).filter(|_| is_local);
     let Some(member) = known else {
         return;
     };
@@ -174,26 +186,30 @@ pub(crate) fn lift(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
         since: ctx.now,
         ..member.clone()
     };
-    members.put(member, &mut ctx.shared.rng);
+    members.upsert(member, &mut ctx.shared.rng);
     ctx.out.push(Output::Refuted(actor));
 }
 
-/// It lives: it comes, comes back, refutes, or says something new of itself.
-fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
-    let about = update.about();
+/// Applies an alive rumor, which announces a join, a return, a refutation or a new profile.
+fn apply_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Forwarding {
+    let about = update.subject();
     let known = members.get(about.node);
     let living = known.filter(|member| member.state.is_living());
     let before = living.filter(|member| member.actor == about).cloned();
-    let displaced = living.map(|member| member.actor).filter(|&it| it != about);
-    let believable = update.profile.and_then(|said| believable(about, said));
-    // A life stays where it began. Who was believed to be elsewhere would be pinged
-    // there, and never hear that it is held for dead.
-    let stays = |said: &Profile| before.as_ref().is_none_or(|it| it.addr == said.addr);
-    let is_crowded = living.is_none() && members.living() + 1 >= MEMBERS;
-    let is_below = about.epoch < members.floor(about.node);
-    let Some(profile) = believable.filter(|said| stays(said) && !is_crowded && !is_below) else {
+    let displaced = living
+        .map(|member| member.actor)
+        .filter(|&actor| actor != about);
+    let valid = update.profile.and_then(|new| validate_profile(about, new));
+    // A living instance cannot change its address. If a wrong address were accepted, pings would go
+    // there, and the member would never learn that it was declared dead.
+    let keeps_addr = |new: &Profile| before.as_ref().is_none_or(|member| member.addr == new.addr);
+    let is_at_member_limit = living.is_none() && members.living_count() + 1 >= MEMBERS;
+    let is_below_floor = about.epoch < members.epoch_floor(about.node);
+    let Some(profile) =
+        valid.filter(|new| keeps_addr(new) && !is_at_member_limit && !is_below_floor)
+    else {
         ctx.shared.counters.rumors_refused += 1;
-        return Audience::Nobody;
+        return Forwarding::Skip;
     };
     let since = match &before {
         Some(before) if before.state == State::Alive => before.since,
@@ -202,12 +218,12 @@ fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> 
     let member = Member {
         actor: about,
         addr: profile.addr,
-        incarnation: update.belief.incarnation,
+        incarnation: update.status.incarnation,
         state: State::Alive,
         since,
         profile: profile.clone(),
     };
-    members.displace(member, &mut ctx.shared.rng);
+    members.upsert_tracking_previous(member, &mut ctx.shared.rng);
     ctx.out.extend(displaced.map(Output::Died));
     let mut refutes = false;
     let mut is_urgent = true;
@@ -223,33 +239,33 @@ fn take_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> 
     }
     let rumor = Rumor {
         about,
-        incarnation: update.belief.incarnation,
+        incarnation: update.status.incarnation,
         news: News::Alive(profile),
     };
     match update.delivery {
-        Delivery::Record => Audience::Nobody,
-        Delivery::News if refutes => Audience::PushedFirst(rumor),
-        Delivery::News if is_urgent => Audience::Pushed(rumor),
-        Delivery::News => Audience::Riding(rumor),
+        Delivery::MemberList => Forwarding::Skip,
+        Delivery::Gossip if refutes => Forwarding::PushFirst(rumor),
+        Delivery::Gossip if is_urgent => Forwarding::Push(rumor),
+        Delivery::Gossip => Forwarding::Piggyback(rumor),
     }
 }
 
-fn take_suspect(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>, returns: bool) {
-    let about = update.about();
+fn apply_suspect(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>, was_dead: bool) {
+    let about = update.subject();
     let Some(member) = members.get(about.node) else {
         return;
     };
     let is_fresh = member.state != State::Suspect;
     let member = Member {
-        incarnation: update.belief.incarnation,
+        incarnation: update.status.incarnation,
         state: State::Suspect,
         since: ctx.now,
         ..member.clone()
     };
-    members.put(member, &mut ctx.shared.rng);
-    let suspicion = suspicion(members, ctx, update.by);
-    members.suspicions_mut().begin(about.node, suspicion);
-    if returns {
+    members.upsert(member, &mut ctx.shared.rng);
+    let suspicion = new_suspicion(members, ctx, update.by);
+    members.suspicions_mut().insert(about.node, suspicion);
+    if was_dead {
         ctx.out.push(Output::Joined(about));
     }
     if is_fresh {
@@ -257,57 +273,66 @@ fn take_suspect(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>, r
     }
 }
 
-/// A death without a suspicion: this node asks the member itself, and next.
-fn look_for(members: &mut Members, update: &Update<'_>) -> Audience {
-    let node = update.about().node;
-    members.hasten(node);
+/// Handles a death rumor about a member that this node does not suspect, by making that member the
+/// next ping target.
+fn verify_reported_death(members: &mut Members, update: &Update<'_>) -> Forwarding {
+    let node = update.subject().node;
+    members.prioritize_ping(node);
     match members.get(node) {
-        // It never said so itself. Whoever believes it may look for the member
-        // elsewhere, so that it would not hear of it.
-        Some(member) if update.belief.incarnation > member.incarnation => {
-            Audience::Itself(member.addr, update.rumor())
+        // The member may never have announced this incarnation. Nodes that accepted the rumor may
+        // have a wrong address for the member, so notify it directly.
+        Some(member) if update.status.incarnation > member.incarnation => {
+            Forwarding::ToSubject(member.addr, update.build_rumor())
         }
-        _ => Audience::Nobody,
+        _ => Forwarding::Skip,
     }
 }
 
-fn take_dead(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Audience {
-    let about = update.about();
+fn apply_dead(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Forwarding {
+    let about = update.subject();
     let (now, grace) = (ctx.now, ctx.shared.config.period);
-    let is_this_actor = members.get(about.node).is_some_and(|it| it.actor == about);
+    let is_this_actor = members
+        .get(about.node)
+        .is_some_and(|member| member.actor == about);
     if is_this_actor
-        && let Some(suspicion) = members.suspicions_mut().of(about.node)
-        && !suspicion.condemn(now, grace)
+        && let Some(suspicion) = members.suspicions_mut().get_mut(about.node)
+        && !suspicion.accept_death_rumor(now, grace)
     {
-        return Audience::Nobody;
+        return Forwarding::Skip;
     }
-    let died = bury(members, ctx, update);
+    let died = mark_dead_or_left(members, ctx, update);
     ctx.out.extend(died.map(Output::Died));
-    update.pushed()
+    update.push_if_gossip()
 }
 
-/// The member is dead or has left; gives its life, if it was living until now.
-fn bury(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> Option<Actor> {
-    let known = members.get(update.about().node)?;
+/// Marks the subject of `update` as dead or left. Returns the previously known instance if it was
+/// living.
+fn mark_dead_or_left(
+    members: &mut Members,
+    ctx: &mut Ctx<'_>,
+    update: &Update<'_>,
+) -> Option<Actor> {
+    let known = members.get(update.subject().node)?;
     let gone = known.state.is_living().then_some(known.actor);
     let member = Member {
-        actor: update.about(),
-        incarnation: update.belief.incarnation,
-        state: update.belief.state,
+        actor: update.subject(),
+        incarnation: update.status.incarnation,
+        state: update.status.state,
         since: ctx.now,
         ..known.clone()
     };
-    members.displace(member, &mut ctx.shared.rng);
+    members.upsert_tracking_previous(member, &mut ctx.shared.rng);
     gone
 }
 
-fn suspicion(members: &Members, ctx: &Ctx<'_>, by: NodeId) -> Suspicion {
-    let (config, stretch) = (&ctx.shared.config, ctx.shared.stretch());
-    Suspicion::new(config, members.living() + 1, stretch, ctx.now, by)
+fn new_suspicion(members: &Members, ctx: &Ctx<'_>, by: NodeId) -> Suspicion {
+    let (config, multiplier) = (&ctx.shared.config, ctx.shared.suspicion_multiplier());
+    Suspicion::new(config, members.living_count() + 1, multiplier, ctx.now, by)
 }
 
-/// The profile, if a member of that id may say this of itself.
-fn believable(about: Actor, profile: &ArchivedProfile) -> Option<Profile> {
+/// Deserializes `profile` if it is within the size limits and its name hashes to the node ID of
+/// `about`.
+fn validate_profile(about: Actor, profile: &ArchivedProfile) -> Option<Profile> {
     let name = profile.name.as_str();
     let fits = name.len() <= NODE_NAME_BYTES && profile.keys.len() <= KEYS;
     if !fits || NodeId::of_name(name) != about.node {

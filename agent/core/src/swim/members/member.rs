@@ -1,31 +1,31 @@
-//! One member as this node knows it.
+//! The local record of one member.
 
 use core::net::SocketAddr;
 
 use watchfire_wire::message::swim::{News, Profile, Rumor};
 use watchfire_wire::{Actor, NodeId, Time};
 
-/// Whether a member lives, as far as this node knows.
+/// The state of a member in this node's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// It lives.
+    /// The member is considered to be running.
     Alive,
-    /// It did not answer somebody; it still counts as a member.
+    /// The member failed to answer pings, but still counts as a member.
     Suspect,
-    /// Its suspicion ran out. It is retried for as long as it is remembered.
+    /// The member's suspicion timed out. It is pinged occasionally until it is forgotten.
     Dead,
-    /// It left by its own word; this life does not come back.
+    /// The member announced its own shutdown. This state is final for the agent instance.
     Left,
 }
 
 impl State {
-    /// Alive or suspected: it takes part.
+    /// Returns `true` if the state is alive or suspect, in which a member participates in the POP.
     #[must_use]
     pub const fn is_living(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 
-    /// One word, as people and tools read it.
+    /// Returns the lowercase name of the state, for display and machine-readable output.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -37,41 +37,42 @@ impl State {
     }
 }
 
-/// What is known of a member, or said of it: which life, how often that has refuted, and
-/// how it is.
+/// The instance, incarnation and state of a member, either as stored locally or as reported by a
+/// rumor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Belief {
+pub(crate) struct MemberStatus {
     pub(crate) actor: Actor,
     pub(crate) incarnation: u32,
     pub(crate) state: State,
 }
 
-/// One member as this node knows it.
+/// This node's record of another member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// Its latest life.
+    /// The member's latest known agent instance.
     pub actor: Actor,
-    /// Where it listens.
+    /// The member's gossip address.
     pub addr: SocketAddr,
-    /// Its refutation counter within the epoch.
+    /// The counter that the instance increments to refute a suspicion or to publish a new profile.
     pub incarnation: u32,
-    /// Whether it lives.
+    /// Whether the member is alive, suspect, dead or has left.
     pub state: State,
-    /// Since when it is in that state, on this node's clock.
+    /// The time at which the member entered `state`, on this node's clock.
     pub since: Time,
-    /// What it last said of itself.
+    /// The latest metadata that the member published about itself.
     pub profile: Profile,
 }
 
 impl Member {
-    /// Its name's hash.
+    /// Returns the member's node ID, which is the hash of its name.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.actor.node
     }
 
-    /// What `by`, this node, believes of it, as a rumor. That it is suspected is told apart.
-    pub(crate) fn rumor(&self, by: NodeId) -> Rumor {
+    /// Returns this record as a rumor from the node `by`. A suspect is reported as alive, because
+    /// suspicions are spread separately.
+    pub(crate) fn to_rumor(&self, by: NodeId) -> Rumor {
         Rumor {
             about: self.actor,
             incarnation: self.incarnation,
@@ -83,9 +84,9 @@ impl Member {
         }
     }
 
-    /// What a rumor of it is held against.
-    pub(super) const fn belief(&self) -> Belief {
-        Belief {
+    /// Returns the fields of this record against which an incoming rumor is compared.
+    pub(super) const fn status(&self) -> MemberStatus {
+        MemberStatus {
             actor: self.actor,
             incarnation: self.incarnation,
             state: self.state,

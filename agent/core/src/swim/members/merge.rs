@@ -1,60 +1,59 @@
-//! What a rumor changes, as one table.
+//! The decision table that determines the effect of a rumor on a member's record.
 //!
-//! Of two lives of one node the one of the greater epoch counts. Within a life
-//! the greater incarnation counts, and at equal ones death over suspicion over
-//! life; but a death is believed only of a suspect, so that a node which was cut
-//! off cannot bury those who lived on without it. A goodbye is final for its
-//! life.
+//! Between two instances of a node, the one with the higher epoch wins. Within an instance, the
+//! higher incarnation wins. At equal incarnations, dead overrides suspect, and suspect overrides
+//! alive. However, a death is accepted only for a member that is already suspect, so that a node
+//! that was isolated cannot spread false deaths. A leave is final for its instance.
 
 use core::cmp::Ordering::{Equal, Greater, Less};
 
 use watchfire_wire::Actor;
 
-use super::member::{Belief, State};
+use super::member::{MemberStatus, State};
 
-/// What follows from a rumor.
+/// The effect of a rumor on a member's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Nothing: it is known, or something better is.
+    /// The rumor is already known or is outdated, and changes nothing.
     Nothing,
-    /// A member comes, or comes back to life.
+    /// A new member or instance joins, or a dead member returns.
     Joins,
-    /// A living member says something new of itself.
-    Renews,
-    /// A suspect lives after all.
+    /// An alive member announces a higher incarnation, which may carry a new profile.
+    UpdatesProfile,
+    /// A suspect refutes the suspicion with a higher incarnation.
     Refutes,
-    /// Another holds for alive who is dead here: it is asked.
+    /// The rumor reports a member as alive that this node lists as dead at the same incarnation.
     Disputed,
-    /// A living member is suspected, or once more after a refutation.
+    /// A living member becomes suspect, or is suspected again at a higher incarnation.
     Suspected,
-    /// One more accuses the suspect.
+    /// Another accusation confirms the existing suspicion.
     Confirmed,
-    /// A dead member is suspected: it must have refuted its death.
-    Returns,
-    /// Death of one whom nobody suspected here: the belief of somebody who was cut off. This
-    /// node looks for itself.
-    Unfounded,
-    /// A suspect is dead, or a later life is said to be, which ends the known one; or the dead
-    /// member was so at a greater incarnation than was known.
+    /// A dead member is suspected at a higher incarnation, so it must have refuted its death.
+    Revives,
+    /// The rumor reports the death of a member that this node does not suspect. It may come from a
+    /// node that was isolated, so this node pings the member itself.
+    DeathUnverified,
+    /// A suspect is reported dead, a newer instance is reported dead (which also ends the known
+    /// one), or a dead member is reported dead at a higher incarnation.
     Dies,
-    /// It said goodbye.
+    /// The member announced its own shutdown.
     Leaves,
 }
 
-/// What follows from what is said of a member, in the light of what is known of it.
-pub(crate) fn merge(known: Option<Belief>, said: Belief) -> Change {
+/// Returns the effect of the `reported` status on a member whose stored status is `known`.
+pub(crate) fn classify_rumor(known: Option<MemberStatus>, reported: MemberStatus) -> Change {
     use State::{Alive, Dead, Left, Suspect};
     let Some(known) = known else {
-        return if said.state == Alive {
+        return if reported.state == Alive {
             Change::Joins
         } else {
             Change::Nothing
         };
     };
-    match order(said.actor, known.actor) {
+    match compare_instances(reported.actor, known.actor) {
         Less => return Change::Nothing,
         Greater => {
-            return match said.state {
+            return match reported.state {
                 Alive => Change::Joins,
                 Suspect => Change::Nothing,
                 Dead => Change::Dies,
@@ -63,13 +62,13 @@ pub(crate) fn merge(known: Option<Belief>, said: Belief) -> Change {
         }
         Equal => {}
     }
-    let incarnation = said.incarnation.cmp(&known.incarnation);
-    match (said.state, known.state, incarnation) {
+    let incarnation = reported.incarnation.cmp(&known.incarnation);
+    match (reported.state, known.state, incarnation) {
         (_, Left, _) => Change::Nothing,
         (Left, ..) => Change::Leaves,
         (_, _, Less) => Change::Nothing,
 
-        (Alive, Alive, Greater) => Change::Renews,
+        (Alive, Alive, Greater) => Change::UpdatesProfile,
         (Alive, Suspect, Greater) => Change::Refutes,
         (Alive, Dead, Greater) => Change::Joins,
         (Alive, Dead, Equal) => Change::Disputed,
@@ -77,17 +76,17 @@ pub(crate) fn merge(known: Option<Belief>, said: Belief) -> Change {
 
         (Suspect, Alive, _) | (Suspect, Suspect, Greater) => Change::Suspected,
         (Suspect, Suspect, Equal) => Change::Confirmed,
-        (Suspect, Dead, Greater) => Change::Returns,
+        (Suspect, Dead, Greater) => Change::Revives,
         (Suspect, Dead, Equal) => Change::Nothing,
 
-        (Dead, Alive, _) => Change::Unfounded,
+        (Dead, Alive, _) => Change::DeathUnverified,
         (Dead, Suspect, _) | (Dead, Dead, Greater) => Change::Dies,
         (Dead, Dead, Equal) => Change::Nothing,
     }
 }
 
-/// Which of two lives of one node is the later.
-pub(crate) fn order(one: Actor, other: Actor) -> core::cmp::Ordering {
+/// Orders two instances of the same node by epoch and then by boot ID. The newer one is greater.
+pub(crate) fn compare_instances(one: Actor, other: Actor) -> core::cmp::Ordering {
     (one.epoch, one.boot).cmp(&(other.epoch, other.boot))
 }
 
@@ -100,89 +99,109 @@ mod tests {
 
     const ALL: [State; 4] = [Alive, Suspect, Dead, Left];
 
-    const fn belief(epoch: u64, incarnation: u32, state: State) -> Belief {
+    const fn make_status(epoch: u64, incarnation: u32, state: State) -> MemberStatus {
         let actor = Actor {
             node: NodeId(1),
             epoch,
             boot: 1,
         };
-        Belief {
+        MemberStatus {
             actor,
             incarnation,
             state,
         }
     }
 
-    /// What follows from `said` of a life that is known as `known`, if it is said of an
-    /// earlier incarnation, the same, and a later one.
-    fn of_one_actor(said: State, known: State) -> [Change; 3] {
-        [4, 5, 6].map(|incarnation| merge(Some(belief(7, 5, known)), belief(7, incarnation, said)))
+    /// Returns the effects of the state `reported` on an instance in the state `known`, for a
+    /// lower, an equal and a higher incarnation.
+    fn changes_by_incarnation(reported: State, known: State) -> [Change; 3] {
+        [4, 5, 6].map(|incarnation| {
+            classify_rumor(
+                Some(make_status(7, 5, known)),
+                make_status(7, incarnation, reported),
+            )
+        })
     }
 
     #[test]
-    fn who_is_unknown_joins_by_its_own_word_alone() {
-        for said in ALL {
-            let joins = merge(None, belief(7, 0, said)) == Change::Joins;
-            assert_eq!(joins, said == Alive, "{said:?}");
+    fn only_an_alive_rumor_adds_an_unknown_member() {
+        for reported in ALL {
+            let joins = classify_rumor(None, make_status(7, 0, reported)) == Change::Joins;
+            assert_eq!(joins, reported == Alive, "{reported:?}");
         }
     }
 
     #[test]
-    fn of_an_earlier_life_nothing_counts_and_of_a_later_one_all_but_suspicions() {
+    fn older_instances_and_suspicions_of_newer_ones_are_ignored() {
         use Change::{Dies, Joins, Leaves, Nothing};
         for known in ALL {
-            let known = Some(belief(7, 5, known));
-            let earlier = ALL.map(|said| merge(known, belief(6, 9, said)));
+            let known = Some(make_status(7, 5, known));
+            let earlier = ALL.map(|reported| classify_rumor(known, make_status(6, 9, reported)));
             assert_eq!(earlier, [Nothing; 4]);
-            let later = ALL.map(|said| merge(known, belief(8, 0, said)));
+            let later = ALL.map(|reported| classify_rumor(known, make_status(8, 0, reported)));
             assert_eq!(later, [Joins, Nothing, Dies, Leaves]);
         }
     }
 
     #[test]
-    fn alive() {
-        use Change::{Disputed, Joins, Nothing, Refutes, Renews};
-        assert_eq!(of_one_actor(Alive, Alive), [Nothing, Nothing, Renews]);
-        assert_eq!(of_one_actor(Alive, Suspect), [Nothing, Nothing, Refutes]);
-        assert_eq!(of_one_actor(Alive, Dead), [Nothing, Disputed, Joins]);
+    fn alive_rumor_needs_a_higher_incarnation() {
+        use Change::{Disputed, Joins, Nothing, Refutes, UpdatesProfile};
+        assert_eq!(
+            changes_by_incarnation(Alive, Alive),
+            [Nothing, Nothing, UpdatesProfile]
+        );
+        assert_eq!(
+            changes_by_incarnation(Alive, Suspect),
+            [Nothing, Nothing, Refutes]
+        );
+        assert_eq!(
+            changes_by_incarnation(Alive, Dead),
+            [Nothing, Disputed, Joins]
+        );
     }
 
     #[test]
-    fn suspect() {
-        use Change::{Confirmed, Nothing, Returns, Suspected};
+    fn suspect_rumor_starts_or_confirms_a_suspicion() {
+        use Change::{Confirmed, Nothing, Revives, Suspected};
         assert_eq!(
-            of_one_actor(Suspect, Alive),
+            changes_by_incarnation(Suspect, Alive),
             [Nothing, Suspected, Suspected]
         );
         assert_eq!(
-            of_one_actor(Suspect, Suspect),
+            changes_by_incarnation(Suspect, Suspect),
             [Nothing, Confirmed, Suspected]
         );
-        assert_eq!(of_one_actor(Suspect, Dead), [Nothing, Nothing, Returns]);
+        assert_eq!(
+            changes_by_incarnation(Suspect, Dead),
+            [Nothing, Nothing, Revives]
+        );
     }
 
     #[test]
-    fn dead() {
-        use Change::{Dies, Nothing, Unfounded};
-        assert_eq!(of_one_actor(Dead, Alive), [Nothing, Unfounded, Unfounded]);
-        assert_eq!(of_one_actor(Dead, Suspect), [Nothing, Dies, Dies]);
-        assert_eq!(of_one_actor(Dead, Dead), [Nothing, Nothing, Dies]);
+    fn dead_rumor_needs_a_prior_suspicion() {
+        use Change::{DeathUnverified, Dies, Nothing};
+        assert_eq!(
+            changes_by_incarnation(Dead, Alive),
+            [Nothing, DeathUnverified, DeathUnverified]
+        );
+        assert_eq!(changes_by_incarnation(Dead, Suspect), [Nothing, Dies, Dies]);
+        assert_eq!(changes_by_incarnation(Dead, Dead), [Nothing, Nothing, Dies]);
     }
 
     #[test]
-    fn a_goodbye_is_final_whatever_the_incarnation() {
+    fn leave_is_final_at_any_incarnation() {
         for other in [Alive, Suspect, Dead] {
-            assert_eq!(of_one_actor(Left, other), [Change::Leaves; 3]);
-            assert_eq!(of_one_actor(other, Left), [Change::Nothing; 3]);
+            assert_eq!(changes_by_incarnation(Left, other), [Change::Leaves; 3]);
+            assert_eq!(changes_by_incarnation(other, Left), [Change::Nothing; 3]);
         }
-        assert_eq!(of_one_actor(Left, Left), [Change::Nothing; 3]);
+        assert_eq!(changes_by_incarnation(Left, Left), [Change::Nothing; 3]);
     }
 
-    /// Of one life.
+    /// Covers only rumors about the known instance, because a newer instance can replace it.
     #[test]
-    fn nobody_dies_who_was_not_suspected() {
-        for said in ALL {
-            assert!(!of_one_actor(said, Alive).contains(&Change::Dies));
+    fn no_rumor_kills_an_unsuspected_instance() {
+        for reported in ALL {
+            assert!(!changes_by_incarnation(reported, Alive).contains(&Change::Dies));
         }
     }
 }

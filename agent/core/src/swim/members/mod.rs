@@ -1,14 +1,14 @@
-//! Whom this node knows, who of them is suspected, and whom it pings next.
+//! The member list, the active suspicions and the selection of ping targets.
 //!
-//! [`Members`] keeps the books. What a rumor changes in them is decided by [`merge`], a
-//! table without memory, and done by [`apply`].
+//! [`Members`] stores the state. The pure function in [`merge`] decides what a rumor changes, and
+//! [`apply`] makes the change.
 
 pub(crate) mod apply;
 pub(crate) mod member;
 pub(crate) mod merge;
 mod order;
+pub(crate) mod schedule;
 pub(crate) mod suspicion;
-pub(crate) mod turns;
 mod view;
 
 use core::net::SocketAddr;
@@ -18,93 +18,94 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use self::member::{Member, State};
 use self::order::PingOrder;
+use self::schedule::target_offset;
 use self::suspicion::Suspicions;
-use self::turns::ahead;
 pub(crate) use self::view::{PARTS, ViewDigest};
 use super::limits::{FLOORS, REMEMBERED};
 use crate::node_map::NodeMap;
 use crate::rng::Rng;
 
-/// The members, this node not among them.
+/// The list of all known members, excluding this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     known: NodeMap<Member>,
     suspicions: Suspicions,
-    /// The life that a member's present one displaced, and where it was.
-    priors: BTreeMap<NodeId, (Actor, SocketAddr)>,
-    /// Dead, and still worth a retry.
+    /// For each node, the instance that its current instance replaced, and that instance's address.
+    previous_instances: BTreeMap<NodeId, (Actor, SocketAddr)>,
+    /// The dead members, which are pinged occasionally in case they have returned.
     dead: BTreeSet<NodeId>,
-    /// Alive or suspected.
+    /// The members that are alive or suspect.
     living: NodeMap<()>,
     order: PingOrder,
-    /// Of the living and of this node itself.
+    /// The digests of the living members and this node.
     view: ViewDigest,
-    /// Least epoch of a node's next life, for those whose last was forgotten.
+    /// The lowest epoch at which each forgotten node may rejoin.
     floors: BTreeMap<NodeId, u64>,
 }
 
 impl Members {
-    /// Nobody but this node, which counts in the digests.
+    /// Creates an empty member list. The view digest includes this node, `me`, from the start.
     pub(crate) fn new(me: Actor, incarnation: u32) -> Self {
         let mut members = Self {
             known: NodeMap::new(),
             suspicions: Suspicions::default(),
-            priors: BTreeMap::new(),
+            previous_instances: BTreeMap::new(),
             dead: BTreeSet::new(),
             living: NodeMap::new(),
             order: PingOrder::default(),
             view: ViewDigest::default(),
             floors: BTreeMap::new(),
         };
-        members.view.toggle(me, incarnation);
+        members.view.toggle_member(me, incarnation);
         members
     }
 
-    /// This node itself has another life or incarnation.
-    pub(crate) fn renew_me(&mut self, old: (Actor, u32), new: (Actor, u32)) {
-        self.view.toggle(old.0, old.1);
-        self.view.toggle(new.0, new.1);
+    /// Updates the view digest after this node's instance or incarnation changed from `old` to
+    /// `new`.
+    pub(crate) fn update_local_digest(&mut self, old: (Actor, u32), new: (Actor, u32)) {
+        self.view.toggle_member(old.0, old.1);
+        self.view.toggle_member(new.0, new.1);
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<&Member> {
         self.known.get(node)
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Member> {
         self.known.values()
     }
 
-    /// This member, if it lives in that very life.
-    pub(crate) fn living_actor(&self, actor: Actor) -> Option<&Member> {
+    /// Returns the member whose current instance is `actor`, if it is alive or suspect.
+    pub(crate) fn get_living(&self, actor: Actor) -> Option<&Member> {
         let known = self.get(actor.node);
         known.filter(|member| member.actor == actor && member.state.is_living())
     }
 
-    /// Living members, this node not among them.
-    pub(crate) const fn living(&self) -> usize {
+    /// Returns the number of living members, excluding this node.
+    pub(crate) const fn living_count(&self) -> usize {
         self.living.len()
     }
 
-    /// Their ids, in order.
+    /// Returns the sorted IDs of the living members, excluding this node.
     pub(crate) fn living_ids(&self) -> &[NodeId] {
         self.living.ids()
     }
 
-    /// Who lives, this node among them, as digests.
-    pub(crate) const fn view(&self) -> &ViewDigest {
+    /// Returns the digests of all living members, including this node.
+    pub(crate) const fn view_digests(&self) -> &ViewDigest {
         &self.view
     }
 
-    /// Puts a member in, in place of what was known of its node. The caller
-    /// ends or begins its suspicion.
-    pub(crate) fn put(&mut self, member: Member, rng: &mut Rng) {
+    /// Inserts `member`, replacing any record of the same node. If `member` is suspect, the caller
+    /// must start its suspicion. Otherwise, any suspicion of the node ends.
+    pub(crate) fn upsert(&mut self, member: Member, rng: &mut Rng) {
         let node = member.id();
-        let was_living = self.take_out(node);
+        let was_living = self.remove_from_indexes(node);
         if member.state.is_living() {
-            self.view.toggle(member.actor, member.incarnation);
+            self.view.toggle_member(member.actor, member.incarnation);
             self.living.insert(node, ());
             if !was_living {
-                self.order.add(node, rng);
+                self.order.insert_at_random(node, rng);
             }
         } else if was_living {
             self.order.remove(node);
@@ -113,143 +114,163 @@ impl Members {
             self.dead.insert(node);
         }
         if member.state != State::Suspect {
-            self.suspicions.end(node);
+            self.suspicions.remove(node);
         }
         self.known.insert(node, member);
-        if self.known.len() - self.living() > REMEMBERED {
+        if self.known.len() - self.living_count() > REMEMBERED {
             let gone = self.known.values().filter(|m| !m.state.is_living());
             let longest = gone.min_by_key(|m| (m.since, m.id())).map(Member::id);
             if let Some(longest) = longest {
-                self.forget(longest);
+                self.forget_keeping_floor(longest);
             }
         }
     }
 
-    /// Who is suspected, by whom, and for how long.
+    /// Returns the active suspicions, with their accusers and deadlines.
     pub(crate) const fn suspicions(&self) -> &Suspicions {
         &self.suspicions
     }
 
-    /// The same, to change how long they last.
+    /// Returns the active suspicions for modification, for example to move their deadlines.
     pub(crate) const fn suspicions_mut(&mut self) -> &mut Suspicions {
         &mut self.suspicions
     }
 
-    /// Those who are suspected here and nowhere else.
-    pub(crate) fn quietly_suspected(&self) -> Vec<Actor> {
-        let known = self.suspicions.quiet().filter_map(|node| self.get(node));
+    /// Returns the members that this node suspects without having broadcast the suspicion.
+    pub(crate) fn locally_suspected_members(&self) -> Vec<Actor> {
+        let known = self
+            .suspicions
+            .locally_suspected()
+            .filter_map(|node| self.get(node));
         known.map(|member| member.actor).collect()
     }
 
-    /// Puts a member. If it is another life of its node than the one that was
-    /// known, that one is remembered as [`prior`](Self::prior).
-    pub(crate) fn displace(&mut self, member: Member, rng: &mut Rng) {
+    /// Inserts `member` like [`upsert`](Self::upsert). If it replaces a different instance of the
+    /// same node, remembers that instance as the [`previous_instance`](Self::previous_instance).
+    pub(crate) fn upsert_tracking_previous(&mut self, member: Member, rng: &mut Rng) {
         let known = self
             .get(member.id())
             .filter(|known| known.actor != member.actor);
         if let Some((actor, addr)) = known.map(|known| (known.actor, known.addr)) {
-            self.priors.insert(actor.node, (actor, addr));
+            self.previous_instances.insert(actor.node, (actor, addr));
         }
-        self.put(member, rng);
+        self.upsert(member, rng);
     }
 
-    /// The life that the present one of this node displaced, and where it was.
-    pub(crate) fn prior(&self, node: NodeId) -> Option<(Actor, SocketAddr)> {
-        self.priors.get(&node).copied()
+    /// Returns the instance that the current instance of `node` replaced, and its address.
+    pub(crate) fn previous_instance(&self, node: NodeId) -> Option<(Actor, SocketAddr)> {
+        self.previous_instances.get(&node).copied()
     }
 
-    /// The member that `me`, this node, pings now: whose turn it is, or one after the other
-    /// in random order while the turn is not known.
-    pub(crate) fn next_target(
+    /// Returns the member that this node, `me`, pings next. Prioritized members come first.
+    /// Otherwise, the common schedule selects the target, or a shuffled round-robin order does if
+    /// `period_index` is unknown.
+    pub(crate) fn next_ping_target(
         &mut self,
         me: NodeId,
-        turn: Option<u64>,
+        period_index: Option<u64>,
         rng: &mut Rng,
     ) -> Option<NodeId> {
-        if let Some(node) = self.order.hastened() {
+        if let Some(node) = self.order.pop_prioritized() {
             return Some(node);
         }
-        if let Some(turn) = turn {
-            return self.target_of(me, turn);
+        if let Some(period_index) = period_index {
+            return self.scheduled_target(me, period_index);
         }
-        self.order.next(self.living.ids().iter().copied(), rng)
+        self.order
+            .next_ping_target(self.living.ids().iter().copied(), rng)
     }
 
-    /// Whom this node pings in that turn: of all that live each is another's target.
-    fn target_of(&self, me: NodeId, turn: u64) -> Option<NodeId> {
-        let others = self.living();
-        let own = self.living.position(me).unwrap_or_else(|at| at);
-        // The others and this node, in order of their ids, are a circle.
-        let at = (own + ahead(turn, others)) % (others + 1);
-        let at = if at < own { at } else { at.checked_sub(1)? };
+    /// Returns the member that `me` pings in the period `period_index`. If all views agree, each
+    /// living member is the target of exactly one other member.
+    fn scheduled_target(&self, me: NodeId, period_index: u64) -> Option<NodeId> {
+        let others = self.living_count();
+        let own_index = self.living.position(me).unwrap_or_else(|at| at);
+        // The living members and this node form a ring in ID order.
+        let at = (own_index + target_offset(period_index, others)) % (others + 1);
+        let at = if at < own_index {
+            at
+        } else {
+            at.checked_sub(1)?
+        };
         self.living.ids().get(at).copied()
     }
 
-    /// This living member is pinged next.
-    pub(crate) fn hasten(&mut self, node: NodeId) {
-        self.order.hasten(node);
+    /// Makes the living member `node` the next ping target.
+    pub(crate) fn prioritize_ping(&mut self, node: NodeId) {
+        self.order.prioritize_ping(node);
     }
 
-    /// Up to `count` random living members, the excepted not among them.
-    pub(crate) fn pick(&self, count: usize, except: &[NodeId], rng: &mut Rng) -> Vec<NodeId> {
+    /// Returns up to `count` random living members that are not in `except`.
+    pub(crate) fn pick_random_living(
+        &self,
+        count: usize,
+        except: &[NodeId],
+        rng: &mut Rng,
+    ) -> Vec<NodeId> {
         let mut ids = self.living.ids().to_vec();
         ids.retain(|id| !except.contains(id));
         let count = count.min(ids.len());
         for at in 0..count {
-            let other = at + rng.below(ids.len() - at);
+            let other = at + rng.random_below(ids.len() - at);
             ids.swap(at, other);
         }
         ids.truncate(count);
         ids
     }
 
-    /// The living member that comes after this node in the order of ids. If
-    /// everybody tells its successor, nobody is left out.
+    /// Returns the living member that follows `me` in ID order, wrapping around. A rumor that every
+    /// member forwards to its successor reaches all members.
     pub(crate) fn successor(&self, me: NodeId) -> Option<NodeId> {
         let after = self.living.position(me).unwrap_or_else(|at| at);
         let ids = self.living.ids();
         ids.get(after).or(ids.first()).copied()
     }
 
-    /// A random dead member.
-    pub(crate) fn pick_dead(&self, rng: &mut Rng) -> Option<NodeId> {
-        let at = rng.below(self.dead.len());
+    /// Returns a random dead member, or `None` if there is none.
+    pub(crate) fn pick_random_dead(&self, rng: &mut Rng) -> Option<NodeId> {
+        let at = rng.random_below(self.dead.len());
         self.dead.iter().nth(at).copied()
     }
 
-    /// The least epoch that a life of this node may have.
-    pub(crate) fn floor(&self, node: NodeId) -> u64 {
+    /// Returns the lowest epoch at which the forgotten `node` may rejoin, or 0 if it has no floor.
+    pub(crate) fn epoch_floor(&self, node: NodeId) -> u64 {
         self.floors.get(&node).copied().unwrap_or(0)
     }
 
-    /// Forgets those who are gone for longer than they are remembered. Their
-    /// floors stay.
-    pub(crate) fn sweep(&mut self, now: Time, keep: impl Fn(State) -> core::time::Duration) {
+    /// Forgets the dead and departed members that have been in their state for at least
+    /// `retention(state)`. Their epoch floors are kept.
+    pub(crate) fn forget_expired(
+        &mut self,
+        now: Time,
+        retention: impl Fn(State) -> core::time::Duration,
+    ) {
         let gone = self.known.values().filter(|m| !m.state.is_living());
         let expired: Vec<NodeId> = gone
-            .filter(|m| now.since(m.since) >= keep(m.state))
+            .filter(|m| now.since(m.since) >= retention(m.state))
             .map(Member::id)
             .collect();
         for node in expired {
-            self.forget(node);
+            self.forget_keeping_floor(node);
         }
     }
 
-    /// Forgets a node without a trace.
-    pub(crate) fn erase(&mut self, node: NodeId) -> Option<Member> {
-        if self.take_out(node) {
+    /// Removes everything that is known about `node`, including its epoch floor, and returns its
+    /// record.
+    pub(crate) fn remove_completely(&mut self, node: NodeId) -> Option<Member> {
+        if self.remove_from_indexes(node) {
             self.order.remove(node);
         }
-        self.suspicions.end(node);
-        self.priors.remove(&node);
+        self.suspicions.remove(node);
+        self.previous_instances.remove(&node);
         self.floors.remove(&node);
         self.known.remove(node)
     }
 
-    fn forget(&mut self, node: NodeId) {
-        self.take_out(node);
-        self.suspicions.end(node);
-        self.priors.remove(&node);
+    fn forget_keeping_floor(&mut self, node: NodeId) {
+        self.remove_from_indexes(node);
+        self.suspicions.remove(node);
+        self.previous_instances.remove(&node);
         let Some(member) = self.known.remove(node) else {
             return;
         };
@@ -262,8 +283,9 @@ impl Members {
         self.floors.insert(node, member.actor.epoch + 1);
     }
 
-    /// Takes a node out of all books but its record; true if it was living.
-    fn take_out(&mut self, node: NodeId) -> bool {
+    /// Removes `node` from the living set, the dead set and the view digest, but keeps its record.
+    /// Returns `true` if the node was living.
+    fn remove_from_indexes(&mut self, node: NodeId) -> bool {
         self.dead.remove(&node);
         let Some(old) = self.known.get(node) else {
             return false;
@@ -272,7 +294,7 @@ impl Members {
             return false;
         }
         let (actor, incarnation) = (old.actor, old.incarnation);
-        self.view.toggle(actor, incarnation);
+        self.view.toggle_member(actor, incarnation);
         self.living.remove(node);
         true
     }
@@ -286,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    fn member(node: u64, state: State, since: Time) -> Member {
+    fn make_member(node: u64, state: State, since: Time) -> Member {
         let addr = ([127, 0, 0, 1], 1).into();
         Member {
             actor: Actor {
@@ -313,46 +335,46 @@ mod tests {
         }
     }
 
-    fn members() -> (Members, Rng) {
-        let me = member(0, State::Alive, Time::ZERO).actor;
+    fn empty_members() -> (Members, Rng) {
+        let me = make_member(0, State::Alive, Time::ZERO).actor;
         (Members::new(me, 0), Rng::from_seed([1; 32]))
     }
 
     #[test]
-    fn every_member_is_pinged_once_in_each_turn() {
-        let (mut members, mut rng) = members();
+    fn every_member_is_pinged_once_per_cycle() {
+        let (mut members, mut rng) = empty_members();
         for node in 1..=20 {
-            members.put(member(node, State::Alive, Time::ZERO), &mut rng);
+            members.upsert(make_member(node, State::Alive, Time::ZERO), &mut rng);
         }
         for _ in 0..3 {
-            let mut turn: Vec<_> = (0..20)
+            let mut cycle: Vec<_> = (0..20)
                 .map(|_| {
                     members
-                        .next_target(NodeId(0), None, &mut rng)
-                        .expect("some live")
+                        .next_ping_target(NodeId(0), None, &mut rng)
+                        .expect("a living member exists")
                 })
                 .collect();
-            turn.sort_unstable();
-            turn.dedup();
-            assert_eq!(turn.len(), 20);
+            cycle.sort_unstable();
+            cycle.dedup();
+            assert_eq!(cycle.len(), 20);
         }
     }
 
-    /// Each as one of them sees it: nobody is pinged twice, nobody by itself.
+    /// Computes each member's target from that member's own view. No member may be pinged twice.
     #[test]
-    fn in_a_turn_each_member_is_pinged_by_another() {
+    fn schedule_gives_every_member_a_distinct_target() {
         let all: Vec<_> = (0..21)
-            .map(|node| member(node, State::Alive, Time::ZERO))
+            .map(|node| make_member(node, State::Alive, Time::ZERO))
             .collect();
-        for turn in 0..50 {
+        for period_index in 0..50 {
             let target = |me: &Member| {
                 let mut rng = Rng::from_seed([1; 32]);
                 let mut members = Members::new(me.actor, 0);
                 let others = all.iter().filter(|other| other.id() != me.id());
-                others.for_each(|other| members.put(other.clone(), &mut rng));
+                others.for_each(|other| members.upsert(other.clone(), &mut rng));
                 members
-                    .next_target(me.id(), Some(turn), &mut rng)
-                    .expect("some live")
+                    .next_ping_target(me.id(), Some(period_index), &mut rng)
+                    .expect("a living member exists")
             };
             let targets: BTreeSet<_> = all.iter().map(target).collect();
             assert_eq!(targets.len(), all.len());
@@ -360,41 +382,44 @@ mod tests {
     }
 
     #[test]
-    fn digests_depend_on_the_living_alone_and_not_on_the_way() {
-        let (mut one, mut rng) = members();
-        let (mut two, _) = members();
+    fn digest_depends_only_on_the_set_of_living_members() {
+        let (mut one, mut rng) = empty_members();
+        let (mut two, _) = empty_members();
         for node in 1..=10 {
-            one.put(member(node, State::Alive, Time::ZERO), &mut rng);
+            one.upsert(make_member(node, State::Alive, Time::ZERO), &mut rng);
         }
         for node in (1..=12).rev() {
-            two.put(member(node, State::Suspect, Time::ZERO), &mut rng);
+            two.upsert(make_member(node, State::Suspect, Time::ZERO), &mut rng);
         }
-        assert_ne!(one.view().digest(), two.view().digest());
+        assert_ne!(one.view_digests().digest(), two.view_digests().digest());
         for node in [11, 12] {
-            two.put(member(node, State::Dead, Time::ZERO), &mut rng);
+            two.upsert(make_member(node, State::Dead, Time::ZERO), &mut rng);
         }
-        assert_eq!(one.view().digest(), two.view().digest());
-        assert_eq!((one.living(), two.living()), (10, 10));
+        assert_eq!(one.view_digests().digest(), two.view_digests().digest());
+        assert_eq!((one.living_count(), two.living_count()), (10, 10));
     }
 
     #[test]
-    fn the_gone_are_forgotten_behind_a_floor() {
-        let (mut members, mut rng) = members();
-        let gone = member(1, State::Dead, Time::ZERO);
-        members.put(gone.clone(), &mut rng);
-        let keep = |_| Duration::from_secs(10);
-        members.sweep(Time::from_millis(9_999), keep);
+    fn forgotten_members_leave_an_epoch_floor() {
+        let (mut members, mut rng) = empty_members();
+        let gone = make_member(1, State::Dead, Time::ZERO);
+        members.upsert(gone.clone(), &mut rng);
+        let retention = |_| Duration::from_secs(10);
+        members.forget_expired(Time::from_millis(9_999), retention);
         assert!(members.get(gone.id()).is_some() && !members.dead.is_empty());
-        members.sweep(Time::from_millis(10_000), keep);
+        members.forget_expired(Time::from_millis(10_000), retention);
         assert!(members.get(gone.id()).is_none() && members.dead.is_empty());
-        assert_eq!(members.floor(gone.id()), 8);
+        assert_eq!(members.epoch_floor(gone.id()), 8);
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
-        let (mut members, mut rng) = members();
+    fn dead_members_and_floors_are_bounded() {
+        let (mut members, mut rng) = empty_members();
         for node in 1..=10_000 {
-            members.put(member(node, State::Dead, Time::from_millis(node)), &mut rng);
+            members.upsert(
+                make_member(node, State::Dead, Time::from_millis(node)),
+                &mut rng,
+            );
         }
         assert_eq!(members.known.len(), REMEMBERED);
         assert_eq!(members.floors.len(), FLOORS);

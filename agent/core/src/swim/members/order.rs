@@ -1,58 +1,60 @@
-//! In which order members are pinged while the POP's time is not known.
+//! The shuffled round-robin order in which members are pinged while POP time is unknown.
 
 use watchfire_wire::NodeId;
 
 use crate::rng::Rng;
 
-/// Living members that are still to be pinged before any comes again.
+/// The queue of ping targets. Each living member is pinged once per cycle.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PingOrder {
-    /// The next one last.
-    ring: Vec<NodeId>,
-    /// Pinged before all others, whatever the time; the next one last.
-    hastened: Vec<NodeId>,
+    /// The members that remain in the current cycle. The last element is the next target.
+    remaining: Vec<NodeId>,
+    /// The members to ping before all others, even if POP time is known. The last element is the
+    /// next target.
+    prioritized: Vec<NodeId>,
 }
 
 impl PingOrder {
-    /// A newcomer gets a random place among those still to come: it is neither pinged by
-    /// everybody at once nor by nobody.
-    pub(super) fn add(&mut self, node: NodeId, rng: &mut Rng) {
-        let place = rng.below(self.ring.len() + 1);
-        self.ring.insert(place, node);
+    /// Inserts the new member `node` at a random position in the current cycle, so that the other
+    /// members ping it soon but not all at once.
+    pub(super) fn insert_at_random(&mut self, node: NodeId, rng: &mut Rng) {
+        let index = rng.random_below(self.remaining.len() + 1);
+        self.remaining.insert(index, node);
     }
 
-    /// It is not to be pinged.
+    /// Removes `node` from the queue of ping targets.
     pub(super) fn remove(&mut self, node: NodeId) {
-        self.ring.retain(|&other| other != node);
-        self.hastened.retain(|&other| other != node);
+        self.remaining.retain(|&other| other != node);
+        self.prioritized.retain(|&other| other != node);
     }
 
-    /// It is pinged next.
-    pub(super) fn hasten(&mut self, node: NodeId) {
-        self.hastened.retain(|&other| other != node);
-        self.hastened.push(node);
+    /// Makes `node` the next ping target.
+    pub(super) fn prioritize_ping(&mut self, node: NodeId) {
+        self.prioritized.retain(|&other| other != node);
+        self.prioritized.push(node);
     }
 
-    /// Who is to be pinged before all others.
-    pub(super) fn hastened(&mut self) -> Option<NodeId> {
-        self.hastened.pop()
+    /// Removes and returns the most recently prioritized member.
+    pub(super) fn pop_prioritized(&mut self) -> Option<NodeId> {
+        self.prioritized.pop()
     }
 
-    /// The next one; after the last all `living` come again in a new order.
-    pub(super) fn next(
+    /// Removes and returns the next target of the cycle. If the cycle is finished, starts a new one
+    /// from `living` in random order.
+    pub(super) fn next_ping_target(
         &mut self,
         living: impl Iterator<Item = NodeId>,
         rng: &mut Rng,
     ) -> Option<NodeId> {
-        if self.ring.is_empty() {
-            self.ring.extend(living);
-            rng.shuffle(&mut self.ring);
+        if self.remaining.is_empty() {
+            self.remaining.extend(living);
+            rng.shuffle(&mut self.remaining);
         }
-        self.ring.pop()
+        self.remaining.pop()
     }
 
     #[cfg(test)]
     pub(super) const fn is_empty(&self) -> bool {
-        self.ring.is_empty() && self.hastened.is_empty()
+        self.remaining.is_empty() && self.prioritized.is_empty()
     }
 }

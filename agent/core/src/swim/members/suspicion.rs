@@ -1,5 +1,4 @@
-//! Lifeguard's suspicion: how long a member has to refute, by how many accuse
-//! it.
+//! Lifeguard's suspicion timeout, which shrinks as more members confirm the suspicion.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,228 +9,233 @@ use watchfire_wire::{NodeId, Time};
 use crate::swim::config::SwimConfig;
 use crate::swim::limits::{ACCUSERS, SUSPICION_PERIODS_MIN};
 
-/// One running suspicion of one member.
+/// An active suspicion that one member has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Suspicion {
-    began: Time,
-    least: Duration,
-    most: Duration,
-    wanted: usize,
+    started_at: Time,
+    min_timeout: Duration,
+    max_timeout: Duration,
+    wanted_confirmations: usize,
     accusers: SmallVec<[NodeId; 4]>,
     deadline: Time,
-    graced: bool,
-    quiet: bool,
-    /// It began anew, for this node had heard nobody.
-    renewed: bool,
+    had_grace_period: bool,
+    is_local: bool,
+    /// Whether the suspicion was already restarted once after this node had been isolated.
+    was_restarted: bool,
 }
 
 impl Suspicion {
-    /// A suspicion that begins now, raised by `accuser`, in a POP of so many
-    /// living members (this node among them). A node that is slow itself gives
-    /// it `stretch` times as long.
+    /// Creates a suspicion that `accuser` raises at `now`. `members` is the number of living
+    /// members, including this node. `multiplier` lengthens the timeouts if this node is
+    /// overloaded.
     pub(crate) fn new(
         config: &SwimConfig,
         members: usize,
-        stretch: u32,
+        multiplier: u32,
         now: Time,
         accuser: NodeId,
     ) -> Self {
-        let usual = usual_timeout(config, members) * stretch;
-        let floor = config.period.mul_f64(SUSPICION_PERIODS_MIN) * stretch;
-        let least = usual.max(floor);
-        // Nobody is left to confirm but the members that are neither the
-        // suspect nor the accuser.
-        let wanted = (config.suspicion_mult.saturating_sub(2) as usize)
+        let base = base_timeout(config, members) * multiplier;
+        let floor = config.period.mul_f64(SUSPICION_PERIODS_MIN) * multiplier;
+        let min_timeout = base.max(floor);
+        // Only members other than the suspect and the accuser can confirm the suspicion.
+        let wanted_confirmations = (config.suspicion_mult.saturating_sub(2) as usize)
             .min(members.saturating_sub(2))
             .min(ACCUSERS - 1);
         let mut suspicion = Self {
-            began: now,
-            least,
-            most: (usual * config.suspicion_max_mult).max(least),
-            wanted,
+            started_at: now,
+            min_timeout,
+            max_timeout: (base * config.suspicion_max_mult).max(min_timeout),
+            wanted_confirmations,
             accusers: SmallVec::new(),
             deadline: now,
-            graced: false,
-            quiet: false,
-            renewed: false,
+            had_grace_period: false,
+            is_local: false,
+            was_restarted: false,
         };
         suspicion.accusers.push(accuser);
-        suspicion.reckon();
+        suspicion.recompute_deadline();
         suspicion
     }
 
-    /// The same, and nobody is told of it; an ack ends it.
-    pub(super) fn quiet(self) -> Self {
+    /// Makes this suspicion local. A local suspicion is not broadcast, and an ack ends it.
+    pub(super) fn into_local(self) -> Self {
         Self {
-            quiet: true,
+            is_local: true,
             ..self
         }
     }
 
-    /// That node is one of the accusers.
+    /// Returns `true` if `node` raised or confirmed this suspicion.
     pub(crate) fn is_accuser(&self, node: NodeId) -> bool {
         self.accusers.contains(&node)
     }
 
-    /// Nobody else knows of it.
-    pub(crate) const fn is_quiet(&self) -> bool {
-        self.quiet
+    /// Returns `true` if this suspicion has not been broadcast.
+    pub(crate) const fn is_local(&self) -> bool {
+        self.is_local
     }
 
-    /// It is told from now on; true if it was not.
-    pub(crate) fn speak_out(&mut self) -> bool {
-        core::mem::replace(&mut self.quiet, false)
+    /// Marks this suspicion for broadcast. Returns `true` if it was local before.
+    pub(crate) fn start_gossiping(&mut self) -> bool {
+        core::mem::replace(&mut self.is_local, false)
     }
 
-    /// Another member accuses; true if that was news and shortens the timeout.
+    /// Counts a confirmation from `accuser`, which shortens the timeout. Returns `false` if the
+    /// accuser was already counted or no more confirmations are needed.
     ///
-    /// However old the suspicion is, a refutation still gets `grace` to arrive:
-    /// accusers that were cut off confirm each other all at once when they are
-    /// heard again.
-    pub(crate) fn confirm(&mut self, now: Time, accuser: NodeId, grace: Duration) -> bool {
-        if self.accusers.len() > self.wanted || self.accusers.contains(&accuser) {
+    /// The deadline never moves to less than `grace` after `now`, so that a refutation can still
+    /// arrive. Accusers that were isolated confirm each other all at once when they reconnect.
+    pub(crate) fn add_confirmation(&mut self, now: Time, accuser: NodeId, grace: Duration) -> bool {
+        if self.accusers.len() > self.wanted_confirmations || self.accusers.contains(&accuser) {
             return false;
         }
         let before = self.deadline;
         self.accusers.push(accuser);
-        self.reckon();
+        self.recompute_deadline();
         self.deadline = self.deadline.max(before.min(now + grace));
         true
     }
 
-    /// Nobody is left who could confirm it: it lasts as long as a confirmed one.
-    pub(crate) fn need_nobody(&mut self) {
-        if core::mem::take(&mut self.wanted) > 0 {
-            self.reckon();
+    /// Shortens the timeout to that of a fully confirmed suspicion. Use this method when no members
+    /// are left that could confirm it.
+    pub(crate) fn waive_confirmations(&mut self) {
+        if core::mem::take(&mut self.wanted_confirmations) > 0 {
+            self.recompute_deadline();
         }
     }
 
-    /// Somebody's suspicion has run out. True if this one is old enough to
-    /// believe it; otherwise it runs out soon, unless it is refuted.
-    pub(crate) fn condemn(&mut self, now: Time, grace: Duration) -> bool {
-        if now.since(self.began) >= grace {
+    /// Handles a rumor that the suspect is dead. Returns `true` if this suspicion is at least
+    /// `grace` old, so that the rumor can be accepted. Otherwise, makes the suspicion expire at
+    /// that age at the latest.
+    pub(crate) fn accept_death_rumor(&mut self, now: Time, grace: Duration) -> bool {
+        if now.since(self.started_at) >= grace {
             return true;
         }
-        self.deadline = self.deadline.min(self.began + grace);
+        self.deadline = self.deadline.min(self.started_at + grace);
         false
     }
 
-    /// How old it is.
+    /// Returns the time since this suspicion was started or last restarted.
     pub(crate) fn age(&self, now: Time) -> Duration {
-        now.since(self.began)
+        now.since(self.started_at)
     }
 
-    /// When it turns into a death.
+    /// Returns the time at which the suspect is declared dead.
     pub(crate) const fn deadline(&self) -> Time {
         self.deadline
     }
 
-    /// This node was late to look: gives the refutation that may wait in the
-    /// socket so much time, once.
-    pub(crate) fn grace(&mut self, now: Time, wait: Duration) {
-        if !self.graced && self.deadline <= now {
-            self.graced = true;
+    /// Extends an expired deadline to `now + wait`, at most once. After a late wakeup, the
+    /// refutation may be waiting unread in the socket.
+    pub(crate) fn grant_grace_period(&mut self, now: Time, wait: Duration) {
+        if !self.had_grace_period && self.deadline <= now {
+            self.had_grace_period = true;
             self.deadline = now + wait;
         }
     }
 
-    /// This node hears nobody: if it would run out now it waits until then.
-    pub(crate) fn postpone(&mut self, now: Time, until: Time) {
+    /// Moves the deadline to `until` if it has expired at `now`.
+    pub(crate) fn postpone_if_expired(&mut self, now: Time, until: Time) {
         if self.deadline <= now {
             self.deadline = until;
         }
     }
 
-    /// Begins anew, as after this node was stalled.
+    /// Restarts the timeout at `now`, for example after this node was stalled.
     pub(crate) fn restart(&mut self, now: Time) {
-        self.began = now;
-        self.graced = false;
-        self.reckon();
+        self.started_at = now;
+        self.had_grace_period = false;
+        self.recompute_deadline();
     }
 
-    /// This node hears again: it begins anew, once. Where silence comes again and
-    /// again the suspect has had its time, and what was put off for it is not
-    /// put off further.
-    pub(crate) fn hear_again(&mut self, now: Time) {
-        if core::mem::replace(&mut self.renewed, true) {
-            self.deadline = self.deadline.min(now + self.least);
+    /// Restarts the timeout after this node's isolation has ended, but only the first time. Later
+    /// calls limit the remaining time to the minimum timeout, so that repeated isolation cannot
+    /// extend the suspicion indefinitely.
+    pub(crate) fn on_isolation_ended(&mut self, now: Time) {
+        if core::mem::replace(&mut self.was_restarted, true) {
+            self.deadline = self.deadline.min(now + self.min_timeout);
         } else {
             self.restart(now);
         }
     }
 
-    /// timeout = most - (most - least) × ln(confirmations + 1) / ln(wanted + 1)
-    fn reckon(&mut self) {
+    /// Recomputes the deadline from the number of confirmations. The timeout is `max - (max - min)
+    /// × ln(confirmations + 1) / ln(wanted + 1)`.
+    fn recompute_deadline(&mut self) {
         let confirmations = self.accusers.len() - 1;
-        let share = if self.wanted == 0 {
+        let share = if self.wanted_confirmations == 0 {
             1.0
         } else {
-            (confirmations as f64 + 1.0).ln() / (self.wanted as f64 + 1.0).ln()
+            (confirmations as f64 + 1.0).ln() / (self.wanted_confirmations as f64 + 1.0).ln()
         };
-        let span = self.most - self.least;
-        let wait = self.most - span.mul_f64(share.min(1.0));
-        self.deadline = self.began + wait.max(self.least);
+        let span = self.max_timeout - self.min_timeout;
+        let wait = self.max_timeout - span.mul_f64(share.min(1.0));
+        self.deadline = self.started_at + wait.max(self.min_timeout);
     }
 }
 
-/// All that run, by their members.
+/// The active suspicions, keyed by the suspected member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Suspicions(BTreeMap<NodeId, Suspicion>);
 
 impl Suspicions {
-    /// One of a member, which is suspect already.
-    pub(crate) fn begin(&mut self, node: NodeId, suspicion: Suspicion) {
+    /// Stores `suspicion` for `node`, whose member record must already be in the suspect state.
+    pub(crate) fn insert(&mut self, node: NodeId, suspicion: Suspicion) {
         self.0.insert(node, suspicion);
     }
 
-    /// That member is refuted, dead or gone.
-    pub(crate) fn end(&mut self, node: NodeId) {
+    /// Ends the suspicion of `node`, because the member has refuted it, died or left.
+    pub(crate) fn remove(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 
-    pub(crate) fn of(&mut self, node: NodeId) -> Option<&mut Suspicion> {
+    pub(crate) fn get_mut(&mut self, node: NodeId) -> Option<&mut Suspicion> {
         self.0.get_mut(&node)
     }
 
-    pub(crate) fn all(&mut self) -> impl Iterator<Item = &mut Suspicion> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Suspicion> {
         self.0.values_mut()
     }
 
-    /// This member is suspected, and nobody else knows of it.
-    pub(crate) fn is_quiet(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(Suspicion::is_quiet)
+    /// Returns `true` if `node` is suspected and the suspicion has not been broadcast.
+    pub(crate) fn is_local(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(Suspicion::is_local)
     }
 
-    /// Of whom nobody else knows that they are suspected.
-    pub(crate) fn quiet(&self) -> impl Iterator<Item = NodeId> {
-        let quiet = self.0.iter().filter(|(_, suspicion)| suspicion.is_quiet());
-        quiet.map(|(node, _)| *node)
+    /// Returns the members whose suspicions have not been broadcast.
+    pub(crate) fn locally_suspected(&self) -> impl Iterator<Item = NodeId> {
+        let local = self.0.iter().filter(|(_, suspicion)| suspicion.is_local());
+        local.map(|(node, _)| *node)
     }
 
-    /// Whom this node accuses.
-    pub(crate) fn by(&self, accuser: NodeId) -> impl Iterator<Item = NodeId> {
-        let by = move |suspicion: &Suspicion| suspicion.is_accuser(accuser);
-        let accused = self.0.iter().filter(move |(_, suspicion)| by(suspicion));
+    /// Returns the members whose suspicions `accuser` raised or confirmed.
+    pub(crate) fn accused_by(&self, accuser: NodeId) -> impl Iterator<Item = NodeId> {
+        let is_accused = move |suspicion: &Suspicion| suspicion.is_accuser(accuser);
+        let accused = self
+            .0
+            .iter()
+            .filter(move |(_, suspicion)| is_accused(suspicion));
         accused.map(|(node, _)| *node)
     }
 
-    /// The earliest end of one.
-    pub(crate) fn next(&self) -> Time {
+    /// Returns the earliest deadline of all suspicions, or [`Time::NEVER`] if there are none.
+    pub(crate) fn next_deadline(&self) -> Time {
         let deadlines = self.0.values().map(Suspicion::deadline);
         deadlines.min().unwrap_or(Time::NEVER)
     }
 
-    /// A member whose suspicion has run out.
-    pub(crate) fn run_out(&self, now: Time) -> Option<NodeId> {
+    /// Returns a member whose suspicion has timed out at `now`, if there is one.
+    pub(crate) fn find_expired(&self, now: Time) -> Option<NodeId> {
         let mut all = self.0.iter();
         let over = all.find(|(_, suspicion)| suspicion.deadline() <= now);
         over.map(|(node, _)| *node)
     }
 }
 
-/// The timeout of a suspicion with all confirmations: mult × max(1, log10 n) ×
-/// period; it is not let below [`SUSPICION_PERIODS_MIN`].
-fn usual_timeout(config: &SwimConfig, members: usize) -> Duration {
+/// Returns the timeout of a fully confirmed suspicion, `suspicion_mult × max(1, log10(members)) ×
+/// period`. The caller applies the lower bound [`SUSPICION_PERIODS_MIN`].
+fn base_timeout(config: &SwimConfig, members: usize) -> Duration {
     let scale = (members.max(1) as f64).log10().max(1.0);
     config
         .period
@@ -244,68 +248,77 @@ mod tests {
 
     const GRACE: Duration = Duration::from_millis(200);
 
-    fn wait(suspicion: &Suspicion) -> Duration {
+    fn total_timeout(suspicion: &Suspicion) -> Duration {
         suspicion.deadline().since(Time::ZERO)
     }
 
     #[test]
-    fn confirmations_shorten_it_from_most_to_least() {
+    fn confirmations_shorten_the_timeout_from_max_to_min() {
         let config = SwimConfig::default();
-        let least = usual_timeout(&config, 168);
-        assert!(least > Duration::from_millis(1_770) && least < Duration::from_millis(1_790));
+        let min_timeout = base_timeout(&config, 168);
+        assert!(
+            min_timeout > Duration::from_millis(1_770)
+                && min_timeout < Duration::from_millis(1_790)
+        );
         let mut suspicion = Suspicion::new(&config, 168, 1, Time::ZERO, NodeId(1));
-        assert_eq!(wait(&suspicion).as_micros(), (least * 6).as_micros());
-        assert!(!suspicion.confirm(Time::ZERO, NodeId(1), GRACE));
-        assert!(suspicion.confirm(Time::ZERO, NodeId(2), GRACE));
-        assert!(wait(&suspicion) < least * 4);
-        assert!(suspicion.confirm(Time::ZERO, NodeId(3), GRACE));
-        assert_eq!(wait(&suspicion).as_micros(), least.as_micros());
-        assert!(!suspicion.confirm(Time::ZERO, NodeId(4), GRACE));
+        assert_eq!(
+            total_timeout(&suspicion).as_micros(),
+            (min_timeout * 6).as_micros()
+        );
+        assert!(!suspicion.add_confirmation(Time::ZERO, NodeId(1), GRACE));
+        assert!(suspicion.add_confirmation(Time::ZERO, NodeId(2), GRACE));
+        assert!(total_timeout(&suspicion) < min_timeout * 4);
+        assert!(suspicion.add_confirmation(Time::ZERO, NodeId(3), GRACE));
+        assert_eq!(
+            total_timeout(&suspicion).as_micros(),
+            min_timeout.as_micros()
+        );
+        assert!(!suspicion.add_confirmation(Time::ZERO, NodeId(4), GRACE));
     }
 
     #[test]
     fn late_confirmations_leave_time_to_refute() {
         let mut suspicion = Suspicion::new(&SwimConfig::default(), 64, 1, Time::ZERO, NodeId(1));
         let late = Time::from_millis(5_000);
-        assert!(suspicion.confirm(late, NodeId(2), GRACE));
-        assert!(suspicion.confirm(late, NodeId(3), GRACE));
+        assert!(suspicion.add_confirmation(late, NodeId(2), GRACE));
+        assert!(suspicion.add_confirmation(late, NodeId(3), GRACE));
         assert_eq!(suspicion.deadline(), late + GRACE);
     }
 
     #[test]
-    fn a_young_suspicion_is_not_condemned_at_once() {
+    fn death_rumor_is_deferred_while_the_suspicion_is_young() {
         let mut suspicion = Suspicion::new(&SwimConfig::default(), 64, 1, Time::ZERO, NodeId(1));
-        assert!(!suspicion.condemn(Time::from_millis(50), GRACE));
+        assert!(!suspicion.accept_death_rumor(Time::from_millis(50), GRACE));
         assert_eq!(suspicion.deadline(), Time::ZERO + GRACE);
-        assert!(suspicion.condemn(Time::from_millis(200), GRACE));
+        assert!(suspicion.accept_death_rumor(Time::from_millis(200), GRACE));
     }
 
     #[test]
-    fn silence_that_comes_again_and_again_renews_it_once() {
+    fn repeated_isolation_restarts_a_suspicion_only_once() {
         let mut suspicion = Suspicion::new(&SwimConfig::default(), 40, 1, Time::ZERO, NodeId(1));
-        let whole = wait(&suspicion);
-        suspicion.hear_again(Time::from_millis(700));
+        let whole = total_timeout(&suspicion);
+        suspicion.on_isolation_ended(Time::from_millis(700));
         assert_eq!(suspicion.deadline(), Time::from_millis(700) + whole);
         for ms in (1_400..60_000).step_by(700) {
-            suspicion.hear_again(Time::from_millis(ms));
+            suspicion.on_isolation_ended(Time::from_millis(ms));
         }
         assert!(suspicion.deadline() <= Time::from_millis(700) + whole);
     }
 
     #[test]
-    fn two_members_need_no_third() {
+    fn two_member_pop_needs_no_confirmation() {
         let suspicion = Suspicion::new(&SwimConfig::default(), 2, 1, Time::ZERO, NodeId(1));
-        assert_eq!(wait(&suspicion), Duration::from_millis(1_500));
+        assert_eq!(total_timeout(&suspicion), Duration::from_millis(1_500));
     }
 
     #[test]
-    fn grace_is_given_once() {
+    fn grace_period_is_granted_only_once() {
         let mut suspicion = Suspicion::new(&SwimConfig::default(), 2, 1, Time::ZERO, NodeId(1));
         let late = Time::from_millis(1_600);
-        suspicion.grace(late, Duration::from_millis(50));
+        suspicion.grant_grace_period(late, Duration::from_millis(50));
         assert_eq!(suspicion.deadline(), Time::from_millis(1_650));
         let later = Time::from_millis(1_700);
-        suspicion.grace(later, Duration::from_millis(50));
+        suspicion.grant_grace_period(later, Duration::from_millis(50));
         assert_eq!(suspicion.deadline(), Time::from_millis(1_650));
     }
 }

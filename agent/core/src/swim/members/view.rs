@@ -1,28 +1,28 @@
-//! Digests of who lives, by which two nodes find out where their views differ.
+//! Digests of the living members, which let two nodes find where their views differ.
 
 use watchfire_wire::{Actor, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Into so many parts the members are divided, by node id, when two nodes
-/// compare their views.
+/// The number of parts into which the member list is split, by node ID, when two nodes compare
+/// their views.
 pub(crate) const PARTS: usize = 16;
 
-/// A digest of each part. The order in which members came does not matter.
+/// One digest for each part of the member list. The digests do not depend on insertion order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ViewDigest([u32; PARTS]);
 
 impl ViewDigest {
-    /// The digests that another member sent.
-    pub(crate) const fn of(parts: [u32; PARTS]) -> Self {
+    /// Wraps the per-part digests that another member sent.
+    pub(crate) const fn from_parts(parts: [u32; PARTS]) -> Self {
         Self(parts)
     }
 
-    /// The digests, part by part.
+    /// Returns the digest of each part of the member list.
     pub(crate) const fn parts(&self) -> &[u32; PARTS] {
         &self.0
     }
 
-    /// One digest of all parts.
+    /// Returns a single digest that covers all parts.
     pub(crate) fn digest(&self) -> u64 {
         let mut bytes = [0; PARTS * 4];
         for (at, part) in self.0.iter().enumerate() {
@@ -31,23 +31,25 @@ impl ViewDigest {
         xxh3_64(&bytes)
     }
 
-    /// The two differ about the part that this node falls into.
-    pub(crate) const fn differs(&self, other: &Self, node: NodeId) -> bool {
-        let part = part_of(node);
+    /// Returns `true` if `self` and `other` have different digests for the part that contains
+    /// `node`.
+    pub(crate) const fn differs_in_part_of(&self, other: &Self, node: NodeId) -> bool {
+        let part = part_index(node);
         self.0[part] != other.0[part]
     }
 
-    /// Adds a life to its part's digest, or takes it away again.
-    pub(super) fn toggle(&mut self, actor: Actor, incarnation: u32) {
+    /// XORs `actor` and `incarnation` into their part's digest. A second identical call removes
+    /// them.
+    pub(super) fn toggle_member(&mut self, actor: Actor, incarnation: u32) {
         let mut bytes = [0; 28];
         bytes[..8].copy_from_slice(&actor.node.0.to_le_bytes());
         bytes[8..16].copy_from_slice(&actor.epoch.to_le_bytes());
         bytes[16..24].copy_from_slice(&actor.boot.to_le_bytes());
         bytes[24..].copy_from_slice(&incarnation.to_le_bytes());
-        self.0[part_of(actor.node)] ^= xxh3_64(&bytes) as u32;
+        self.0[part_index(actor.node)] ^= xxh3_64(&bytes) as u32;
     }
 }
 
-const fn part_of(node: NodeId) -> usize {
+const fn part_index(node: NodeId) -> usize {
     (node.0 >> 60) as usize
 }

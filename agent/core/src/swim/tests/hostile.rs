@@ -1,4 +1,4 @@
-//! Strangers, replays and those who lie about addresses.
+//! Tests with non-members, replayed datagrams and spoofed source addresses.
 
 use core::time::Duration;
 
@@ -7,25 +7,25 @@ use watchfire_wire::message::swim::Swim as Body;
 use watchfire_wire::message::{ArchivedBody, Packet, access, encode};
 use watchfire_wire::{Actor, NodeId};
 
-use super::world::{Datagram, World, addr_of};
+use super::world::{Datagram, World, node_addr};
 use crate::swim::{Output, State};
 
-fn datagram(from: usize, to: usize, sender: Actor, body: Body) -> Datagram {
+fn encode_datagram(from: usize, to: usize, sender: Actor, body: Body) -> Datagram {
     let packet = Packet {
         from: sender,
         body: watchfire_wire::message::Body::Swim(body),
         rumors: Vec::new(),
     };
     let mut frame = FrameBuf::new();
-    let body = encode(&packet, 1_400, &mut frame).expect("small");
+    let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
     Datagram {
-        from: addr_of(from),
-        to: addr_of(to),
+        from: node_addr(from),
+        to: node_addr(to),
         body: body.body().to_vec(),
     }
 }
 
-fn non_member() -> Actor {
+fn non_member_actor() -> Actor {
     Actor {
         node: NodeId(77),
         epoch: 1,
@@ -33,19 +33,19 @@ fn non_member() -> Actor {
     }
 }
 
-/// What node 0 sends to the stranger's address in answer to one datagram.
-fn answers(world: &mut World, datagram: Datagram) -> Vec<Datagram> {
+/// Delivers `datagram`, and returns the datagrams that are then sent to the non-member's address.
+fn inject_and_collect_replies(world: &mut World, datagram: Datagram) -> Vec<Datagram> {
     world.record = Some(Vec::new());
-    world.inject(datagram, Duration::ZERO);
-    world.run(Duration::from_millis(1));
-    let record = world.record.take().expect("it was asked for");
-    let to_non_member = |datagram: &Datagram| datagram.to == addr_of(99);
+    world.inject_datagram(datagram, Duration::ZERO);
+    world.run_for(Duration::from_millis(1));
+    let record = world.record.take().expect("recording is on");
+    let to_non_member = |datagram: &Datagram| datagram.to == node_addr(99);
     record.into_iter().filter(to_non_member).collect()
 }
 
 #[test]
-fn a_stranger_gets_a_token_no_larger_than_its_question_and_nothing_else() {
-    let mut world = World::settled(3, 1);
+fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
+    let mut world = World::new_converged(3, 1);
     let ping = Body::Ping {
         seq: 1,
         to: NodeId::of_name("n0"),
@@ -62,24 +62,27 @@ fn a_stranger_gets_a_token_no_larger_than_its_question_and_nothing_else() {
         asked: true,
     };
     for body in [ping, view, forged, Body::News, Body::Roster] {
-        let sent = answers(&mut world, datagram(99, 0, non_member(), body));
+        let sent = inject_and_collect_replies(
+            &mut world,
+            encode_datagram(99, 0, non_member_actor(), body),
+        );
         assert_eq!(sent, []);
     }
-    let ask = datagram(99, 0, non_member(), Body::JoinAsk { nonce: 5 });
+    let ask = encode_datagram(99, 0, non_member_actor(), Body::JoinAsk { nonce: 5 });
     let length = ask.body.len();
-    let sent = answers(&mut world, ask);
+    let sent = inject_and_collect_replies(&mut world, ask);
     assert_eq!(sent.len(), 1);
     assert!(sent[0].body.len() <= length);
-    assert_eq!(world.swim(0).living(), 2);
+    assert_eq!(world.membership(0).living_count(), 2);
 }
 
 #[test]
-fn a_token_is_good_for_its_address_alone() {
-    let mut world = World::settled(3, 1);
-    let ask = datagram(99, 0, non_member(), Body::JoinAsk { nonce: 5 });
-    let sent = answers(&mut world, ask);
+fn a_join_token_is_valid_only_for_its_address() {
+    let mut world = World::new_converged(3, 1);
+    let ask = encode_datagram(99, 0, non_member_actor(), Body::JoinAsk { nonce: 5 });
+    let sent = inject_and_collect_replies(&mut world, ask);
     let buffer = FrameBuf::copied(&sent[0].body);
-    let packet = access(buffer.as_slice()).expect("our own");
+    let packet = access(buffer.as_slice()).expect("the packet is valid");
     let ArchivedBody::Swim(watchfire_wire::message::swim::ArchivedSwim::JoinToken {
         token, ..
     }) = &packet.body
@@ -91,73 +94,75 @@ fn a_token_is_good_for_its_address_alone() {
         token: token.to_native(),
         asked: false,
     };
-    // The introduction is missing, so both fail; the counter tells that the
-    // address was looked at before anything else.
-    let elsewhere = datagram(98, 0, non_member(), join);
-    world.inject(elsewhere, Duration::ZERO);
-    world.run(Duration::from_millis(1));
-    assert_eq!(world.swim(0).counters().bad_joins, 1);
-    assert_eq!(world.swim(0).living(), 2);
+    // This join also lacks the alive rumor, so it would fail from the right address too. The
+    // counter shows that it was rejected as a bad join.
+    let elsewhere = encode_datagram(98, 0, non_member_actor(), join);
+    world.inject_datagram(elsewhere, Duration::ZERO);
+    world.run_for(Duration::from_millis(1));
+    assert_eq!(world.membership(0).counters().bad_joins, 1);
+    assert_eq!(world.membership(0).living_count(), 2);
 }
 
 #[test]
-fn no_replay_draws_more_than_it_brings() {
-    let mut world = World::settled(8, 4);
+fn replayed_datagrams_are_not_amplified() {
+    let mut world = World::new_converged(8, 4);
     world.record = Some(Vec::new());
-    let suspect = world.swim(2).actor();
-    world.with(1, |swim, now, out| swim.router.accuse(now, suspect, out));
-    world.run(Duration::from_secs(1));
-    world.crash(7);
-    world.start(7, 3_000);
-    world.run(Duration::from_secs(2));
-    world.crash(6);
-    world.run(Duration::from_secs(4));
-    for mut datagram in world.record.take().expect("it was asked for") {
-        let brought = datagram.body.len();
-        datagram.from = addr_of(99);
-        let drawn: usize = answers(&mut world, datagram.clone())
+    let suspect = world.membership(2).actor();
+    world.with_membership(1, |swim, now, out| {
+        swim.router.suspect_member(now, suspect, out)
+    });
+    world.run_for(Duration::from_secs(1));
+    world.crash_node(7);
+    world.start_node(7, 3_000);
+    world.run_for(Duration::from_secs(2));
+    world.crash_node(6);
+    world.run_for(Duration::from_secs(4));
+    for mut datagram in world.record.take().expect("recording is on") {
+        let request_bytes = datagram.body.len();
+        datagram.from = node_addr(99);
+        let reply_bytes: usize = inject_and_collect_replies(&mut world, datagram.clone())
             .iter()
             .map(|answer| answer.body.len())
             .sum();
         assert!(
-            drawn <= brought,
-            "{drawn} bytes for {brought}: {datagram:?}"
+            reply_bytes <= request_bytes,
+            "{reply_bytes} bytes for {request_bytes}: {datagram:?}"
         );
     }
 }
 
 #[test]
-fn replayed_datagrams_raise_nobody_from_the_dead() {
-    let mut world = World::settled(6, 2);
+fn replayed_datagrams_revive_no_former_member() {
+    let mut world = World::new_converged(6, 2);
     world.record = Some(Vec::new());
-    let restarted = world.crash(4);
-    world.start(4, 2_000);
-    let dead = world.swim(5).actor();
-    world.run(Duration::from_secs(2));
-    let left = world.swim(3).actor();
-    world.with(3, |swim, now, out| swim.leave(now, out));
-    world.run(Duration::from_secs(1));
-    world.crash(3);
-    world.crash(5);
-    world.run(Duration::from_secs(5));
-    let record = world.record.take().expect("it was asked for");
+    let restarted = world.crash_node(4);
+    world.start_node(4, 2_000);
+    let dead = world.membership(5).actor();
+    world.run_for(Duration::from_secs(2));
+    let left = world.membership(3).actor();
+    world.with_membership(3, |swim, now, out| swim.leave(now, out));
+    world.run_for(Duration::from_secs(1));
+    world.crash_node(3);
+    world.crash_node(5);
+    world.run_for(Duration::from_secs(5));
+    let record = world.record.take().expect("recording is on");
     world.log.clear();
     for round in 0..2 {
         for (at, datagram) in record.iter().enumerate() {
             let after = Duration::from_micros(100 * (at as u64 + round));
-            world.inject(datagram.clone(), after);
+            world.inject_datagram(datagram.clone(), after);
         }
-        world.run(Duration::from_secs(3));
+        world.run_for(Duration::from_secs(3));
     }
     for gone in [restarted, dead, left] {
-        let back = world.said(|o| *o == Output::Joined(gone));
+        let back = world.find_outputs(|o| *o == Output::Joined(gone));
         assert!(back.is_empty(), "{gone:?} came back {} times", back.len());
     }
-    world.settle(Duration::from_secs(10));
-    assert_eq!(world.running(), [0, 1, 2, 4]);
+    world.run_until_converged(Duration::from_secs(10));
+    assert_eq!(world.running_nodes(), [0, 1, 2, 4]);
     let node = left.node;
     assert_eq!(
-        world.swim(0).member(node).expect("remembered").state,
+        world.membership(0).member(node).expect("remembered").state,
         State::Left
     );
 }

@@ -1,10 +1,10 @@
-//! Whole POPs of memberships, stepped in virtual time.
+//! Tests that run the membership protocol of whole POPs in virtual time.
 
 mod hostile;
-mod life;
+mod lifecycle;
 mod mass;
+mod mutations;
 mod network;
-mod planted;
 mod properties;
 mod slow;
 mod world;

@@ -1,4 +1,4 @@
-//! Rumors in any order, any number of times, lead to the same beliefs.
+//! Property tests that apply random rumors, in any order and with duplicates.
 
 use core::time::Duration;
 
@@ -8,11 +8,11 @@ use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
 use watchfire_wire::message::{Packet, access, encode};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::world::{addr_of, profile};
+use super::world::{make_profile, node_addr};
 use crate::rng::Rng;
 use crate::swim::{Membership, Output, State, SwimConfig};
 
-fn me() -> Actor {
+fn local_actor() -> Actor {
     Actor {
         node: NodeId::of_name("me"),
         epoch: 5,
@@ -20,13 +20,13 @@ fn me() -> Actor {
     }
 }
 
-fn swim() -> Membership {
+fn new_membership() -> Membership {
     let seeds = Vec::new();
     let rng = Rng::from_seed([1; 32]);
-    let me_profile = profile("me", addr_of(0));
+    let me_profile = make_profile("me", node_addr(0));
     Membership::new(
         SwimConfig::default(),
-        me(),
+        local_actor(),
         me_profile,
         seeds,
         Time::from_millis(1),
@@ -34,7 +34,7 @@ fn swim() -> Membership {
     )
 }
 
-fn rumor() -> impl Strategy<Value = Rumor> {
+fn arb_rumor() -> impl Strategy<Value = Rumor> {
     let names = prop::sample::select(vec!["a", "b", "c", "me"]);
     (names, 1..4_u64, 0..2_u64, 0..4_u32, 0..8_u8).prop_map(
         |(name, epoch, boot, incarnation, kind)| Rumor {
@@ -45,7 +45,7 @@ fn rumor() -> impl Strategy<Value = Rumor> {
             },
             incarnation,
             news: match kind {
-                0..4 => News::Alive(profile(name, addr_of(1 + name.len()))),
+                0..4 => News::Alive(make_profile(name, node_addr(1 + name.len()))),
                 4 | 5 => News::Suspect {
                     by: NodeId(u64::from(kind)),
                 },
@@ -56,7 +56,7 @@ fn rumor() -> impl Strategy<Value = Rumor> {
     )
 }
 
-fn hear(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Output> {
+fn deliver_rumors(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Output> {
     let mut out = Vec::new();
     for rumors in rumors.chunks(4) {
         let packet = Packet {
@@ -69,47 +69,46 @@ fn hear(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Output> {
             rumors: rumors.to_vec(),
         };
         let mut frame = FrameBuf::new();
-        let body = encode(&packet, 1_400, &mut frame).expect("small");
+        let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
         let body = FrameBuf::copied(body.body());
-        let read = access(body.as_slice()).expect("our own");
-        swim.hear(now, addr_of(9), packet.from, &read.rumors, &mut out);
+        let read = access(body.as_slice()).expect("the packet is valid");
+        swim.handle_rumors(now, node_addr(9), packet.from, &read.rumors, &mut out);
     }
     out
 }
 
-/// A death counts only after its suspicion, by rule; all other news may come in
-/// any order.
-fn in_any_order() -> impl Strategy<Value = Rumor> {
-    rumor().prop_filter("deaths follow suspicions", |rumor| {
+/// Generates any rumor except a death. Deaths depend on order by design, because they are accepted
+/// only after a suspicion.
+fn arb_non_death_rumor() -> impl Strategy<Value = Rumor> {
+    arb_rumor().prop_filter("deaths follow suspicions", |rumor| {
         !matches!(rumor.news, News::Dead { .. })
     })
 }
 
-/// Lives introduce themselves before anything else is heard of them; then the
-/// order of the rest must not matter.
-fn introduced(swim: &mut Membership, rumors: &[Rumor]) {
-    let mut lives: Vec<Rumor> = Vec::new();
+/// Delivers an alive rumor for every other instance that `rumors` mentions. After that, the order
+/// of `rumors` must not matter.
+fn introduce_instances(swim: &mut Membership, rumors: &[Rumor]) {
+    let mut instances: Vec<Rumor> = Vec::new();
     for rumor in rumors {
         let name = ["a", "b", "c"]
             .into_iter()
             .find(|name| NodeId::of_name(name) == rumor.about.node);
         if let Some(name) = name {
-            lives.push(Rumor {
+            instances.push(Rumor {
                 about: rumor.about,
                 incarnation: 0,
-                news: News::Alive(profile(name, addr_of(1 + name.len()))),
+                news: News::Alive(make_profile(name, node_addr(1 + name.len()))),
             });
         }
     }
-    lives.sort_by_key(|rumor| (rumor.about.epoch, rumor.about.boot));
-    hear(swim, Time::from_millis(2), &lives);
+    instances.sort_by_key(|rumor| (rumor.about.epoch, rumor.about.boot));
+    deliver_rumors(swim, Time::from_millis(2), &instances);
 }
 
-fn beliefs(swim: &Membership) -> Vec<(Actor, u32, State)> {
+fn member_statuses(swim: &Membership) -> Vec<(Actor, u32, State)> {
     swim.members()
         .map(|member| {
-            // Which incarnation of a life was the last does not matter once it
-            // has said goodbye.
+            // The last incarnation of an instance is irrelevant once it has left.
             let incarnation = match member.state {
                 State::Left => 0,
                 _ => member.incarnation,
@@ -123,32 +122,33 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn order_and_repetition_do_not_matter(
-        rumors in prop::collection::vec(in_any_order(), 0..24),
+    fn rumor_order_and_repetition_do_not_matter(
+        rumors in prop::collection::vec(arb_non_death_rumor(), 0..24),
         shuffle in any::<[u8; 32]>(),
     ) {
-        let mut one = swim();
-        let mut two = swim();
-        introduced(&mut one, &rumors);
-        introduced(&mut two, &rumors);
-        hear(&mut one, Time::from_millis(3), &rumors);
+        let mut one = new_membership();
+        let mut two = new_membership();
+        introduce_instances(&mut one, &rumors);
+        introduce_instances(&mut two, &rumors);
+        deliver_rumors(&mut one, Time::from_millis(3), &rumors);
         let mut other = rumors.clone();
         other.extend(rumors.iter().take(7).cloned());
         Rng::from_seed(shuffle).shuffle(&mut other);
-        hear(&mut two, Time::from_millis(3), &other);
-        prop_assert_eq!(beliefs(&one), beliefs(&two));
+        deliver_rumors(&mut two, Time::from_millis(3), &other);
+        prop_assert_eq!(member_statuses(&one), member_statuses(&two));
     }
 
     #[test]
-    fn only_a_suspect_can_die(rumors in prop::collection::vec(rumor(), 0..24)) {
-        let mut swim = swim();
-        introduced(&mut swim, &rumors);
+    fn only_a_suspect_can_die(rumors in prop::collection::vec(arb_rumor(), 0..24)) {
+        let mut swim = new_membership();
+        introduce_instances(&mut swim, &rumors);
         let mut suspects = Vec::new();
         for rumor in &rumors {
-            for output in hear(&mut swim, Time::from_millis(3), core::slice::from_ref(rumor)) {
+            let single = core::slice::from_ref(rumor);
+            for output in deliver_rumors(&mut swim, Time::from_millis(3), single) {
                 match output {
                     Output::Suspected(actor) => suspects.push(actor),
-                    // A later life ends an earlier one, suspected or not.
+                    // A newer instance also ends an older one that was never suspected.
                     Output::Died(actor) if rumor.about == actor => {
                         prop_assert!(suspects.contains(&actor));
                     }
@@ -159,18 +159,20 @@ proptest! {
     }
 
     #[test]
-    fn its_own_life_cannot_be_talked_away(rumors in prop::collection::vec(rumor(), 0..24)) {
-        let mut swim = swim();
+    fn a_node_refutes_every_accusation_against_itself(
+        rumors in prop::collection::vec(arb_rumor(), 0..24),
+    ) {
+        let mut swim = new_membership();
         let mut rumors = rumors;
         for rumor in &mut rumors {
-            if rumor.about.node == me().node {
-                rumor.about = me();
+            if rumor.about.node == local_actor().node {
+                rumor.about = local_actor();
             }
         }
-        let out = hear(&mut swim, Time::from_millis(3), &rumors);
+        let out = deliver_rumors(&mut swim, Time::from_millis(3), &rumors);
         let accused = rumors
             .iter()
-            .filter(|rumor| rumor.about == me())
+            .filter(|rumor| rumor.about == local_actor())
             .filter(|rumor| matches!(rumor.news, News::Suspect { .. } | News::Dead { .. }))
             .map(|rumor| rumor.incarnation)
             .max();
@@ -182,14 +184,14 @@ proptest! {
     }
 
     #[test]
-    fn timeouts_always_come_and_always_pass(
-        rumors in prop::collection::vec(rumor(), 0..40),
+    fn next_timeout_is_bounded_and_advances_after_a_tick(
+        rumors in prop::collection::vec(arb_rumor(), 0..40),
         step_ms in 1..400_u64,
     ) {
-        let mut swim = swim();
+        let mut swim = new_membership();
         let mut now = Time::from_millis(1);
         for chunk in rumors.chunks(3) {
-            hear(&mut swim, now, chunk);
+            deliver_rumors(&mut swim, now, chunk);
             let due = swim.next_timeout();
             prop_assert!(due <= now + Duration::from_secs(10));
             now = due.max(now + Duration::from_millis(step_ms));

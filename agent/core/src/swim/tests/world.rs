@@ -1,5 +1,5 @@
-//! A POP of memberships in virtual time: datagrams take a while, get lost, and
-//! cannot cross a partition; nodes crash, stall and come back.
+//! A simulated POP for membership tests. Datagrams can be delayed, lost or blocked by a partition,
+//! and nodes can crash, stall and restart.
 
 use core::cmp::Reverse;
 use core::net::SocketAddr;
@@ -17,12 +17,12 @@ use crate::budget::Budget;
 use crate::rng::Rng;
 use crate::swim::{Membership, Output, State, SwimConfig};
 
-/// One way through the network.
-pub(crate) const ONE_WAY: Duration = Duration::from_micros(100);
-/// IPv4 and UDP.
+/// The one-way latency of the simulated network.
+pub(crate) const ONE_WAY_DELAY: Duration = Duration::from_micros(100);
+/// The combined size of the IPv4 and UDP headers.
 pub(crate) const IP_UDP_BYTES: u64 = 28;
 
-/// A datagram on its way.
+/// A datagram in transit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Datagram {
     pub(crate) from: SocketAddr,
@@ -36,7 +36,8 @@ pub(crate) struct Node {
     pub(crate) addr: SocketAddr,
     pub(crate) group: u8,
     pub(crate) stalled_until: Time,
-    /// Its timers run, but nothing goes in or out before this.
+    /// The time until which the node's traffic is held back in both directions. Its timers keep
+    /// running.
     pub(crate) blocked_until: Time,
     pub(crate) bytes: u64,
     pub(crate) packets: u64,
@@ -50,25 +51,25 @@ pub(crate) struct World {
     pub(crate) config: SwimConfig,
     pub(crate) loss: f64,
     pub(crate) seeds: Vec<SocketAddr>,
-    /// What is cut besides the links between groups.
+    /// The links that are cut, in addition to those between partition groups.
     pub(crate) links: CutLinks<SocketAddr>,
-    /// What membership said, by whom and when; sends are not among it.
+    /// The emitted membership events, each with its time and node index. Sends are not logged.
     pub(crate) log: Vec<(Time, usize, Output)>,
-    /// Every datagram that was sent, if asked for.
+    /// Every sent datagram, if a test has enabled recording by setting this field to `Some`.
     pub(crate) record: Option<Vec<Datagram>>,
     queue: EventQueue<Datagram>,
-    /// Apart from the queue: at one time they come after all datagrams, in the order of nodes.
+    /// The pending timer wakeups. At equal times, they run after all datagrams and in node order.
     ticks: BinaryHeap<Reverse<(Time, usize)>>,
     rng: Rng,
 }
 
-pub(crate) fn addr_of(n: usize) -> SocketAddr {
+pub(crate) fn node_addr(n: usize) -> SocketAddr {
     let high = u8::try_from(n / 250).expect("a small POP");
     let low = u8::try_from(n % 250).expect("below 250");
     SocketAddr::from(([10, 0, high, low + 1], 7_946))
 }
 
-pub(crate) fn profile(name: &str, addr: SocketAddr) -> Profile {
+pub(crate) fn make_profile(name: &str, addr: SocketAddr) -> Profile {
     Profile {
         name: name.to_owned(),
         addr,
@@ -84,23 +85,23 @@ pub(crate) fn profile(name: &str, addr: SocketAddr) -> Profile {
 }
 
 impl World {
-    /// `n` nodes that all start now, with the first three as seeds.
+    /// Creates a POP of `n` nodes that start together and use the first three as seeds.
     pub(crate) fn new(n: usize, seed: u8, config: SwimConfig) -> Self {
-        let mut world = Self::empty(seed, config);
+        let mut world = Self::new_empty(seed, config);
         for index in 0..n {
-            world.add(&format!("n{index}"), addr_of(index), 1_000);
+            world.add_node(&format!("n{index}"), node_addr(index), 1_000);
         }
         world
     }
 
-    pub(crate) fn empty(seed: u8, config: SwimConfig) -> Self {
+    pub(crate) fn new_empty(seed: u8, config: SwimConfig) -> Self {
         Self {
             now: Time::from_millis(1_000),
             nodes: Vec::new(),
             at: BTreeMap::new(),
             config,
             loss: 0.0,
-            seeds: (0..3).map(addr_of).collect(),
+            seeds: (0..3).map(node_addr).collect(),
             links: CutLinks::default(),
             log: Vec::new(),
             record: None,
@@ -110,18 +111,18 @@ impl World {
         }
     }
 
-    /// A settled POP: everybody knows everybody, and the log is empty.
-    pub(crate) fn settled(n: usize, seed: u8) -> Self {
+    /// Creates a POP of `n` nodes whose views have converged, with an empty log.
+    pub(crate) fn new_converged(n: usize, seed: u8) -> Self {
         let mut world = Self::new(n, seed, SwimConfig::default());
-        world.settle(Duration::from_secs(12));
-        // What was spent on it is earned again.
-        world.run(Duration::from_secs(5));
-        world.assert_agreed();
+        world.run_until_converged(Duration::from_secs(12));
+        // Let the send budgets refill after the joins.
+        world.run_for(Duration::from_secs(5));
+        world.assert_converged();
         world.log.clear();
         world
     }
 
-    pub(crate) fn add(&mut self, name: &str, addr: SocketAddr, epoch: u64) -> usize {
+    pub(crate) fn add_node(&mut self, name: &str, addr: SocketAddr, epoch: u64) -> usize {
         let index = self.nodes.len();
         self.nodes.push(Node {
             swim: None,
@@ -134,67 +135,74 @@ impl World {
             packets: 0,
             budget: Budget::new(self.now),
         });
-        self.start(index, epoch);
+        self.start_node(index, epoch);
         index
     }
 
-    /// Starts the agent of a node, after a crash for example.
-    pub(crate) fn start(&mut self, index: usize, epoch: u64) {
+    /// Starts a new agent instance with `epoch` on the node `index`, for example after a crash.
+    pub(crate) fn start_node(&mut self, index: usize, epoch: u64) {
         let (name, addr) = (self.nodes[index].name.clone(), self.nodes[index].addr);
         let me = Actor {
             node: NodeId::of_name(&name),
             epoch,
-            boot: self.rng.u64(),
+            boot: self.rng.next_u64(),
         };
         let seeds = self.seeds.clone();
         let rng = self.rng.split();
         let config = self.config.clone();
-        let swim = Membership::new(config, me, profile(&name, addr), seeds, self.now, rng);
+        let swim = Membership::new(config, me, make_profile(&name, addr), seeds, self.now, rng);
         self.nodes[index].swim = Some(swim);
         self.at.insert(addr, index);
         self.ticks.push(Reverse((self.now, index)));
     }
 
-    pub(crate) fn crash(&mut self, index: usize) -> Actor {
-        let actor = self.swim(index).actor();
+    pub(crate) fn crash_node(&mut self, index: usize) -> Actor {
+        let actor = self.membership(index).actor();
         self.nodes[index].swim = None;
         actor
     }
 
-    pub(crate) fn swim(&self, index: usize) -> &Membership {
-        self.nodes[index].swim.as_ref().expect("it runs")
+    pub(crate) fn membership(&self, index: usize) -> &Membership {
+        self.nodes[index]
+            .swim
+            .as_ref()
+            .expect("the node is running")
     }
 
-    /// Does something with one node's membership and carries out the effects.
-    pub(crate) fn with(
+    /// Calls `action` on the membership of the node `index`, and performs the resulting outputs.
+    pub(crate) fn with_membership(
         &mut self,
         index: usize,
-        act: impl FnOnce(&mut Membership, Time, &mut Vec<Output>),
+        action: impl FnOnce(&mut Membership, Time, &mut Vec<Output>),
     ) {
-        let mut act = Some(act);
-        self.act(index, &mut |swim, now, out| {
-            if let Some(act) = act.take() {
-                act(swim, now, out);
+        let mut action = Some(action);
+        self.run_action(index, &mut |swim, now, out| {
+            if let Some(action) = action.take() {
+                action(swim, now, out);
             }
         });
     }
 
-    fn act(&mut self, index: usize, act: &mut dyn FnMut(&mut Membership, Time, &mut Vec<Output>)) {
+    fn run_action(
+        &mut self,
+        index: usize,
+        action: &mut dyn FnMut(&mut Membership, Time, &mut Vec<Output>),
+    ) {
         let mut out = Vec::new();
         let now = self.now;
         let node = &mut self.nodes[index];
         let Some(swim) = &mut node.swim else {
             return;
         };
-        swim.set_spare(node.budget.spare(now));
-        act(swim, now, &mut out);
+        swim.set_send_allowance(node.budget.allowance(now));
+        action(swim, now, &mut out);
         let actor = swim.actor();
         let next = swim.next_timeout();
         out.retain(|output| match output {
             Output::Send { class, .. } => {
-                let granted = node.budget.spare(now).has(*class);
+                let granted = node.budget.allowance(now).allows(*class);
                 if granted {
-                    node.budget.spend(now, DATAGRAM_BYTES / 2);
+                    node.budget.charge_datagram(now, DATAGRAM_BYTES / 2);
                 }
                 granted
             }
@@ -211,13 +219,13 @@ impl World {
                         body: Body::Swim(body),
                         rumors,
                     };
-                    self.send(index, to, &packet);
+                    self.send_packet(index, to, &packet);
                 }
                 Output::PeerDigest { .. } | Output::PeerClock { .. } => {}
                 Output::EpochNeeded(epoch) => {
                     self.log.push((now, index, Output::EpochNeeded(epoch)));
-                    self.act(index, &mut |swim, now, out| {
-                        swim.take_epoch(now, epoch, out)
+                    self.run_action(index, &mut |swim, now, out| {
+                        swim.adopt_epoch(now, epoch, out)
                     });
                 }
                 other => self.log.push((now, index, other)),
@@ -225,13 +233,10 @@ impl World {
         }
     }
 
-    fn send(&mut self, index: usize, to: SocketAddr, packet: &Packet) {
+    fn send_packet(&mut self, index: usize, to: SocketAddr, packet: &Packet) {
         let mut frame = FrameBuf::new();
         let body = encode(packet, DATAGRAM_BYTES, &mut frame);
-        let body = body
-            .expect("membership keeps to the budget")
-            .body()
-            .to_vec();
+        let body = body.expect("the packet fits in a datagram").body().to_vec();
         let node = &mut self.nodes[index];
         node.bytes += (body.len() + OVERHEAD_BYTES) as u64 + IP_UDP_BYTES;
         node.packets += 1;
@@ -243,7 +248,7 @@ impl World {
         if let Some(record) = &mut self.record {
             record.push(datagram.clone());
         }
-        let lost = (self.rng.u32() as f64) < self.loss * f64::from(u32::MAX);
+        let lost = (self.rng.next_u32() as f64) < self.loss * f64::from(u32::MAX);
         let crosses = self
             .at
             .get(&to)
@@ -251,16 +256,16 @@ impl World {
         let blocked = self.links.is_cut(datagram.from, to);
         if !lost && !crosses && !blocked {
             let held = self.nodes[index].blocked_until.since(self.now);
-            self.inject(datagram, held + ONE_WAY);
+            self.inject_datagram(datagram, held + ONE_WAY_DELAY);
         }
     }
 
-    /// Lets a datagram arrive after a while, whoever sent it.
-    pub(crate) fn inject(&mut self, datagram: Datagram, after: Duration) {
+    /// Schedules the delivery of `datagram` after the delay `after`, bypassing loss and partitions.
+    pub(crate) fn inject_datagram(&mut self, datagram: Datagram, after: Duration) {
         self.queue.push((self.now + after).as_micros(), datagram);
     }
 
-    pub(crate) fn run(&mut self, span: Duration) {
+    pub(crate) fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
         loop {
             let datagram = self.queue.next_us().map(Time::from_micros);
@@ -276,31 +281,31 @@ impl World {
                 let Some((_, datagram)) = self.queue.pop() else {
                     break;
                 };
-                self.deliver(datagram);
+                self.deliver_datagram(datagram);
             } else {
                 let Some(Reverse((_, index))) = self.ticks.pop() else {
                     break;
                 };
-                self.tick(index);
+                self.tick_node(index);
             }
         }
         self.now = end;
     }
 
-    fn tick(&mut self, index: usize) {
+    fn tick_node(&mut self, index: usize) {
         let node = &self.nodes[index];
         let Some(swim) = &node.swim else {
             return;
         };
         if node.stalled_until > self.now {
-            // Ticks come before datagrams then, as they may for a real loop.
+            // After a stall, timers run before queued datagrams, as they can in the real loop.
             self.ticks.push(Reverse((node.stalled_until, index)));
         } else if swim.next_timeout() <= self.now {
-            self.with(index, |swim, now, out| swim.tick(now, out));
+            self.with_membership(index, |swim, now, out| swim.tick(now, out));
         }
     }
 
-    fn deliver(&mut self, datagram: Datagram) {
+    fn deliver_datagram(&mut self, datagram: Datagram) {
         let Some(&index) = self.at.get(&datagram.to) else {
             return;
         };
@@ -311,66 +316,73 @@ impl World {
         let shut = node.stalled_until.max(node.blocked_until);
         if shut > self.now {
             let wait = shut.since(self.now) + Duration::from_micros(50);
-            return self.inject(datagram, wait);
+            return self.inject_datagram(datagram, wait);
         }
         let buffer = FrameBuf::copied(&datagram.body);
-        let packet = access(buffer.as_slice()).expect("our own");
+        let packet = access(buffer.as_slice()).expect("the packet is valid");
         let sender = Actor::from(&packet.from);
         let ArchivedBody::Swim(body) = &packet.body else {
-            panic!("only membership speaks here")
+            panic!("expected a membership message")
         };
         let from = datagram.from;
-        self.with(index, |swim, now, out| {
-            swim.handle(now, from, sender, body, &packet.rumors, out);
+        self.with_membership(index, |swim, now, out| {
+            swim.handle_message(now, from, sender, body, &packet.rumors, out);
         });
     }
 
-    /// When something was said that satisfies this, by whom.
-    pub(crate) fn said(&self, what: impl Fn(&Output) -> bool) -> Vec<(Time, usize)> {
+    /// Returns the time and node index of each logged output that matches `predicate`.
+    pub(crate) fn find_outputs(&self, predicate: impl Fn(&Output) -> bool) -> Vec<(Time, usize)> {
         let log = self.log.iter();
-        log.filter(|(_, _, output)| what(output))
+        log.filter(|(_, _, output)| predicate(output))
             .map(|(time, index, _)| (*time, *index))
             .collect()
     }
 
-    pub(crate) fn running(&self) -> Vec<usize> {
+    pub(crate) fn running_nodes(&self) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|&index| self.nodes[index].swim.is_some())
             .collect()
     }
 
-    /// All running nodes know exactly each other, and nobody is suspected.
-    pub(crate) fn agreed(&self) -> bool {
-        let running = self.running();
-        let views: Vec<u64> = running.iter().map(|&n| self.swim(n).view()).collect();
-        let calm = |n: usize| {
-            let members = self.swim(n).members();
+    /// Returns `true` if every running node lists exactly the other running nodes as living, and no
+    /// member is suspected.
+    pub(crate) fn is_converged(&self) -> bool {
+        let running = self.running_nodes();
+        let views: Vec<u64> = running
+            .iter()
+            .map(|&n| self.membership(n).view_digest())
+            .collect();
+        let has_no_suspects = |n: usize| {
+            let members = self.membership(n).members();
             members
                 .filter(|member| member.state.is_living())
                 .all(|member| member.state == State::Alive)
         };
-        running
+        running.iter().all(|&n| {
+            self.membership(n).living_count() + 1 == running.len()
+                && self.membership(n).is_admitted()
+        }) && views.windows(2).all(|pair| pair[0] == pair[1])
+            && running.iter().all(|&n| has_no_suspects(n))
+    }
+
+    pub(crate) fn assert_converged(&self) {
+        let running = self.running_nodes();
+        let living: Vec<usize> = running
             .iter()
-            .all(|&n| self.swim(n).living() + 1 == running.len() && self.swim(n).is_admitted())
-            && views.windows(2).all(|pair| pair[0] == pair[1])
-            && running.iter().all(|&n| calm(n))
+            .map(|&n| self.membership(n).living_count())
+            .collect();
+        assert!(self.is_converged(), "at {}: living {living:?}", self.now);
     }
 
-    pub(crate) fn assert_agreed(&self) {
-        let running = self.running();
-        let living: Vec<usize> = running.iter().map(|&n| self.swim(n).living()).collect();
-        assert!(self.agreed(), "at {}: living {living:?}", self.now);
-    }
-
-    /// Runs until all agree; panics after the limit. Gives the time it took.
-    pub(crate) fn settle(&mut self, limit: Duration) -> Duration {
+    /// Runs until the views have converged, and returns the elapsed time. Panics after `limit`.
+    pub(crate) fn run_until_converged(&mut self, limit: Duration) -> Duration {
         let start = self.now;
-        while !self.agreed() {
+        while !self.is_converged() {
             assert!(
                 self.now.since(start) < limit,
                 "no agreement within {limit:?}"
             );
-            self.run(Duration::from_millis(10));
+            self.run_for(Duration::from_millis(10));
         }
         self.now.since(start)
     }

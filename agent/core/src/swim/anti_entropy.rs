@@ -1,0 +1,84 @@
+//! Anti-entropy for the member list: nodes whose views differ exchange the differing parts.
+//!
+//! A rumor is sent a limited number of times, so it can miss a node. Every ping and ack therefore
+//! carries a digest of its sender's view, and a mismatch starts an exchange.
+
+use core::net::SocketAddr;
+
+use watchfire_wire::message::swim::{Rumor, Swim as Body};
+
+use super::dissemination::pack::pack_rumors;
+use super::limits::{ROSTER_DATAGRAMS, ROSTER_DATAGRAMS_BUSY, VIEW_GAP, VIEW_GAP_BUSY};
+use super::members::ViewDigest;
+use super::outbox::Outbox;
+use super::output::Output;
+use crate::budget::Class;
+
+/// Sends this node's view summary to `addr` if the peer's view `digest` differs from the local one,
+/// subject to a cooldown and the send budget.
+pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, digest: u64) {
+    let (now, allowance) = (outbox.ctx.now, outbox.ctx.shared.allowance);
+    let may_send =
+        outbox.dissemination.view_cooldown.has_elapsed(now) && allowance.allows(Class::View);
+    if !may_send || digest == outbox.members.view_digests().digest() {
+        return;
+    }
+    // View exchanges take priority over replication traffic. They slow down when the budget is low,
+    // so that the other traffic still gets a share.
+    let is_busy = !allowance.allows(Class::Repair);
+    let gap = if is_busy { VIEW_GAP_BUSY } else { VIEW_GAP };
+    outbox.dissemination.view_cooldown.start(now, gap);
+    send_view(outbox, addr, false);
+}
+
+/// Replies to a peer's view summary with the member records in the parts that differ. Also sends
+/// this node's own summary, unless the peer's summary was itself a reply (`is_answer`).
+pub(crate) fn on_view_received(
+    outbox: &mut Outbox<'_>,
+    addr: SocketAddr,
+    theirs: &ViewDigest,
+    is_answer: bool,
+) {
+    let (me, ours) = (outbox.local.node(), outbox.members.view_digests());
+    let members = outbox.members.iter();
+    let differing = members.filter(|member| ours.differs_in_part_of(theirs, member.id()));
+    let mut rumors: Vec<Rumor> = differing.map(|member| member.to_rumor(me)).collect();
+    if ours.differs_in_part_of(theirs, me) {
+        rumors.push(outbox.local.alive_rumor());
+    }
+    if rumors.is_empty() {
+        return;
+    }
+    let shared = &mut *outbox.ctx.shared;
+    // The reply may be truncated, so vary which members come first.
+    shared.rng.shuffle(&mut rumors);
+    let max_datagrams = if shared.allowance.allows(Class::Repair) {
+        ROSTER_DATAGRAMS
+    } else {
+        ROSTER_DATAGRAMS_BUSY
+    };
+    for rumors in pack_rumors(rumors, shared.rumor_capacity_bytes())
+        .into_iter()
+        .take(max_datagrams)
+    {
+        if !shared.allowance.try_spend(Class::View) {
+            return;
+        }
+        shared.counters.rosters += 1;
+        outbox.ctx.out.push(Output::Send {
+            class: Class::View,
+            to: addr,
+            body: Body::Roster,
+            rumors,
+        });
+    }
+    if !is_answer {
+        send_view(outbox, addr, true);
+    }
+}
+
+fn send_view(outbox: &mut Outbox<'_>, addr: SocketAddr, answer: bool) {
+    outbox.ctx.shared.counters.views += 1;
+    let parts = outbox.members.view_digests().parts().to_vec();
+    outbox.send_without_rumors(Class::View, addr, Body::View { parts, answer });
+}
