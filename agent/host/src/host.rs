@@ -96,7 +96,7 @@ impl<H: Home> Host<H> {
     /// # Errors
     /// Too many are being looked at.
     pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
-        let spec = self.catalogue().settings(check);
+        let spec = self.catalogue().check_settings(check);
         let timeout = spec.map_or(DEFAULT_TIMEOUT, |spec| spec.timeout);
         let query = self.node.query(now, check, timeout)?;
         self.handle(now, Input::Tick);
@@ -113,7 +113,7 @@ impl<H: Home> Host<H> {
     /// Applies `change` like [`configure`](Self::configure). Returns the checks that it removed,
     /// including those of address entries.
     pub fn apply_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
-        let expanded = self.publisher.expand(change);
+        let expanded = self.publisher.expand_templates(change);
         let change = expanded.as_ref().unwrap_or(change);
         self.apply_expanded(now, change);
         change.checks_removed.clone()
@@ -123,8 +123,8 @@ impl<H: Home> Host<H> {
     fn apply_expanded(&mut self, now: Time, change: &OriginChange) {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
-        let follows = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::follows);
-        let is_check = |id: &CheckId| catalogue.settings(*id).is_some_and(|it| !is_template(it));
+        let follows = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::accepts_peer_verdicts);
+        let is_check = |id: &CheckId| catalogue.check_settings(*id).is_some_and(|it| !is_template(it));
         let taken = |id: &CheckId| is_check(id) && follows(id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
@@ -150,9 +150,9 @@ impl<H: Home> Host<H> {
                 let reference = change.references.contains(id);
                 let meta = CheckMeta {
                     interval: self.interval(*id, spec),
-                    ..catalogue::meta(spec, carried, reference, able)
+                    ..catalogue::build_check_meta(spec, carried, reference, able)
                 };
-                refusal.is_none_or(Refusal::follows).then_some((*id, meta))
+                refusal.is_none_or(Refusal::accepts_peer_verdicts).then_some((*id, meta))
             })
             .collect();
         let remove = &remove;
@@ -170,7 +170,7 @@ impl<H: Home> Host<H> {
             if self.node.winner(*check).is_none() {
                 let effect = self.publish(*check, None, wall_ms);
                 // A template only retains a verdict that was reported before.
-                let spec = self.catalogue().settings(*check);
+                let spec = self.catalogue().check_settings(*check);
                 if !spec.is_some_and(is_template) {
                     self.out.push_back(effect);
                 }

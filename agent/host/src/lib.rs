@@ -63,7 +63,9 @@ pub use effect::{Effect, JointTransition, ProbeEffect, Trouble};
 pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
-pub use origins::combine::{Combine, OriginChecks, Several, Together, together};
+pub use origins::combine::{Combine, OriginChecks, CombinedChecks, CombinedVerdict, combine_verdicts};
+#[allow(deprecated)]
+pub use origins::deprecated::{Several, Together, together};
 pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;

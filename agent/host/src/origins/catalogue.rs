@@ -1,5 +1,5 @@
-//! What is configured: the names that the proxy asks for, and the checks behind
-//! them. One check may stand behind many names.
+//! The active configuration: the origin names that proxies look up, and their checks. Many origins
+//! may share one check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,31 +11,31 @@ use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::change::{OriginChange, Refusal};
-use super::combine::{OriginChecks, Several, Together, together};
+use super::combine::{OriginChecks, CombinedChecks, CombinedVerdict, combine_verdicts};
 use super::expansion::Expansion;
 use super::group;
 use super::records::Records;
-use super::watched::Watched;
+use super::check_record::CheckRecord;
 
-/// The names and the checks behind them.
+/// The configured origins and their checks, indexed by origin name and by check ID.
 #[derive(Debug, Default)]
 pub struct Catalogue {
     records: Records,
     packer: CheckPacker,
     tenants: Interner<Arc<str>>,
-    /// Names with several checks, and the verdict that was last told of each.
-    joint: BTreeMap<Arc<str>, Verdict>,
+    /// The last reported verdict of each origin that has several checks.
+    reported_verdicts: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
     expansion: Expansion,
-    /// The [`group`] of each member.
+    /// The name of the [`group`] that each member origin belongs to.
     groups: BTreeMap<Arc<str>, Arc<str>>,
 }
 
-// Released programs may share a catalogue between threads.
+// The released API allows sharing a catalogue between threads.
 const _: fn(&Catalogue) -> &(dyn Send + Sync) = |catalogue| catalogue;
 
 impl Catalogue {
-    /// The checks behind an origin's name.
+    /// Returns the checks of the origin `name`, or `None` if it is not configured.
     #[must_use]
     pub fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         self.records.checks_of(name)
@@ -45,7 +45,7 @@ impl Catalogue {
     #[must_use]
     #[deprecated(note = "use `unpack`, which does not increase the catalogue's memory")]
     pub fn spec(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
-        self.records.get(id).map(Watched::cached_spec)
+        self.records.get(id).map(CheckRecord::cached_spec)
     }
 
     /// Returns the definition of a check. The result is usually a new allocation.
@@ -55,76 +55,79 @@ impl Catalogue {
     }
 
     /// Returns the [settings](PackedCheck::template) of a check, without unpacking it.
-    pub(crate) fn settings(&self, id: CheckId) -> Option<&CheckSpec> {
+    pub(crate) fn check_settings(&self, id: CheckId) -> Option<&CheckSpec> {
         Some(self.records.get(id)?.spec().template())
     }
 
-    /// The names whose only check this is.
+    /// Returns the names of the origins whose only check is `id`.
     #[must_use]
-    pub fn names_of(&self, id: CheckId) -> &[Arc<str>] {
-        self.records.get(id).map_or(&[], Watched::names)
+    pub fn single_check_origins_of(&self, id: CheckId) -> &[Arc<str>] {
+        self.records.get(id).map_or(&[], CheckRecord::single_check_origins)
     }
 
-    /// All names that look at a check, those that have others too among them.
-    pub fn all_names_of(&self, id: CheckId) -> impl Iterator<Item = &Arc<str>> {
-        let watched = self.records.get(id).into_iter();
-        watched.flat_map(|watched| watched.names().iter().chain(watched.joint()))
+    /// Returns the names of all origins that use the check `id`, including origins with several
+    /// checks.
+    pub fn origins_using_check(&self, id: CheckId) -> impl Iterator<Item = &Arc<str>> {
+        let record = self.records.get(id).into_iter();
+        record.flat_map(|record| record.single_check_origins().iter().chain(record.multi_check_origins()))
     }
 
-    /// Why this agent does not take part in a check that some origin names.
+    /// Returns the reason why this agent does not probe the check `id`, if there is one.
     #[must_use]
     pub fn refusal(&self, id: CheckId) -> Option<&Refusal> {
-        self.records.get(id)?.refused()
+        self.records.get(id)?.refusal()
     }
 
-    /// Returns what the table shows of a check. Unlike the core's state, that includes a verdict
-    /// that is retained because the check's name has no address.
+    /// Returns the verdict that the table shows for the check `id`. Unlike the core's state, this
+    /// includes a verdict that is retained because the check's host name has no address.
     #[must_use]
     pub fn published(&self, id: CheckId) -> Option<Published> {
         self.records.get(id)?.published
     }
 
-    /// Whose a check is, by name, if that is known.
+    /// Returns the name of the tenant that the check `id` belongs to, if known.
     #[must_use]
     pub fn tenant(&self, id: CheckId) -> Option<&Arc<str>> {
         self.records.get(id)?.tenant.as_deref()
     }
 
-    /// How many checks it does not take part in.
+    /// Returns the number of configured checks that this agent does not probe because of a
+    /// [`Refusal`].
     #[must_use]
-    pub fn refused(&self) -> usize {
-        let watched = self.records.iter();
-        watched
-            .filter(|watched| watched.refused().is_some())
+    pub fn refused_check_count(&self) -> usize {
+        let record = self.records.iter();
+        record
+            .filter(|record| record.refusal().is_some())
             .count()
     }
 
-    /// The names of references. One that is an origin's check, too, is not among them.
-    pub fn references(&self) -> impl Iterator<Item = &Arc<str>> {
+    /// Returns the origin names of the reference checks. Skips a reference check that another
+    /// origin uses as its only check.
+    pub fn reference_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let ids = self.references.iter();
-        ids.filter_map(|id| match self.names_of(*id) {
+        ids.filter_map(|id| match self.single_check_origins_of(*id) {
             [name] => Some(name),
             _ => None,
         })
     }
 
-    /// How many names there are.
+    /// Returns the number of configured origin names.
     #[must_use]
-    pub fn names(&self) -> usize {
-        self.records.name_count()
+    pub fn origin_count(&self) -> usize {
+        self.records.origin_count()
     }
 
-    /// All names, in no order.
-    pub fn all_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.records.names()
+    /// Returns the names of all origins, in arbitrary order.
+    pub fn origin_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.records.origin_names()
     }
 
-    /// How many checks there are.
+    /// Returns the number of configured checks, excluding templates.
     #[must_use]
-    pub fn checks(&self) -> usize {
+    pub fn check_count(&self) -> usize {
         self.records
             .check_count()
-            .saturating_sub(self.expansion.templates())
+            .saturating_sub(self.expansion.template_count())
     }
 
     /// Returns the templates of `origin`, or `None` if it does not use `addresses = "each"`.
@@ -135,14 +138,14 @@ impl Catalogue {
 
     /// Returns the names of the address entries of `origin`.
     pub fn entries_of(&self, origin: &str) -> impl Iterator<Item = &Arc<str>> {
-        let entries = self.expansion.entries_of(origin).iter();
+        let entries = self.expansion.address_entries_of(origin).iter();
         entries.map(|(name, _)| name)
     }
 
     /// Returns the origin that `name` is an address entry of.
     #[must_use]
     pub fn origin_of(&self, name: &str) -> Option<&Arc<str>> {
-        self.expansion.origin_of(name)
+        self.expansion.origin_of_entry(name)
     }
 
     /// Returns the origin whose override `name` inherits: the origin of an address entry, or the
@@ -157,64 +160,64 @@ impl Catalogue {
         self.groups.get(name)
     }
 
-    /// Returns the checks of `name` if it is a group.
-    pub(crate) fn group(&self, name: &str) -> Option<&Several> {
+    /// Returns the checks of the origin `name` if it is a group.
+    pub(crate) fn group_checks(&self, name: &str) -> Option<&CombinedChecks> {
         group::as_group(name, self.checks_of(name)?)
     }
 
     /// Returns the members of the group `name`, each followed by its address entries.
-    pub(crate) fn members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
-        let members = self.group(name).into_iter().flat_map(group::members);
+    pub(crate) fn group_members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
+        let members = self.group_checks(name).into_iter().flat_map(group::members_with_checks);
         let names = members.flat_map(|(it, _)| std::iter::once(it).chain(self.entries_of(it)));
         names.cloned().collect()
     }
 
     /// Returns `change` with its templates expanded, or `None` if it needs no rewriting. The caller
     /// must apply the result next.
-    pub(crate) fn expand(&mut self, change: &OriginChange) -> Option<OriginChange> {
+    pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
         let mut expansion = std::mem::take(&mut self.expansion);
-        let expanded = expansion.apply(change, self);
+        let expanded = expansion.expand_change(change, self);
         self.expansion = expansion;
         expanded
     }
 
-    /// All checks and their definitions, in no order.
+    /// Returns the IDs and definitions of all checks, in arbitrary order.
     pub(crate) fn all_checks(&self) -> impl Iterator<Item = (CheckId, Arc<CheckSpec>)> + '_ {
         let all = self.records.iter_by_hash();
-        all.map(|watched| (watched.id(), watched.spec().unpack()))
+        all.map(|record| (record.id(), record.spec().unpack()))
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains_origin(&self, name: &str) -> bool {
         self.checks_of(name).is_some()
     }
 
-    pub(crate) fn watched(&self, id: CheckId) -> Option<&Watched> {
+    pub(crate) fn check_record(&self, id: CheckId) -> Option<&CheckRecord> {
         self.records.get(id)
     }
 
-    pub(crate) fn watched_mut(&mut self, id: CheckId) -> Option<&mut Watched> {
+    pub(crate) fn check_record_mut(&mut self, id: CheckId) -> Option<&mut CheckRecord> {
         self.records.get_mut(id)
     }
 
-    pub(crate) fn all_watched(&self) -> impl Iterator<Item = &Watched> {
+    pub(crate) fn check_records(&self) -> impl Iterator<Item = &CheckRecord> {
         self.records.iter()
     }
 
     pub(crate) fn add_check(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
         if self.records.get(id).is_none() {
-            let spec = self.pack(spec);
-            self.records.insert(Watched::new(id, spec));
+            let spec = self.pack_spec(spec);
+            self.records.insert(CheckRecord::new(id, spec));
         }
     }
 
     pub(crate) fn set_spec(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
-        let spec = self.pack(spec);
-        if let Some(watched) = self.records.get_mut(id) {
-            watched.set_spec(spec);
+        let spec = self.pack_spec(spec);
+        if let Some(record) = self.records.get_mut(id) {
+            record.set_spec(spec);
         }
     }
 
-    fn pack(&mut self, spec: &Arc<CheckSpec>) -> PackedCheck {
+    fn pack_spec(&mut self, spec: &Arc<CheckSpec>) -> PackedCheck {
         match spec.name {
             // The DNS cache needs the unpacked check, so packing it would only add a copy.
             Some(_) => Arc::clone(spec).into(),
@@ -223,8 +226,8 @@ impl Catalogue {
     }
 
     pub(crate) fn set_tenant(&mut self, id: CheckId, tenant: &Arc<str>) {
-        if let Some(watched) = self.records.get_mut(id) {
-            watched.tenant = Some(self.tenants.intern(Arc::clone(tenant)));
+        if let Some(record) = self.records.get_mut(id) {
+            record.tenant = Some(self.tenants.intern(Arc::clone(tenant)));
         }
     }
 
@@ -236,123 +239,125 @@ impl Catalogue {
         self.records.remove(id);
     }
 
-    pub(crate) fn remove_name(&mut self, name: &Arc<str>) {
-        self.joint.remove(name);
-        self.unlink(name);
+    pub(crate) fn remove_origin(&mut self, name: &Arc<str>) {
+        self.reported_verdicts.remove(name);
+        self.detach_origin(name);
     }
 
-    /// Detaches `name` from its checks and from its members.
-    fn unlink(&mut self, name: &Arc<str>) {
+    /// Detaches the origin `name` from its checks and, if it is a group, from its members.
+    fn detach_origin(&mut self, name: &Arc<str>) {
         let checks = self.records.checks_of(name);
         let group = checks.and_then(|checks| group::as_group(name, checks));
-        for (member, _) in group.into_iter().flat_map(group::members) {
+        for (member, _) in group.into_iter().flat_map(group::members_with_checks) {
             self.groups.remove(member);
         }
-        self.records.remove_name(name);
+        self.records.remove_origin(name);
     }
 
-    /// A name looks at these checks from now on.
-    pub(crate) fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks) {
+    /// Adds the origin `name` with `checks`, or replaces its checks.
+    pub(crate) fn set_origin_checks(&mut self, name: &Arc<str>, checks: &OriginChecks) {
         match self.checks_of(name) {
             Some(before) if before == checks => return,
-            Some(_) => self.unlink(name),
+            Some(_) => self.detach_origin(name),
             None => {}
         }
         let group = group::as_group(name, checks);
-        for (member, _) in group.into_iter().flat_map(group::members) {
+        for (member, _) in group.into_iter().flat_map(group::members_with_checks) {
             self.groups.insert(Arc::clone(member), Arc::clone(name));
         }
-        self.records.insert_name(name, checks);
+        self.records.insert_origin(name, checks);
         match checks {
-            OriginChecks::One(_) => drop(self.joint.remove(name)),
+            OriginChecks::One(_) => drop(self.reported_verdicts.remove(name)),
             OriginChecks::Several(_) => {
-                self.joint.entry(Arc::clone(name)).or_default();
+                self.reported_verdicts.entry(Arc::clone(name)).or_default();
             }
         }
     }
 
-    /// Names with several checks, and those.
-    pub(crate) fn all_joint(&self) -> impl Iterator<Item = (&Arc<str>, &Several)> {
-        let names = self.joint.keys();
+    /// Returns each origin that has several checks, together with those checks.
+    pub(crate) fn multi_check_origins(&self) -> impl Iterator<Item = (&Arc<str>, &CombinedChecks)> {
+        let names = self.reported_verdicts.keys();
         names.filter_map(|name| match self.records.checks_of(name)? {
             OriginChecks::Several(several) => Some((name, &**several)),
             OriginChecks::One(_) => None,
         })
     }
 
-    /// What several checks say together; where this agent takes no part in one, `me` does.
-    pub(crate) fn together(&self, name: &str, several: &Several, me: NodeId) -> Together {
+    /// Combines the verdicts of `several`, the checks of the origin `name`. A refused check without
+    /// a verdict counts as Unknown, attributed to this agent (`me`).
+    pub(crate) fn combined_verdict(&self, name: &str, several: &CombinedChecks, me: NodeId) -> CombinedVerdict {
         if group::is_group(name, several) {
-            return self.combine_members(several, me);
+            return self.combine_member_verdicts(several, me);
         }
-        let entries = self.expansion.entries_of(name);
+        let entries = self.expansion.address_entries_of(name);
         let Some((_, OriginChecks::Several(first))) = entries.first() else {
-            return self.combine(several, me);
+            return self.combine_check_verdicts(several, me);
         };
         // Each address combines its own checks first. `several` lists them address by address.
         let of_entries = entries.iter().map(|(_, checks)| match checks {
-            OriginChecks::Several(checks) => match self.combine(checks, me) {
-                Together::Is(index, what) => (index, Some(what)),
-                Together::NotYet => (0, None),
+            OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, me) {
+                CombinedVerdict::Is(index, what) => (index, Some(what)),
+                CombinedVerdict::NotYet => (0, None),
             },
             OriginChecks::One(_) => (0, None),
         });
-        let (indices, held): (Vec<_>, Vec<_>) = of_entries.unzip();
-        match together(several.combine, &held) {
-            Together::Is(entry, what) => {
-                Together::Is(entry * first.checks.len() + indices[entry], what)
+        let (indices, verdicts): (Vec<_>, Vec<_>) = of_entries.unzip();
+        match combine_verdicts(several.combine, &verdicts) {
+            CombinedVerdict::Is(entry, what) => {
+                CombinedVerdict::Is(entry * first.checks.len() + indices[entry], what)
             }
-            Together::NotYet => Together::NotYet,
+            CombinedVerdict::NotYet => CombinedVerdict::NotYet,
         }
     }
 
-    /// Combines the verdicts of the members of `group`. Each member combines its own checks first.
-    fn combine_members(&self, group: &Several, me: NodeId) -> Together {
+    /// Combines the verdicts of the members of `group_checks`. Each member combines its own checks first.
+    fn combine_member_verdicts(&self, group: &CombinedChecks, me: NodeId) -> CombinedVerdict {
         let verdict = |member: &str, ids: &[CheckId]| {
             if let [id] = ids {
-                return Some((0, self.records.get(*id)?.held(me)?));
+                return Some((0, self.records.get(*id)?.published_or_refusal(me)?));
             }
             // During a reload, a member and its group can change in different steps.
             match self.checks_of(member).filter(|it| it.ids() == ids)? {
-                OriginChecks::Several(checks) => match self.together(member, checks, me) {
-                    Together::Is(index, what) => Some((index, what)),
-                    Together::NotYet => None,
+                OriginChecks::Several(checks) => match self.combined_verdict(member, checks, me) {
+                    CombinedVerdict::Is(index, what) => Some((index, what)),
+                    CombinedVerdict::NotYet => None,
                 },
                 OriginChecks::One(_) => None,
             }
         };
-        let (mut indices, mut held, mut offset) = (Vec::new(), Vec::new(), 0);
-        for (member, ids) in group::members(group) {
+        let (mut indices, mut verdicts, mut offset) = (Vec::new(), Vec::new(), 0);
+        for (member, ids) in group::members_with_checks(group) {
             let (index, what) = verdict(member, ids).unzip();
             indices.push(offset + index.unwrap_or(0));
-            held.push(what);
+            verdicts.push(what);
             offset += ids.len();
         }
-        match together(group.combine, &held) {
-            Together::Is(member, what) => Together::Is(indices[member], what),
-            Together::NotYet => Together::NotYet,
+        match combine_verdicts(group.combine, &verdicts) {
+            CombinedVerdict::Is(member, what) => CombinedVerdict::Is(indices[member], what),
+            CombinedVerdict::NotYet => CombinedVerdict::NotYet,
         }
     }
 
-    fn combine(&self, several: &Several, me: NodeId) -> Together {
-        let held = |&id| self.records.get(id)?.held(me);
-        let held: Vec<_> = several.checks.iter().map(held).collect();
-        together(several.combine, &held)
+    fn combine_check_verdicts(&self, several: &CombinedChecks, me: NodeId) -> CombinedVerdict {
+        let verdicts = |&id| self.records.get(id)?.published_or_refusal(me);
+        let verdicts: Vec<_> = several.checks.iter().map(verdicts).collect();
+        combine_verdicts(several.combine, &verdicts)
     }
 
-    /// The verdict of a name with several checks is told. Gives the one that was told
-    /// before, if it was another.
-    pub(crate) fn tell(&mut self, name: &str, verdict: Verdict) -> Option<Verdict> {
-        let told = self.joint.get_mut(name)?;
-        let before = std::mem::replace(told, verdict);
+    /// Records `verdict` as the last reported verdict of the multi-check origin `name`. Returns the
+    /// previous verdict if it was different.
+    pub(crate) fn replace_reported_verdict(&mut self, name: &str, verdict: Verdict) -> Option<Verdict> {
+        let reported = self.reported_verdicts.get_mut(name)?;
+        let before = std::mem::replace(reported, verdict);
         (before != verdict).then_some(before)
     }
 }
 
-/// What the core needs to know of a check. `carried`: what an origin of it shows
-/// from before. `reference`: it says whether the POP reaches the
-/// world.
-pub(crate) fn meta(
+/// Builds the metadata that the core needs about the check `spec`.
+///
+/// `carried` is a previous verdict that one of the check's origins still shows, `reference` marks a
+/// check that tests the POP's uplink, and `able` is whether this agent can probe the check.
+pub(crate) fn build_check_meta(
     spec: &CheckSpec,
     carried: Option<Carried>,
     reference: bool,
@@ -362,16 +367,16 @@ pub(crate) fn meta(
         interval: spec.interval,
         timeout: spec.timeout,
         carried,
-        network: network_of(spec.target.ip()),
+        network: network_id(spec.target.ip()),
         reference,
         able,
         unresolved: !spec.has_address(),
     }
 }
 
-/// A number for the network that an address lies in: what is routed together, a
-/// /24 or a /48.
-fn network_of(address: IpAddr) -> u64 {
+/// Returns an identifier for the /24 (IPv4) or /48 (IPv6) network of `address`. Addresses in such a
+/// network are assumed to be routed together.
+fn network_id(address: IpAddr) -> u64 {
     match address.to_canonical() {
         IpAddr::V4(v4) => u64::from(v4.to_bits() >> 8),
         IpAddr::V6(v6) => (1 << 63) | u64::try_from(v6.to_bits() >> 80).unwrap_or(0),

@@ -1,4 +1,4 @@
-//! Which origins there are, and what changed since the last time.
+//! The set of configured origins, and the difference between two such sets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
@@ -12,45 +12,46 @@ use watchfire_wire::{CheckId, Unmeasured};
 use super::combine::OriginChecks;
 use super::per_address::{ENTRIES, is_template};
 
-/// Every origin by name, with the checks that watch it.
+/// The configured origins and their checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
-    /// Name to checks.
+    /// The checks of each origin, by origin name.
     pub names: BTreeMap<Arc<str>, OriginChecks>,
-    /// Check to definition.
+    /// The definition of each check.
     pub checks: BTreeMap<CheckId, Arc<CheckSpec>>,
-    /// Checks among them that this agent does not take part in.
+    /// The checks that this agent does not probe, each with the reason.
     pub refused: BTreeMap<CheckId, Refusal>,
-    /// Checks among them that say whether the POP reaches the world.
+    /// The checks of reference addresses, which test the POP's uplink.
     pub references: BTreeSet<CheckId>,
-    /// Whose each check is, where that is known: of several tenants that have
-    /// the same check the first.
+    /// The tenant of each check, if known. A check that several tenants define belongs to the first
+    /// of them.
     pub tenants: BTreeMap<CheckId, Arc<str>>,
-    /// The further addresses of a check's name, which are tried before the check is Down. For a
-    /// [template](crate::per_address), these are the addresses that it expands to.
+    /// The additional addresses of each check's host name, which are tried before the check is
+    /// reported Down. For a [template](crate::per_address), these are the addresses that it expands
+    /// to.
     pub alternates: BTreeMap<CheckId, Arc<[SocketAddr]>>,
 }
 
-/// Why this agent does not take part in a check: to the POP it is one that does
-/// not configure it, so that nobody waits for it and nothing is handed around.
+/// The reason why this agent does not probe a check. Other members treat the agent as if it did not
+/// have the check configured, so they neither wait for it nor hand the check over to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What the table says.
+    /// The reason code that the verdict table shows.
     pub reason: Unmeasured,
-    /// In words, with the way out.
+    /// An explanation for the operator, including the remedy.
     pub because: Arc<str>,
 }
 
 impl Refusal {
-    /// Whether what other members find is shown here all the same: this server
-    /// lacks something that they may have. What is denied is nobody's business
-    /// here.
+    /// Returns whether this agent still shows the verdicts that other members measure for the
+    /// refused check. It does if this server merely lacks something that other servers may have,
+    /// and does not if the address policy denies the check.
     #[must_use]
-    pub fn follows(&self) -> bool {
+    pub fn accepts_peer_verdicts(&self) -> bool {
         self.reason != Unmeasured::Denied
     }
 
-    /// Returns whether the check's name has no address.
+    /// Returns whether the check is refused because its host name has no address.
     pub(crate) const fn lacks_address(&self) -> bool {
         matches!(
             self.reason,
@@ -59,41 +60,45 @@ impl Refusal {
     }
 }
 
-/// The difference between two sets of origins, worked out where it may take
-/// its time, so that a host only applies it.
+/// The difference between two sets of origins. It can be computed outside the gossip thread, so
+/// that the host only has to apply it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OriginChange {
-    /// The first set after the start: what else the table holds is old.
+    /// Whether this is the first configuration since the agent started. If so, table entries for
+    /// any other origins are obsolete.
     pub first: bool,
-    /// New names, and names with other checks than before.
+    /// The origins that are new or whose checks changed.
     pub names_set: Vec<(Arc<str>, OriginChecks)>,
-    /// Names that are gone.
+    /// The names of the origins that were removed.
     pub names_removed: Vec<Arc<str>>,
-    /// Checks that no origin had before.
+    /// The checks that no origin used before this change.
     pub checks_added: Vec<(CheckId, Arc<CheckSpec>)>,
-    /// Checks from before whose names have another address from now on.
+    /// The existing checks whose host name resolves to a different address.
     pub retargeted: Vec<(CheckId, Arc<CheckSpec>)>,
-    /// Checks whose [alternates](Origins::alternates) changed. An empty list removes them.
+    /// The checks whose [alternate addresses](Origins::alternates) changed. An empty list removes
+    /// the alternates.
     pub alternates: Vec<(CheckId, Arc<[SocketAddr]>)>,
-    /// Checks that no origin has any more.
+    /// The checks that no origin uses after this change.
     pub checks_removed: Vec<CheckId>,
-    /// Checks, new ones among them, that this agent does not take part in from
-    /// now on, or for another reason than before.
+    /// The checks, including added ones, that this agent starts to refuse or refuses for a
+    /// different reason.
     pub refused: Vec<(CheckId, Refusal)>,
-    /// Checks from before that it takes part in from now on, or that became
-    /// references or ceased to be some.
+    /// The existing checks that this agent no longer refuses, or that became or ceased to be
+    /// reference checks.
     pub accepted: Vec<CheckId>,
-    /// All checks that are references.
+    /// The complete set of reference checks after this change.
     pub references: BTreeSet<CheckId>,
-    /// Checks that belong to this tenant from now on. One that is probed already
-    /// goes on under the old one's name until it is started anew.
+    /// The checks whose tenant is new or changed. A check that is already being probed keeps its
+    /// previous tenant until probing restarts.
     pub tenants: Vec<(CheckId, Arc<str>)>,
-    /// More steps of the same change come next: members are told of it when it is whole.
+    /// Whether further steps of the same change follow. Other members are notified of the new
+    /// configuration only after the last step.
     pub more: bool,
 }
 
 impl OriginChange {
-    /// What leads from `old` to `new`; from nothing, after a start.
+    /// Computes the change from `old` to `new`. Pass `None` as `old` for the first configuration
+    /// after startup.
     #[must_use]
     pub fn between(old: Option<&Origins>, new: &Origins) -> Self {
         let nothing = Origins::default();
@@ -102,24 +107,24 @@ impl OriginChange {
         Self {
             first,
             more: false,
-            names_set: changed(&old.names, &new.names),
-            names_removed: missing(&old.names, &new.names).cloned().collect(),
-            checks_added: beside(&new.checks, &old.checks)
+            names_set: changed_entries(&old.names, &new.names),
+            names_removed: removed_keys(&old.names, &new.names).cloned().collect(),
+            checks_added: left_join(&new.checks, &old.checks)
                 .filter(|(.., before)| before.is_none())
                 .map(|(id, spec, _)| (*id, spec.clone()))
                 .collect(),
-            retargeted: beside(&new.checks, &old.checks)
+            retargeted: left_join(&new.checks, &old.checks)
                 .filter(|(_, spec, before)| before.is_some_and(|before| spec.has_moved(before)))
                 .map(|(id, spec, _)| (*id, spec.clone()))
                 .collect(),
-            alternates: missing(&old.alternates, &new.alternates)
+            alternates: removed_keys(&old.alternates, &new.alternates)
                 .filter(|id| new.checks.contains_key(id))
                 .map(|id| (*id, Arc::default()))
-                .chain(changed(&old.alternates, &new.alternates))
+                .chain(changed_entries(&old.alternates, &new.alternates))
                 .collect(),
-            checks_removed: missing(&old.checks, &new.checks).copied().collect(),
-            refused: changed(&old.refused, &new.refused),
-            accepted: missing(&old.refused, &new.refused)
+            checks_removed: removed_keys(&old.checks, &new.checks).copied().collect(),
+            refused: changed_entries(&old.refused, &new.refused),
+            accepted: removed_keys(&old.refused, &new.refused)
                 .chain(
                     old.references
                         .symmetric_difference(&new.references)
@@ -129,74 +134,76 @@ impl OriginChange {
                 .copied()
                 .collect(),
             references: new.references.clone(),
-            tenants: changed(&old.tenants, &new.tenants),
+            tenants: changed_entries(&old.tenants, &new.tenants),
         }
     }
 
-    /// The same change in steps of about so many names and checks each, for while a host
-    /// takes one it answers nobody. After each of them what is configured is whole: a check
-    /// comes with the first name that has it, and goes with the last of `old` that had it.
+    /// Splits the change into steps of about `max_weight` origins and checks each, because the host
+    /// cannot answer other members while it applies a step.
+    ///
+    /// The configuration is consistent after every step: a check is added with the first origin
+    /// that uses it, and removed with the last origin of `old` that used it.
     #[must_use]
-    pub fn steps(self, old: &Origins, most: usize) -> Vec<Self> {
+    pub fn split_into_steps(self, old: &Origins, max_weight: usize) -> Vec<Self> {
         if self.first {
             return vec![self];
         }
-        let mut steps = Steps {
+        let mut steps = StepBuilder {
             steps: Vec::new(),
             room: 0,
-            most,
+            max_weight,
             references: self.references,
-            of: StepOf::default(),
+            step_by_check: StepByCheck::default(),
         };
-        let mut goes = StepOf::default();
+        let mut last_use = StepByCheck::default();
         let added = self.checks_added.iter().filter(|it| is_template(&it.1));
         let added: BTreeSet<_> = added.map(|(id, _)| *id).collect();
-        // A template stands for the checks and names of all its addresses.
+        // A template is weighted as the checks and table entries of all its addresses.
         let expanded = |ids: &[CheckId]| {
             let is_old = |id: &CheckId| old.checks.get(id).is_some_and(|it| is_template(it));
             let templates = ids.iter().filter(|id| added.contains(*id) || is_old(id));
             ENTRIES * templates.count()
         };
-        let leaves = |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
+        let old_checks_of = |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
         for name in self.names_removed {
-            let had = leaves(&name);
-            let at = steps.take(1 + had.len() + expanded(had));
-            goes.extend(had.iter().map(|id| (*id, at)));
+            let old_ids = old_checks_of(&name);
+            let at = steps.reserve_step(1 + old_ids.len() + expanded(old_ids));
+            last_use.extend(old_ids.iter().map(|id| (*id, at)));
             steps.steps[at].names_removed.push(name);
         }
         for (name, checks) in self.names_set {
-            let had = leaves(&name);
-            let weight = 1 + had.len() + checks.ids().len();
-            let at = steps.take(weight + expanded(had) + expanded(checks.ids()));
-            goes.extend(had.iter().map(|id| (*id, at)));
+            let old_ids = old_checks_of(&name);
+            let weight = 1 + old_ids.len() + checks.ids().len();
+            let at = steps.reserve_step(weight + expanded(old_ids) + expanded(checks.ids()));
+            last_use.extend(old_ids.iter().map(|id| (*id, at)));
             for id in checks.ids() {
-                steps.of.entry(*id).or_insert(at);
+                steps.step_by_check.entry(*id).or_insert(at);
             }
             steps.steps[at].names_set.push((name, checks));
         }
-        // All that befalls one check befalls it at once.
+        // All changes to one check go into the same step.
         for (id, spec) in self.checks_added {
-            steps.of(id).checks_added.push((id, spec));
+            steps.step_for_check(id).checks_added.push((id, spec));
         }
         for (id, spec) in self.retargeted {
-            steps.of(id).retargeted.push((id, spec));
+            steps.step_for_check(id).retargeted.push((id, spec));
         }
         for (id, alternates) in self.alternates {
-            steps.of(id).alternates.push((id, alternates));
+            steps.step_for_check(id).alternates.push((id, alternates));
             steps.room = steps.room.saturating_sub(expanded(&[id]));
         }
         for (id, refusal) in self.refused {
-            steps.of(id).refused.push((id, refusal));
+            steps.step_for_check(id).refused.push((id, refusal));
         }
         for id in self.accepted {
-            steps.of(id).accepted.push(id);
+            steps.step_for_check(id).accepted.push(id);
         }
         for (id, tenant) in self.tenants {
-            steps.of(id).tenants.push((id, tenant));
+            steps.step_for_check(id).tenants.push((id, tenant));
         }
         for id in self.checks_removed {
-            let at = goes.get(&id).copied();
-            let at = at.unwrap_or_else(|| steps.take(1));
+            let at = last_use.get(&id).copied();
+            let at = at.unwrap_or_else(|| steps.reserve_step(1));
             steps.steps[at].checks_removed.push(id);
         }
         if let Some((_, earlier)) = steps.steps.split_last_mut() {
@@ -207,7 +214,7 @@ impl OriginChange {
         steps.steps
     }
 
-    /// Whether the two sets were the same.
+    /// Returns whether applying this change would have no effect.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.names_set.is_empty()
@@ -221,31 +228,32 @@ impl OriginChange {
     }
 }
 
-type StepOf = HashMap<CheckId, usize, BuildHasherDefault<CheckHasher>>;
+type StepByCheck = HashMap<CheckId, usize, BuildHasherDefault<CheckHasher>>;
 
-/// Steps of a change while they are filled.
-struct Steps {
+/// Accumulates the steps into which an [`OriginChange`] is split.
+struct StepBuilder {
     steps: Vec<OriginChange>,
-    /// What the last one still takes.
+    /// The weight that still fits into the last step.
     room: usize,
-    most: usize,
+    max_weight: usize,
     references: BTreeSet<CheckId>,
-    /// In which one a check of the new set is dealt with.
-    of: StepOf,
+    /// The index of the step that handles each check of the new configuration.
+    step_by_check: StepByCheck,
 }
 
-impl Steps {
-    fn of(&mut self, id: CheckId) -> &mut OriginChange {
-        let at = self.of.get(&id).copied();
-        let at = at.unwrap_or_else(|| self.take(1));
-        self.of.insert(id, at);
+impl StepBuilder {
+    fn step_for_check(&mut self, id: CheckId) -> &mut OriginChange {
+        let at = self.step_by_check.get(&id).copied();
+        let at = at.unwrap_or_else(|| self.reserve_step(1));
+        self.step_by_check.insert(id, at);
         &mut self.steps[at]
     }
 
-    /// The step that takes so much more.
-    fn take(&mut self, weight: usize) -> usize {
+    /// Charges `weight` to the last step, after starting a new step if the last one is full.
+    /// Returns the index of the charged step.
+    fn reserve_step(&mut self, weight: usize) -> usize {
         if self.room == 0 {
-            self.room = self.most;
+            self.room = self.max_weight;
             self.steps.push(OriginChange {
                 references: self.references.clone(),
                 ..OriginChange::default()
@@ -256,34 +264,35 @@ impl Steps {
     }
 }
 
-fn missing<'a, K: Ord, V, W>(
+fn removed_keys<'a, K: Ord, V, W>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, W>,
 ) -> impl Iterator<Item = &'a K> {
-    beside(old, new).filter_map(|(key, _, after)| after.is_none().then_some(key))
+    left_join(old, new).filter_map(|(key, _, after)| after.is_none().then_some(key))
 }
 
-/// What is new, or not as it was.
-fn changed<K: Ord + Clone, V: PartialEq + Clone>(
+/// Returns the entries of `new` that are absent from `old` or have a different value there.
+fn changed_entries<K: Ord + Clone, V: PartialEq + Clone>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
 ) -> Vec<(K, V)> {
-    beside(new, old)
+    left_join(new, old)
         .filter(|&(_, value, before)| before != Some(value))
         .map(|(key, value, _)| (key.clone(), value.clone()))
         .collect()
 }
 
-/// Each entry of one map with what the other has under its key, in one walk through both.
-fn beside<'a, K: Ord, V, W>(
+/// Pairs each entry of `one` with the value that `other` has for the same key, in a single pass
+/// over both maps.
+fn left_join<'a, K: Ord, V, W>(
     one: &'a BTreeMap<K, V>,
     other: &'a BTreeMap<K, W>,
 ) -> impl Iterator<Item = (&'a K, &'a V, Option<&'a W>)> {
     let mut other = other.iter().peekable();
     one.iter().map(move |(key, value)| {
-        while other.next_if(|&(there, _)| there < key).is_some() {}
-        let there = other.next_if(|&(there, _)| there == key);
-        (key, value, there.map(|(_, value)| value))
+        while other.next_if(|&(other_key, _)| other_key < key).is_some() {}
+        let matching = other.next_if(|&(matching, _)| matching == key);
+        (key, value, matching.map(|(_, value)| value))
     })
 }
 
@@ -293,9 +302,9 @@ mod tests {
 
     use super::*;
 
-    fn origins(of: &[(&str, u16)]) -> Origins {
+    fn tcp_origins(names_and_ports: &[(&str, u16)]) -> Origins {
         let mut origins = Origins::default();
-        for &(name, port) in of {
+        for &(name, port) in names_and_ports {
             let spec = CheckDraft::tcp(([127, 0, 0, 1], port).into())
                 .build()
                 .unwrap();
@@ -307,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_check_stays_as_long_as_one_name_has_it() {
-        let (both, one) = (origins(&[("a", 80), ("b", 80)]), origins(&[("a", 80)]));
+        let (both, one) = (tcp_origins(&[("a", 80), ("b", 80)]), tcp_origins(&[("a", 80)]));
         let first = OriginChange::between(None, &both);
         assert!(first.first);
         assert_eq!((first.names_set.len(), first.checks_added.len()), (2, 1));
@@ -318,8 +327,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_comes_or_goes_is_a_change() {
-        let allowed = origins(&[("a", 80)]);
+    fn adding_or_clearing_a_refusal_is_a_change() {
+        let allowed = tcp_origins(&[("a", 80)]);
         let mut refused = allowed.clone();
         let id = refused.names["a"].ids()[0];
         let refusal = Refusal {
@@ -340,15 +349,15 @@ mod tests {
     }
 
     #[test]
-    fn steps_lead_to_the_same_and_each_is_whole() {
+    fn steps_reach_the_same_configuration_and_each_is_consistent() {
         let names = |range: std::ops::Range<u16>| -> Vec<(String, u16)> {
             range.map(|n| (format!("o{n}"), n)).collect()
         };
         let set = |names: &[(String, u16)], port: &dyn Fn(u16) -> u16| {
             let names = names.iter().map(|(name, n)| (name.as_str(), 1 + port(*n)));
-            origins(&names.collect::<Vec<_>>())
+            tcp_origins(&names.collect::<Vec<_>>())
         };
-        // Some share checks, some go, some come, some change, and some are denied.
+        // The change covers shared, removed, added, modified and denied checks.
         let old = set(&names(0..60), &|n| n / 3);
         let mut new = set(&names(20..90), &|n| {
             if n < 40 { n / 3 } else { 100 + n / 4 }
@@ -360,7 +369,7 @@ mod tests {
         };
         new.refused.insert(denied, refusal);
         let change = OriginChange::between(Some(&old), &new);
-        let steps = change.clone().steps(&old, 10);
+        let steps = change.clone().split_into_steps(&old, 10);
         assert!(steps.len() > 5, "{}", steps.len());
         let (last, earlier) = steps.split_last().unwrap();
         assert!(!last.more && earlier.iter().all(|step| step.more));
@@ -368,7 +377,7 @@ mod tests {
         for step in steps {
             assert!(step.names_set.len() + step.names_removed.len() <= 10);
             let adds = step.checks_added.iter().any(|(id, _)| *id == denied);
-            assert_eq!(adds, !step.refused.is_empty(), "denied when it comes");
+            assert_eq!(adds, !step.refused.is_empty(), "refused in the adding step");
             checks.extend(step.checks_added);
             for name in step.names_removed {
                 names.remove(&name);
@@ -380,16 +389,16 @@ mod tests {
             let used: BTreeSet<_> = names.values().flat_map(|it| it.ids()).collect();
             assert!(
                 used.into_iter().eq(checks.keys()),
-                "each check has its names"
+                "exactly the checks in use are configured"
             );
         }
         assert_eq!((names, checks), (new.names, new.checks));
-        assert_eq!(change.clone().steps(&old, 1_000), [change]);
+        assert_eq!(change.clone().split_into_steps(&old, 1_000), [change]);
     }
 
     #[test]
     fn a_changed_definition_is_another_check_under_the_same_name() {
-        let (before, after) = (origins(&[("a", 80)]), origins(&[("a", 81)]));
+        let (before, after) = (tcp_origins(&[("a", 80)]), tcp_origins(&[("a", 81)]));
         let change = OriginChange::between(Some(&before), &after);
         assert_eq!(change.names_set.len(), 1);
         assert_eq!(

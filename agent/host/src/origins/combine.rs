@@ -1,8 +1,9 @@
-//! What the checks of one origin say of it together.
+//! Combines the verdicts of an origin's checks into one verdict for the origin.
 //!
-//! Down means that the origin failed. So a check that nobody could measure is neither
-//! for nor against: it makes no origin Down, and takes no verdict away that those which
-//! were measured agree on. One that has no verdict *yet* is waited for.
+//! Down means that the origin itself failed. A check that no member could measure is therefore
+//! neutral: it never makes an origin Down, and it does not cancel a verdict on which the measured
+//! checks agree. If a check has no verdict *yet* and could change the result, the combined verdict
+//! waits for it.
 
 use core::fmt;
 use std::sync::Arc;
@@ -10,32 +11,32 @@ use std::sync::Arc;
 use watchfire_core::io::Published;
 use watchfire_wire::{Cause, CheckId, Reason, Unmeasured, Verdict};
 
-/// How many of an origin's checks must pass for it to be Up.
+/// The rule for how many of an origin's checks must pass for the origin to be Up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Combine {
-    /// Each of them.
+    /// Every check must pass.
     #[default]
     All,
-    /// One of them.
+    /// At least one check must pass.
     Any,
-    /// So many of them.
+    /// At least the given number of checks must pass.
     AtLeast(u8),
 }
 
 impl Combine {
-    /// How many of so many.
+    /// Returns how many of `total` checks must pass.
     #[must_use]
-    pub fn needed(self, of: usize) -> usize {
+    pub fn required_passes(self, total: usize) -> usize {
         match self {
-            Self::All => of,
-            Self::Any => of.min(1),
-            Self::AtLeast(count) => of.min(usize::from(count)),
+            Self::All => total,
+            Self::Any => total.min(1),
+            Self::AtLeast(count) => total.min(usize::from(count)),
         }
     }
 }
 
 impl fmt::Display for Combine {
-    /// As it is written in a configuration.
+    /// Formats the rule as it is written in a configuration.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::All => f.write_str("all"),
@@ -45,28 +46,29 @@ impl fmt::Display for Combine {
     }
 }
 
-/// The checks behind an origin's name.
+/// The checks that determine an origin's verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginChecks {
-    /// Its verdict is the origin's.
+    /// A single check, whose verdict is the origin's verdict.
     One(CheckId),
-    /// Several make the verdict together.
-    Several(Arc<Several>),
+    /// Several checks, whose verdicts are combined.
+    Several(Arc<CombinedChecks>),
 }
 
-/// Several checks of one origin.
+/// The checks of an origin that has more than one, and the rule that combines their verdicts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Several {
-    /// How many must pass.
+pub struct CombinedChecks {
+    /// The rule for how many of the checks must pass.
     pub combine: Combine,
-    /// Which, each once, in the order in which they are written.
+    /// The IDs of the checks, without duplicates, in configuration order.
     pub checks: Box<[CheckId]>,
-    /// What each is called there.
+    /// The name of each check, in the same order as `checks`.
+    #[doc(alias = "check_names")]
     pub called: Box<[Arc<str>]>,
 }
 
 impl OriginChecks {
-    /// Which they are.
+    /// Returns the IDs of the origin's checks.
     #[must_use]
     pub fn ids(&self) -> &[CheckId] {
         match self {
@@ -82,59 +84,65 @@ impl From<CheckId> for OriginChecks {
     }
 }
 
-/// What several checks say together.
+/// The result of combining the verdicts of several checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Together {
-    /// This, by the check at this place: the one that was the last to be needed for it.
-    /// Unknown means that too few could be measured.
+pub enum CombinedVerdict {
+    /// The combined verdict, as the index and the verdict of the deciding check, which is the last
+    /// check that was needed for the result. An Unknown verdict means that too few checks could be
+    /// measured.
+    #[doc(alias = "Decided")]
     Is(usize, Published),
-    /// A check without a verdict may still turn it either way: what was known stays.
+    /// A check that has no verdict yet can still change the result, so the origin keeps its
+    /// previous verdict.
+    #[doc(alias = "Pending")]
     NotYet,
 }
 
-/// What the POP holds of an origin's checks, as the POP's word on the origin. It depends
-/// on nothing else, so that servers that hold the same say the same.
+/// Combines `verdicts`, the POP's verdicts on an origin's checks, according to `combine`. The
+/// result depends on nothing else, so servers with the same replicated state reach the same
+/// verdict.
 #[must_use]
-pub fn together(combine: Combine, held: &[Option<Published>]) -> Together {
-    let needed = combine.needed(held.len());
-    let (mut up, mut down, mut silent) = (Vec::new(), Vec::new(), Vec::new());
-    for (place, what) in held.iter().enumerate() {
+pub fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> CombinedVerdict {
+    let needed = combine.required_passes(verdicts.len());
+    let (mut up, mut down, mut unmeasurable) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, what) in verdicts.iter().enumerate() {
         let Some(what) = what else { continue };
         let degraded = what.reason == Reason::Degraded.cause();
-        let word = (degraded, what.since_ms, place);
+        let sort_key = (degraded, what.since_ms, index);
         match what.verdict {
-            Verdict::Up => up.push(word),
-            Verdict::Down => down.push((false, what.since_ms, place)),
-            Verdict::Unknown if is_silent(what.reason) => silent.push(word),
+            Verdict::Up => up.push(sort_key),
+            Verdict::Down => down.push((false, what.since_ms, index)),
+            Verdict::Unknown if is_unmeasurable(what.reason) => unmeasurable.push(sort_key),
             Verdict::Unknown => {}
         }
     }
-    let open = held.len() - up.len() - down.len() - silent.len();
-    // The one with which there were enough; those without trouble come first.
-    let decides = |mut words: Vec<(bool, u64, usize)>, enough: usize| {
-        words.sort_unstable();
-        let place = words.get(enough.max(1) - 1).map(|(.., place)| *place);
-        let what = place.and_then(|place| Some((place, held[place]?)));
-        what.map_or(Together::NotYet, |(place, what)| Together::Is(place, what))
+    let pending = verdicts.len() - up.len() - down.len() - unmeasurable.len();
+    // Selects the check that completed the required count. Checks that are not degraded sort first,
+    // then older verdicts.
+    let decides = |mut sort_keys: Vec<(bool, u64, usize)>, enough: usize| {
+        sort_keys.sort_unstable();
+        let index = sort_keys.get(enough.max(1) - 1).map(|(.., index)| *index);
+        let what = index.and_then(|index| Some((index, verdicts[index]?)));
+        what.map_or(CombinedVerdict::NotYet, |(index, what)| CombinedVerdict::Is(index, what))
     };
     if up.len() >= needed {
         decides(up, needed)
-    } else if held.len() - down.len() < needed {
-        decides(down, held.len() - needed + 1)
-    } else if open > 0 {
-        Together::NotYet
+    } else if verdicts.len() - down.len() < needed {
+        decides(down, verdicts.len() - needed + 1)
+    } else if pending > 0 {
+        CombinedVerdict::NotYet
     } else if down.is_empty() && !up.is_empty() {
         let all = up.len();
         decides(up, all)
     } else {
-        let all = silent.len();
-        decides(silent, all)
+        let all = unmeasurable.len();
+        decides(unmeasurable, all)
     }
 }
 
-/// Whether an Unknown of this reason is one that nobody could measure, and not one that
-/// is measured and undecided.
-fn is_silent(reason: Cause) -> bool {
+/// Returns whether an Unknown verdict with `reason` means that no member could measure the check,
+/// as opposed to a check that has no verdict yet.
+fn is_unmeasurable(reason: Cause) -> bool {
     reason
         .unmeasured()
         .is_some_and(|reason| reason != Unmeasured::NotYet)
@@ -146,11 +154,11 @@ mod tests {
 
     use super::*;
 
-    /// `u` Up, `g` degraded, `d` Down, `x` not measurable, `.` not yet, `~` undecided; the
-    /// later ones turned later.
-    fn held(words: &str) -> Vec<Option<Published>> {
-        let of = |place: usize, word: char| {
-            let (verdict, reason) = match word {
+    /// Parses one verdict per character: `u` Up, `g` degraded, `d` Down, `x` not measurable, `.` no
+    /// verdict yet, `~` undecided. Later characters get later transition times.
+    fn parse_verdicts(symbols: &str) -> Vec<Option<Published>> {
+        let of = |index: usize, symbol: char| {
+            let (verdict, reason) = match symbol {
                 'u' => (Verdict::Up, Reason::Passed.cause()),
                 'g' => (Verdict::Up, Reason::Degraded.cause()),
                 'd' => (Verdict::Down, Reason::BadStatus.cause()),
@@ -161,21 +169,21 @@ mod tests {
             Some(Published {
                 verdict,
                 reason,
-                since_ms: 100 + place as u64,
+                since_ms: 100 + index as u64,
                 latency_us: 1,
-                owner: NodeId(place as u64),
+                owner: NodeId(index as u64),
                 frozen: false,
             })
         };
-        let words = words.chars().enumerate();
-        words.map(|(place, word)| of(place, word)).collect()
+        let symbols = symbols.chars().enumerate();
+        symbols.map(|(index, symbol)| of(index, symbol)).collect()
     }
 
-    /// The verdict, and the place of the check that decides it.
+    /// Each case lists the expected verdict and the index of the deciding check.
     #[test]
-    fn every_case_of_what_checks_say_together() {
+    fn combined_verdict_and_deciding_check_match_the_table_of_cases() {
         use Combine::{All, Any, AtLeast};
-        for (words, combine, says) in [
+        for (symbols, combine, expected) in [
             ("uuu", All, "up 2"),
             ("udu", All, "down 1"),
             ("dud", All, "down 0"),
@@ -184,7 +192,7 @@ mod tests {
             ("ddd", Any, "down 2"),
             ("udu", AtLeast(2), "up 2"),
             ("dud", AtLeast(2), "down 2"),
-            // One that nobody could measure is neither for nor against.
+            // A check that cannot be measured is neutral.
             ("uxu", All, "up 2"),
             ("dxu", All, "down 0"),
             ("dxd", Any, "unknown 1"),
@@ -193,7 +201,7 @@ mod tests {
             ("udx", AtLeast(2), "unknown 2"),
             ("xxx", All, "unknown 2"),
             ("xxx", Any, "unknown 2"),
-            // One without a verdict yet is waited for, where it matters.
+            // The result waits for a check without a verdict only if that check could change it.
             ("u.u", All, "not yet"),
             ("u~u", All, "not yet"),
             ("d.u", All, "down 0"),
@@ -201,48 +209,48 @@ mod tests {
             ("d.d", Any, "not yet"),
             ("x.u", All, "not yet"),
             ("...", Any, "not yet"),
-            // Degraded is what is Up only with such.
+            // An origin is degraded if it needs a degraded check to be Up.
             ("ugu", All, "degraded 1"),
             ("gux", Any, "up 1"),
             ("gdd", Any, "degraded 0"),
             ("guu", AtLeast(2), "up 2"),
             ("gxu", AtLeast(2), "degraded 0"),
         ] {
-            let got = match together(combine, &held(words)) {
-                Together::NotYet => "not yet".to_owned(),
-                Together::Is(place, what) => {
-                    assert_eq!(what.since_ms, 100 + place as u64);
+            let got = match combine_verdicts(combine, &parse_verdicts(symbols)) {
+                CombinedVerdict::NotYet => "not yet".to_owned(),
+                CombinedVerdict::Is(index, what) => {
+                    assert_eq!(what.since_ms, 100 + index as u64);
                     let degraded = what.reason == Reason::Degraded.cause();
                     let verdict = if degraded {
                         "degraded"
                     } else {
                         what.verdict.as_str()
                     };
-                    format!("{verdict} {place}")
+                    format!("{verdict} {index}")
                 }
             };
-            assert_eq!(got, says, "{words}, {combine}");
+            assert_eq!(got, expected, "{symbols}, {combine}");
         }
     }
 
-    /// Whatever is not measurable or not yet known turns out: what was said before of the
-    /// others never calls an origin Down that is not.
+    /// An origin must be Down exactly if it would still be Down with all unmeasured and undecided
+    /// checks Up.
     #[test]
-    fn no_origin_is_down_that_what_is_not_known_could_have_saved() {
+    fn an_origin_is_down_only_if_unknown_checks_could_not_make_it_up() {
         for combine in [Combine::All, Combine::Any, Combine::AtLeast(2)] {
             for case in 0..5_usize.pow(3) {
-                let words = [case % 5, case / 5 % 5, case / 25].map(|it| b"udx.~"[it]);
-                let words = String::from_utf8(words.to_vec()).unwrap();
-                let best = words.replace(['x', '.', '~'], "u");
-                let says = |words: &str| match together(combine, &held(words)) {
-                    Together::Is(_, what) => Some(what.verdict),
-                    Together::NotYet => None,
+                let symbols = [case % 5, case / 5 % 5, case / 25].map(|it| b"udx.~"[it]);
+                let symbols = String::from_utf8(symbols.to_vec()).unwrap();
+                let best = symbols.replace(['x', '.', '~'], "u");
+                let verdict_of = |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
+                    CombinedVerdict::Is(_, what) => Some(what.verdict),
+                    CombinedVerdict::NotYet => None,
                 };
-                let is_down = says(&words) == Some(Verdict::Down);
-                assert_eq!(is_down, says(&best) == Some(Verdict::Down), "{words}");
-                // And none is Up of which nobody saw anything good.
-                let is_up = says(&words) == Some(Verdict::Up);
-                assert!(!is_up || words.contains('u'), "{words}");
+                let is_down = verdict_of(&symbols) == Some(Verdict::Down);
+                assert_eq!(is_down, verdict_of(&best) == Some(Verdict::Down), "{symbols}");
+                // An origin is never Up unless at least one check is Up.
+                let is_up = verdict_of(&symbols) == Some(Verdict::Up);
+                assert!(!is_up || symbols.contains('u'), "{symbols}");
             }
         }
     }

@@ -1,4 +1,5 @@
-//! What all origins together ask of each destination.
+//! Computes the probe load that all origins together put on each destination, and the intervals
+//! that keep it within the rate limits.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,52 +12,56 @@ use watchfire_probe_core::{CheckSpec, Tenant};
 use super::change::{Origins, Refusal};
 use super::per_address::is_template;
 
-/// The most checks that one resolved check stands for: three ranks in the largest POP. The limit
-/// applies while the first answers are arriving.
+/// The maximum number of checks that one resolved check represents when the load is extrapolated.
+/// The value corresponds to three ranks in the largest POP, and is reached only while the first DNS
+/// answers are arriving.
 const SAMPLE_WEIGHT_MAX: f64 = 56.0;
 
 impl Origins {
-    /// Where more is asked for than the POP may send, and what each has there. The same
-    /// on all members that configure the same addresses. A member knows the addresses of only some
-    /// names, so it extrapolates from them to the others.
+    /// Computes each tenant's minimum probe interval at the destinations whose configured load
+    /// exceeds `limits`.
+    ///
+    /// Members that configure the same addresses get the same result. A member resolves only some
+    /// host names, so it extrapolates from those to the others.
     #[must_use]
-    pub fn crowds(&self, limits: &Limits) -> Crowds {
+    pub fn destination_limits(&self, limits: &Limits) -> Crowds {
         Crowds::of(self.demands().into_iter(), limits)
     }
 
     /// Returns the load that each check puts on its destinations, which is the input of
-    /// [`crowds`](Self::crowds).
+    /// [`destination_limits`](Self::destination_limits).
     #[must_use]
     pub fn demands(&self) -> Vec<Demand> {
-        // Of a tenant's name a number is made, which costs more than all else here.
-        let mut numbers: HashMap<&Arc<str>, Tenant> = HashMap::new();
-        let mut asks = Vec::with_capacity(self.checks.len());
+        // Cache the tenant IDs, because deriving one from its name is the most expensive step here.
+        let mut tenant_ids: HashMap<&Arc<str>, Tenant> = HashMap::new();
+        let mut demands = Vec::with_capacity(self.checks.len());
         let weight = self.sample_weight();
         let mut owed: HashMap<IpAddr, f64> = HashMap::new();
         for (id, spec) in &self.checks {
             let refusal = self.refused.get(id);
             let entries = self.alternates.get(id).filter(|_| is_template(spec));
-            if !(spec.has_address() || entries.is_some()) || !refusal.is_none_or(Refusal::follows) {
+            if !(spec.has_address() || entries.is_some()) || !refusal.is_none_or(Refusal::accepts_peer_verdicts) {
                 continue;
             }
             let name = self.tenants.get(id);
             let tenant = name.map_or(Tenant::NOBODY, |name| {
-                *numbers.entry(name).or_insert_with(|| Tenant::of(name))
+                *tenant_ids.entry(name).or_insert_with(|| Tenant::of(name))
             });
-            let interval = shortest(spec);
+            let interval = shortest_interval(spec);
             if let Some(entries) = entries {
                 // Every member knows these addresses, so they are not extrapolated.
-                asks.extend(entries.iter().map(|address| Demand {
+                demands.extend(entries.iter().map(|address| Demand {
                     addr: address.ip(),
                     tenant,
                     interval,
                 }));
                 continue;
             }
-            for addr in addresses(spec) {
+            for addr in probed_ips(spec) {
                 let mut copies = 1;
                 if spec.name.is_some() && weight > 1.0 {
-                    // The first name at an address is no evidence of further ones.
+                    // A single name at an address does not suggest that unresolved names share that
+                    // address, so only further names are weighted.
                     let owed = owed
                         .entry(addr)
                         .and_modify(|it| *it += weight)
@@ -68,13 +73,14 @@ impl Origins {
                     tenant,
                     interval,
                 };
-                asks.extend(std::iter::repeat_n(demand, copies));
+                demands.extend(std::iter::repeat_n(demand, copies));
             }
         }
-        asks
+        demands
     }
 
-    /// Returns how many checks of names each resolved one stands for.
+    /// Returns the ratio of all checks with a host name to those that this member has resolved,
+    /// capped at [`SAMPLE_WEIGHT_MAX`].
     fn sample_weight(&self) -> f64 {
         let (mut all, mut resolved) = (0_u32, 0_u32);
         for (id, spec) in &self.checks {
@@ -87,16 +93,18 @@ impl Origins {
     }
 }
 
-/// Where a check is probed: at one address, or at each of its name's.
-fn addresses(spec: &CheckSpec) -> impl Iterator<Item = IpAddr> + '_ {
+/// Returns the IP addresses at which `spec` is probed: its target, or each address of its host
+/// name.
+fn probed_ips(spec: &CheckSpec) -> impl Iterator<Item = IpAddr> + '_ {
     let several = spec.addresses.several();
     let one = several.is_none().then_some(&spec.target);
     let all = several.into_iter().flat_map(|all| all.iter()).chain(one);
     all.map(std::net::SocketAddr::ip)
 }
 
-/// What a tenant may make an origin be probed at for as long as it likes.
-fn shortest(spec: &CheckSpec) -> Duration {
+/// Returns the shortest of the regular, fast and down intervals of `spec`. A tenant can keep an
+/// origin at any of them indefinitely.
+fn shortest_interval(spec: &CheckSpec) -> Duration {
     let others = [spec.fast_interval, spec.down_interval];
     others
         .into_iter()
@@ -104,9 +112,10 @@ fn shortest(spec: &CheckSpec) -> Duration {
         .fold(spec.interval, Duration::min)
 }
 
-/// From one probe of a check to the next, where it has what it asks for or less.
-pub(crate) fn interval(spec: &CheckSpec, tenant: Tenant, crowds: &Crowds) -> Duration {
-    let gaps = addresses(spec).map(|addr| crowds.gap(addr, tenant));
+/// Returns the probe interval of `spec`, lengthened as far as the destination rate limits in
+/// `crowds` require.
+pub(crate) fn rate_limited_interval(spec: &CheckSpec, tenant: Tenant, crowds: &Crowds) -> Duration {
+    let gaps = probed_ips(spec).map(|addr| crowds.gap(addr, tenant));
     gaps.fold(spec.interval, Duration::max)
 }
 
@@ -128,7 +137,7 @@ mod tests {
         let shared = [192, 0, 2, 1];
         let mut origins = Origins::default();
         for n in 0..110 {
-            // A tenth is resolved: ten names at one address, and one name elsewhere.
+            // A tenth of the names is resolved: ten at one address, and one at another.
             let ip = match n {
                 0..10 => shared,
                 10 => [192, 0, 2, 2],
@@ -143,13 +152,13 @@ mod tests {
                 .checks
                 .insert(draft.id(), Arc::new(draft.build().unwrap()));
         }
-        let crowds = origins.crowds(&LIMITS);
+        let crowds = origins.destination_limits(&LIMITS);
         let gap = |ip: [u8; 4]| crowds.gap(ip.into(), Tenant::NOBODY).as_secs();
         assert_eq!((gap(shared), gap([192, 0, 2, 2])), (9, 0));
     }
 
     #[test]
-    fn what_is_probed_fast_while_down_counts_as_fast() {
+    fn a_short_down_interval_counts_towards_the_rate_limit() {
         let mut origins = Origins::default();
         for port in 1..=5 {
             let spec = CheckDraft {
@@ -165,12 +174,12 @@ mod tests {
         }
         let modest = CheckDraft::tcp(([192, 0, 2, 1], 6).into()).build().unwrap();
         origins.checks.insert(modest.id(), Arc::new(modest.clone()));
-        let crowds = origins.crowds(&LIMITS);
+        let crowds = origins.destination_limits(&LIMITS);
         let addr = modest.target.ip();
         let gap = |tenant| crowds.gap(addr, tenant);
-        // Nine a second are left for five.
+        // The five fast checks share the remaining nine probes per second.
         assert_eq!(gap(Tenant::of("greedy")), Duration::from_millis(556));
         assert_eq!(gap(Tenant::NOBODY), Duration::ZERO);
-        assert_eq!(interval(&modest, Tenant::NOBODY, &crowds), modest.interval);
+        assert_eq!(rate_limited_interval(&modest, Tenant::NOBODY, &crowds), modest.interval);
     }
 }

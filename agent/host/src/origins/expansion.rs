@@ -15,7 +15,7 @@ use watchfire_wire::CheckId;
 
 use super::catalogue::Catalogue;
 use super::change::OriginChange;
-use super::combine::{Combine, OriginChecks, Several};
+use super::combine::{Combine, OriginChecks, CombinedChecks};
 use super::group;
 use super::per_address::{entry_name, expand, is_template, split_entry_name};
 
@@ -26,7 +26,7 @@ pub(crate) struct Expansion {
     origins: BTreeMap<Arc<str>, Expanded>,
     derived: BTreeMap<CheckId, Derived>,
     /// The configured checks of each group that has a member with templates.
-    groups: BTreeMap<Arc<str>, Several>,
+    groups: BTreeMap<Arc<str>, CombinedChecks>,
 }
 
 #[derive(Debug)]
@@ -43,18 +43,18 @@ struct Expanded {
     entries: Vec<(Arc<str>, OriginChecks)>,
 }
 
-/// A check that at least one address entry uses.
+/// The reference count of a check that at least one address entry uses.
 #[derive(Debug)]
 struct Derived {
     entries: usize,
-    /// An origin with an IP address defines the same check.
+    /// Whether an origin with a literal IP address defines the same check.
     is_configured: bool,
 }
 
 impl Expansion {
     /// Returns `change` with its templates expanded, or `None` if it needs no rewriting.
     /// `catalogue` is the state before the change.
-    pub(crate) fn apply(
+    pub(crate) fn expand_change(
         &mut self,
         change: &OriginChange,
         catalogue: &Catalogue,
@@ -83,22 +83,22 @@ impl Expansion {
             }
         }
         let is_configured = |id| {
-            added.contains(&id) || (catalogue.settings(id).is_some() && !removed.contains(&id))
+            added.contains(&id) || (catalogue.check_settings(id).is_some() && !removed.contains(&id))
         };
         for origin in &stale {
             old_entries.extend(self.expand_origin(origin, &mut out, catalogue, &is_configured));
         }
         self.expand_groups(&mut out);
         for (name, checks) in old_entries {
-            self.release(&checks, &mut out);
+            self.release_checks(&checks, &mut out);
             out.names_removed.push(name);
         }
-        self.keep_used(&mut out, catalogue);
+        self.cancel_removals_in_use(&mut out, catalogue);
         Some(out)
     }
 
-    /// Records the origins that `out` defines or removes, and takes those with templates out of
-    /// it. Returns the origins to expand.
+    /// Records the origins that `out` defines or removes, and removes the definitions that use
+    /// templates from `out`. Returns the origins that must be expanded.
     fn update_origins(
         &mut self,
         out: &mut OriginChange,
@@ -192,7 +192,7 @@ impl Expansion {
                 ids.push(id);
                 let derived = self.derived.entry(id).or_insert_with(|| {
                     let is_configured = is_configured(id);
-                    if !is_configured && catalogue.settings(id).is_none() {
+                    if !is_configured && catalogue.check_settings(id).is_none() {
                         out.checks_added.push((id, Arc::new(spec)));
                     }
                     Derived {
@@ -205,14 +205,14 @@ impl Expansion {
                     out.tenants.push((id, Arc::clone(tenant)));
                 }
             }
-            let checks = with_ids(&expanded.templates, ids);
+            let checks = replace_check_ids(&expanded.templates, ids);
             entries.push((entry_name(origin, address).into(), checks));
             addresses.push(address);
         }
         // An origin without addresses shows the state of its templates.
         let combined = match entries.is_empty() {
             true => expanded.templates.clone(),
-            false => combined(&addresses, &entries),
+            false => combine_entry_checks(&addresses, &entries),
         };
         out.names_set.extend(entries.iter().cloned());
         out.names_set.push((Arc::clone(origin), combined));
@@ -222,8 +222,8 @@ impl Expansion {
     /// Appends the groups to `out`, with the checks of address entries in place of templates.
     fn expand_groups(&self, out: &mut OriginChange) {
         for (name, configured) in &self.groups {
-            let members = group::members(configured).flat_map(|(member, templates)| {
-                let entries = self.entries_of(member);
+            let members = group::members_with_checks(configured).flat_map(|(member, templates)| {
+                let entries = self.address_entries_of(member);
                 let unexpanded = entries.is_empty().then_some(templates);
                 let ids = entries.iter().map(|(_, it)| it.ids()).chain(unexpanded);
                 ids.map(move |ids| (member, ids))
@@ -234,7 +234,7 @@ impl Expansion {
     }
 
     /// Removes each of `checks` that no address entry and no other origin uses any longer.
-    fn release(&mut self, checks: &OriginChecks, out: &mut OriginChange) {
+    fn release_checks(&mut self, checks: &OriginChecks, out: &mut OriginChange) {
         for id in checks.ids() {
             let Some(derived) = self.derived.get_mut(id) else {
                 continue;
@@ -247,7 +247,7 @@ impl Expansion {
     }
 
     /// Cancels the removal of the names and checks in `out` that are still in use.
-    fn keep_used(&self, out: &mut OriginChange, catalogue: &Catalogue) {
+    fn cancel_removals_in_use(&self, out: &mut OriginChange, catalogue: &Catalogue) {
         let set: HashSet<_> = out.names_set.iter().map(|(name, _)| name).collect();
         out.names_removed.retain(|name| !set.contains(name));
         out.checks_removed.sort_unstable();
@@ -268,12 +268,12 @@ impl Expansion {
     }
 
     /// Returns the address entries of `origin`, each with its checks.
-    pub(crate) fn entries_of(&self, origin: &str) -> &[(Arc<str>, OriginChecks)] {
+    pub(crate) fn address_entries_of(&self, origin: &str) -> &[(Arc<str>, OriginChecks)] {
         self.origins.get(origin).map_or(&[], |it| &it.entries)
     }
 
     /// Returns the origin that `name` is an address entry of.
-    pub(crate) fn origin_of(&self, name: &str) -> Option<&Arc<str>> {
+    pub(crate) fn origin_of_entry(&self, name: &str) -> Option<&Arc<str>> {
         if self.origins.is_empty() {
             return None;
         }
@@ -282,25 +282,25 @@ impl Expansion {
         self.origins.get_key_value(origin).map(|(origin, _)| origin)
     }
 
-    /// Returns the number of templates.
-    pub(crate) fn templates(&self) -> usize {
+    /// Returns the number of configured templates.
+    pub(crate) fn template_count(&self) -> usize {
         self.templates.len()
     }
 }
 
-/// Returns `templates` with `ids` in place of their IDs.
-fn with_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginChecks {
+/// Returns `template_count` with `ids` in place of their IDs.
+fn replace_check_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginChecks {
     match templates {
         OriginChecks::One(_) => OriginChecks::One(ids[0]),
-        OriginChecks::Several(several) => OriginChecks::Several(Arc::new(Several {
+        OriginChecks::Several(several) => OriginChecks::Several(Arc::new(CombinedChecks {
             checks: ids.into(),
-            ..Several::clone(several)
+            ..CombinedChecks::clone(several)
         })),
     }
 }
 
 /// Returns the checks of an origin's combined entry, which are those of all its address entries.
-fn combined(addresses: &[SocketAddr], entries: &[(Arc<str>, OriginChecks)]) -> OriginChecks {
+fn combine_entry_checks(addresses: &[SocketAddr], entries: &[(Arc<str>, OriginChecks)]) -> OriginChecks {
     let (mut checks, mut called) = (Vec::new(), Vec::<Arc<str>>::new());
     for (address, (_, entry)) in addresses.iter().zip(entries) {
         checks.extend(entry.ids());
@@ -312,7 +312,7 @@ fn combined(addresses: &[SocketAddr], entries: &[(Arc<str>, OriginChecks)]) -> O
             }
         }
     }
-    OriginChecks::Several(Arc::new(Several {
+    OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
         called: called.into(),

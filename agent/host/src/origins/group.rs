@@ -1,20 +1,21 @@
 //! Defines groups. A group is an origin that has no checks of its own, and is Up if any of its
 //! members is Up. The members of the group `NAME` are origins with names of the form `NAME/...`.
 //!
-//! A group is configured as a [`Several`] that lists the checks of all members, and labels each
+//! A group is configured as a [`CombinedChecks`] that lists the checks of all members, and labels each
 //! check with the name of its member. It therefore causes no additional probes.
 
 use std::sync::Arc;
 
 use watchfire_wire::CheckId;
 
-use super::combine::{Combine, OriginChecks, Several};
+use super::combine::{Combine, OriginChecks, CombinedChecks};
 
-/// Maximum number of checks of a group whose verdict is recomputed for each change of a member.
+/// The maximum number of checks of a group whose verdict is recomputed for each change of a member.
 /// The verdict of a larger group is recomputed at the table's next heartbeat.
 pub const IMMEDIATE_CHECKS: usize = 64;
 
-/// Returns the checks of the group of `members`, which must not be empty.
+/// Builds the checks of a group from `members`, which lists each member's name and checks and must
+/// not be empty.
 pub fn checks<'a>(
     members: impl IntoIterator<Item = (&'a Arc<str>, &'a [CheckId])>,
 ) -> OriginChecks {
@@ -22,21 +23,21 @@ pub fn checks<'a>(
         .into_iter()
         .flat_map(|(name, ids)| ids.iter().map(move |id| (*id, Arc::clone(name))));
     let (checks, called): (Vec<_>, Vec<_>) = labelled.unzip();
-    OriginChecks::Several(Arc::new(Several {
+    OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
         called: called.into(),
     }))
 }
 
-/// Returns whether the origin `name` with the checks `several` is a group.
-pub(crate) fn is_group(name: &str, several: &Several) -> bool {
+/// Returns whether the origin `name`, whose checks are `several`, is a group of other origins.
+pub(crate) fn is_group(name: &str, several: &CombinedChecks) -> bool {
     let suffix = several.called.first().and_then(|it| it.strip_prefix(name));
     several.combine == Combine::Any && suffix.is_some_and(|it| it.starts_with('/'))
 }
 
 /// Returns the checks of the origin `name` if it is a group.
-pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a Several> {
+pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a CombinedChecks> {
     match checks {
         OriginChecks::Several(several) if is_group(name, several) => Some(several),
         _ => None,
@@ -44,7 +45,7 @@ pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a S
 }
 
 /// Returns each member of `group` with its checks.
-pub(crate) fn members(group: &Several) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {
+pub(crate) fn members_with_checks(group: &CombinedChecks) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {
     let mut rest = &*group.checks;
     let runs = group.called.chunk_by(|one, next| one == next);
     runs.filter_map(move |run| Some((&run[0], rest.split_off(..run.len())?)))

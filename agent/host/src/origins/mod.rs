@@ -3,9 +3,10 @@
 pub(crate) mod catalogue;
 pub(crate) mod change;
 pub(crate) mod combine;
+pub(crate) mod deprecated;
 pub(crate) mod destination_load;
 pub(crate) mod expansion;
 pub mod group;
 pub mod per_address;
 mod records;
-pub(crate) mod watched;
+pub(crate) mod check_record;

@@ -21,7 +21,8 @@ pub const SUFFIX_BYTES: usize = "/[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:6553
 /// 3, so a template never has the ID of a check that is probed.
 pub const TEMPLATE: Addresses = Addresses::This(4);
 
-/// Returns whether `spec` is a template.
+/// Returns whether `spec` is a template, which is never probed itself but is expanded into one
+/// check per address.
 #[must_use]
 pub fn is_template(spec: &CheckSpec) -> bool {
     spec.addresses == TEMPLATE
@@ -32,7 +33,7 @@ pub fn is_template(spec: &CheckSpec) -> bool {
 ///
 /// # Errors
 ///
-/// Returns why `address` is not a valid target.
+/// Fails if `address` is not a valid probe target.
 pub fn check_at(template: &CheckSpec, address: SocketAddr) -> Result<CheckSpec, SpecError> {
     let draft = CheckDraft {
         name: None,
@@ -42,8 +43,11 @@ pub fn check_at(template: &CheckSpec, address: SocketAddr) -> Result<CheckSpec, 
     draft.build()
 }
 
-/// Returns the checks of each address that all `templates` of one origin permit, in the order of
-/// the first template's addresses. Each template is paired with its permitted addresses.
+/// Expands the `templates` of one origin into one list of checks per address. Each template is
+/// paired with its permitted addresses.
+///
+/// The result covers only the addresses that all templates permit, in the order of the first
+/// template's addresses.
 #[must_use]
 pub fn expand(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<CheckSpec>> {
     let checks_at = |address: &SocketAddr| {

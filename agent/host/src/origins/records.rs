@@ -12,16 +12,16 @@ use watchfire_core::compact::{self, CheckIndex};
 use watchfire_wire::CheckId;
 
 use super::combine::OriginChecks;
-use super::watched::Watched;
+use super::check_record::CheckRecord;
 
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    rows: Vec<Option<Watched>>,
+    rows: Vec<Option<CheckRecord>>,
     free: Vec<u32>,
     by_id: CheckIndex,
-    /// Finds a row by the first of its [names](Watched::names).
+    /// Finds a row by the first of its [origins](CheckRecord::single_check_origins).
     by_first_name: HashTable<u32>,
-    /// The origins that `by_first_name` does not find.
+    /// The checks of each origin that is not indexed in `by_first_name`.
     other_names: HashMap<Arc<str>, OriginChecks>,
 }
 
@@ -30,29 +30,29 @@ impl Records {
         self.by_id.len()
     }
 
-    pub(super) fn name_count(&self) -> usize {
+    pub(super) fn origin_count(&self) -> usize {
         self.by_first_name.len() + self.other_names.len()
     }
 
-    pub(super) fn get(&self, id: CheckId) -> Option<&Watched> {
-        Some(record(&self.rows, self.row_of(id)?))
+    pub(super) fn get(&self, id: CheckId) -> Option<&CheckRecord> {
+        Some(record_at(&self.rows, self.row_of(id)?))
     }
 
-    pub(super) fn get_mut(&mut self, id: CheckId) -> Option<&mut Watched> {
+    pub(super) fn get_mut(&mut self, id: CheckId) -> Option<&mut CheckRecord> {
         let row = self.row_of(id)?;
         self.rows[row as usize].as_mut()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Watched> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &CheckRecord> {
         self.rows.iter().flatten()
     }
 
     /// Returns all records, in an order that is unrelated to that of the configuration.
-    pub(super) fn iter_by_hash(&self) -> impl Iterator<Item = &Watched> {
-        self.by_id.rows().map(|row| record(&self.rows, row))
+    pub(super) fn iter_by_hash(&self) -> impl Iterator<Item = &CheckRecord> {
+        self.by_id.rows().map(|row| record_at(&self.rows, row))
     }
 
-    pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(super) fn origin_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let first = self.by_first_name.iter();
         let first = first.map(|&row| first_name(&self.rows, row));
         first.chain(self.other_names.keys())
@@ -60,27 +60,27 @@ impl Records {
 
     pub(super) fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         let is_match = |&row: &u32| **first_name(&self.rows, row) == *name;
-        match self.by_first_name.find(self.hash(name), is_match) {
-            Some(&row) => Some(record(&self.rows, row).as_checks()),
+        match self.by_first_name.find(self.hash_name(name), is_match) {
+            Some(&row) => Some(record_at(&self.rows, row).as_checks()),
             None => self.other_names.get(name),
         }
     }
 
     /// Adds the record of a new check.
-    pub(super) fn insert(&mut self, watched: Watched) {
+    pub(super) fn insert(&mut self, record: CheckRecord) {
         let row = self.free.pop().unwrap_or_else(|| {
             compact::push(&mut self.rows, None);
             u32::try_from(self.rows.len() - 1).expect("the limit on checks is below 2^32")
         });
-        self.rows[row as usize] = Some(watched);
-        self.by_id.insert(row, |row| record(&self.rows, row).id());
+        self.rows[row as usize] = Some(record);
+        self.by_id.insert(row, |row| record_at(&self.rows, row).id());
     }
 
     /// Removes the record of a check. Origins that still refer to the check remain.
     pub(super) fn remove(&mut self, id: CheckId) {
         let Some(row) = self.row_of(id) else { return };
-        if let Some(name) = record(&self.rows, row).names().first().cloned()
-            && self.unindex(&name)
+        if let Some(name) = record_at(&self.rows, row).single_check_origins().first().cloned()
+            && self.remove_from_name_index(&name)
         {
             self.other_names.insert(name, id.into());
         }
@@ -90,16 +90,17 @@ impl Records {
     }
 
     /// Adds the origin `name`, which must not exist yet.
-    pub(super) fn insert_name(&mut self, name: &str, checks: &OriginChecks) {
-        // The caller's copy lies between temporary allocations, whose pages it would keep resident.
+    pub(super) fn insert_origin(&mut self, name: &str, checks: &OriginChecks) {
+        // Copy the name. The caller's copy lies between temporary allocations, and retaining it
+        // would keep their pages resident.
         let name: Arc<str> = name.into();
         match checks {
             OriginChecks::One(id) => {
                 if let Some(row) = self.row_of(*id)
-                    && let Some(watched) = &mut self.rows[row as usize]
+                    && let Some(record) = &mut self.rows[row as usize]
                 {
-                    watched.push_name(Arc::clone(&name));
-                    if watched.names().len() == 1 {
+                    record.push_name(Arc::clone(&name));
+                    if record.single_check_origins().len() == 1 {
                         let hasher = self.other_names.hasher();
                         let hash = |&row: &u32| hasher.hash_one(first_name(&self.rows, row));
                         self.by_first_name.insert_unique(hash(&row), row, hash);
@@ -109,8 +110,8 @@ impl Records {
             }
             OriginChecks::Several(several) => {
                 for id in &several.checks {
-                    if let Some(watched) = self.get_mut(*id) {
-                        watched.change_joint(|joint| joint.push(Arc::clone(&name)));
+                    if let Some(record) = self.get_mut(*id) {
+                        record.update_multi_check_origins(|joint| joint.push(Arc::clone(&name)));
                     }
                 }
             }
@@ -118,47 +119,47 @@ impl Records {
         self.other_names.insert(name, checks.clone());
     }
 
-    pub(super) fn remove_name(&mut self, name: &str) {
+    pub(super) fn remove_origin(&mut self, name: &str) {
         let Some(checks) = self.checks_of(name).cloned() else {
             return;
         };
-        if !self.unindex(name) {
+        if !self.remove_from_name_index(name) {
             self.other_names.remove(name);
         }
         for id in checks.ids() {
             match (self.get_mut(*id), &checks) {
                 (None, _) => {}
-                (Some(watched), OriginChecks::One(_)) => watched.remove_name(name),
-                (Some(watched), OriginChecks::Several(_)) => {
-                    watched.change_joint(|joint| joint.retain(|other| **other != *name));
+                (Some(record), OriginChecks::One(_)) => record.remove_name(name),
+                (Some(record), OriginChecks::Several(_)) => {
+                    record.update_multi_check_origins(|joint| joint.retain(|other| **other != *name));
                 }
             }
         }
     }
 
-    /// Removes `name` from `by_first_name`. Returns whether it was there.
-    fn unindex(&mut self, name: &str) -> bool {
-        let hash = self.hash(name);
+    /// Removes `name` from the `by_first_name` index. Returns whether the index contained it.
+    fn remove_from_name_index(&mut self, name: &str) -> bool {
+        let hash = self.hash_name(name);
         let is_match = |&row: &u32| **first_name(&self.rows, row) == *name;
         let entry = self.by_first_name.find_entry(hash, is_match);
         entry.map(|entry| entry.remove().0).is_ok()
     }
 
     fn row_of(&self, id: CheckId) -> Option<u32> {
-        self.by_id.get(id, |row| record(&self.rows, row).id())
+        self.by_id.get(id, |row| record_at(&self.rows, row).id())
     }
 
-    fn hash(&self, name: &str) -> u64 {
+    fn hash_name(&self, name: &str) -> u64 {
         self.other_names.hasher().hash_one(name)
     }
 }
 
-fn record(rows: &[Option<Watched>], row: u32) -> &Watched {
+fn record_at(rows: &[Option<CheckRecord>], row: u32) -> &CheckRecord {
     rows[row as usize].as_ref().expect("indexed rows are used")
 }
 
-fn first_name(rows: &[Option<Watched>], row: u32) -> &Arc<str> {
-    &record(rows, row).names()[0]
+fn first_name(rows: &[Option<CheckRecord>], row: u32) -> &Arc<str> {
+    &record_at(rows, row).single_check_origins()[0]
 }
 
 #[cfg(test)]
@@ -169,7 +170,7 @@ mod tests {
     use watchfire_probe_core::CheckDraft;
 
     use super::*;
-    use crate::{Combine, Several};
+    use crate::{Combine, CombinedChecks};
 
     #[test]
     fn lookups_match_a_plain_map_after_any_changes() {
@@ -186,31 +187,31 @@ mod tests {
                     continue;
                 }
                 1 | 2 if records.get(id(check)).is_none() => {
-                    records.insert(Watched::new(id(check), Arc::clone(&spec).into()));
+                    records.insert(CheckRecord::new(id(check), Arc::clone(&spec).into()));
                     continue;
                 }
                 3 => None,
-                4 => Some(OriginChecks::Several(Arc::new(Several {
+                4 => Some(OriginChecks::Several(Arc::new(CombinedChecks {
                     combine: Combine::All,
                     checks: [id(check), id(check + 1)].into(),
                     called: ["a".into(), "b".into()].into(),
                 }))),
                 _ => Some(id(check).into()),
             };
-            records.remove_name(&name);
+            records.remove_origin(&name);
             expected.remove(&name);
             if let Some(checks) = checks {
-                records.insert_name(&name, &checks);
+                records.insert_origin(&name, &checks);
                 expected.insert(name, checks);
             }
             let entry =
                 |name: &Arc<str>| Some((name.to_string(), records.checks_of(name)?.clone()));
-            let actual: Option<BTreeMap<_, _>> = records.names().map(entry).collect();
+            let actual: Option<BTreeMap<_, _>> = records.origin_names().map(entry).collect();
             assert_eq!(actual.as_ref(), Some(&expected));
-            assert_eq!(records.name_count(), expected.len());
-            for watched in records.iter() {
-                for name in watched.names().iter().chain(watched.joint()) {
-                    assert!(expected[&**name].ids().contains(&watched.id()));
+            assert_eq!(records.origin_count(), expected.len());
+            for record in records.iter() {
+                for name in record.single_check_origins().iter().chain(record.multi_check_origins()) {
+                    assert!(expected[&**name].ids().contains(&record.id()));
                 }
             }
         }
@@ -218,6 +219,6 @@ mod tests {
 
     #[test]
     fn a_row_stays_small() {
-        assert!(size_of::<Option<Watched>>() <= 112);
+        assert!(size_of::<Option<CheckRecord>>() <= 112);
     }
 }

@@ -18,7 +18,7 @@ use super::overload::OverloadMeter;
 use super::spread::Spreads;
 use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
-use crate::origins::destination_load::interval;
+use crate::origins::destination_load::rate_limited_interval;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -137,6 +137,6 @@ impl Probes {
         if self.crowds.is_empty() {
             return spec.interval;
         }
-        interval(spec, tenant(), &self.crowds)
+        rate_limited_interval(spec, tenant(), &self.crowds)
     }
 }

@@ -1,7 +1,7 @@
 //! Checks of a name that are probed at each of its addresses. To the core such a check is
 //! one, with one owner and one verdict; to the probe threads each address is a check of
 //! its own. This stands between the two, and makes of what is found at the addresses what
-//! the check says ([`together`]).
+//! the check says ([`combine_verdicts`]).
 //!
 //! An address that joins begins with the verdict that the check has, as a name that moves
 //! keeps its own, and with the outcomes of one that left for it: however quickly a name's
@@ -20,7 +20,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use crate::effect::ProbeEffect;
-use crate::origins::combine::{Combine, Together, together};
+use crate::origins::combine::{Combine, CombinedVerdict, combine_verdicts};
 
 /// Questions whose answers are not all in. At the limit the oldest is forgotten, and its
 /// asker hears nothing, which is an answer too.
@@ -404,7 +404,7 @@ impl Spreads {
                 ))
             })
             .collect();
-        let Together::Is(place, _) = together(asked.combine, &held) else {
+        let CombinedVerdict::Is(place, _) = combine_verdicts(asked.combine, &held) else {
             return None;
         };
         let (outcome, phases) = asked.parts[place].1?;
@@ -480,9 +480,9 @@ impl Spread {
                 _ => part.held,
             })
             .collect();
-        match together(self.combine, &held) {
-            Together::Is(place, what) => Some((place, what)),
-            Together::NotYet => None,
+        match combine_verdicts(self.combine, &held) {
+            CombinedVerdict::Is(place, what) => Some((place, what)),
+            CombinedVerdict::NotYet => None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! From what the POP holds of checks to what the table says of names.
 //!
 //! The core speaks of checks; the proxy asks by origin name. One check may
-//! stand behind many names, and several behind one ([`Together`]). A name may change its
+//! stand behind many names, and several behind one ([`CombinedVerdict`]). A name may change its
 //! checks: then it keeps the old verdict, marked carried, until the new ones have one.
 
 #[cfg(test)]
@@ -22,9 +22,9 @@ use super::written::Written;
 use crate::effect::JointTransition;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
-use crate::origins::combine::{OriginChecks, Together};
+use crate::origins::combine::{OriginChecks, CombinedVerdict};
 use crate::origins::group;
-use crate::origins::watched::Watched;
+use crate::origins::check_record::CheckRecord;
 
 /// The table, and what it is to say.
 #[derive(Debug)]
@@ -55,9 +55,9 @@ impl<H: Home> Publisher<H> {
         publisher
     }
 
-    /// See [`Catalogue::expand`].
-    pub(crate) fn expand(&mut self, change: &OriginChange) -> Option<OriginChange> {
-        self.catalogue.expand(change)
+    /// See [`Catalogue::expand_templates`].
+    pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
+        self.catalogue.expand_templates(change)
     }
 
     /// Takes a changed set of origins. The caller tells the core afterwards.
@@ -80,8 +80,8 @@ impl<H: Home> Publisher<H> {
         }
         let mut members = Vec::new();
         for name in &change.names_removed {
-            members.extend(self.catalogue.members_and_entries(name));
-            self.catalogue.remove_name(name);
+            members.extend(self.catalogue.group_members_and_entries(name));
+            self.catalogue.remove_origin(name);
             self.written.remove(name);
             if self.inheriting.remove(name) {
                 self.written.decide(name, None);
@@ -89,9 +89,9 @@ impl<H: Home> Publisher<H> {
         }
         for (name, checks) in &change.names_set {
             let has_other_override = self.inherit_override(name);
-            members.extend(self.catalogue.members_and_entries(name));
-            self.set_name(name, checks, wall_ms);
-            members.extend(self.catalogue.members_and_entries(name));
+            members.extend(self.catalogue.group_members_and_entries(name));
+            self.set_origin_checks(name, checks, wall_ms);
+            members.extend(self.catalogue.group_members_and_entries(name));
             if has_other_override {
                 self.show_anew(name, wall_ms);
             }
@@ -100,7 +100,7 @@ impl<H: Home> Publisher<H> {
             }
         }
         for name in &members {
-            if self.catalogue.has(name) && self.inherit_override(name) {
+            if self.catalogue.contains_origin(name) && self.inherit_override(name) {
                 self.show_anew(name, wall_ms);
             }
         }
@@ -110,14 +110,14 @@ impl<H: Home> Publisher<H> {
         }
         if change.first {
             let catalogue = &self.catalogue;
-            self.written.forget_others(|name| catalogue.has(name));
+            self.written.forget_others(|name| catalogue.contains_origin(name));
         }
     }
 
     /// What is to be published among these will be soon, see [`prefetch`].
     pub(crate) fn prefetch<'a>(&self, outputs: impl Iterator<Item = &'a Output>) {
         let names = outputs.filter_map(|output| match output {
-            Output::Publish { check, .. } => self.catalogue.names_of(*check).first(),
+            Output::Publish { check, .. } => self.catalogue.single_check_origins_of(*check).first(),
             _ => None,
         });
         let names: SmallVec<[_; BATCH]> = names.collect();
@@ -128,13 +128,13 @@ impl<H: Home> Publisher<H> {
     /// Takes what the POP holds of a check.
     pub(crate) fn publish(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
         let me = self.me;
-        let Some(watched) = self.catalogue.watched_mut(id) else {
+        let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
         };
-        if watched.refused().is_some_and(|refusal| !refusal.follows()) {
+        if record.refusal().is_some_and(|refusal| !refusal.accepts_peer_verdicts()) {
             return;
         }
-        let before = std::mem::replace(&mut watched.published, what);
+        let before = std::mem::replace(&mut record.published, what);
         // `Effect::Published` shows a transition only if the check has a verdict before or after.
         let has_verdict =
             |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
@@ -142,9 +142,9 @@ impl<H: Home> Publisher<H> {
         // Measured but not yet decided: what the table holds from before this
         // definition or this start is better than nothing.
         let undecided = what.is_some_and(|what| what.is_undecided());
-        let entry = told(me, watched, wall_ms);
-        let joint = watched.joint().to_vec();
-        for name in watched.names() {
+        let entry = told(me, record, wall_ms);
+        let multi_check_origins = record.multi_check_origins().to_vec();
+        for name in record.single_check_origins() {
             if undecided && self.written.shows_a_verdict(name) {
                 continue;
             }
@@ -154,7 +154,7 @@ impl<H: Home> Publisher<H> {
             }
             self.written.show(name, entry);
         }
-        for name in &joint {
+        for name in &multi_check_origins {
             self.show_or_defer(name, wall_ms);
         }
     }
@@ -162,7 +162,7 @@ impl<H: Home> Publisher<H> {
     /// Writes the combined verdict of `name`. A large group is deferred, because the cost of
     /// recomputing it for every member would be quadratic.
     fn show_or_defer(&mut self, name: &Arc<str>, wall_ms: u64) {
-        match self.catalogue.group(name) {
+        match self.catalogue.group_checks(name) {
             Some(it) if it.checks.len() > group::IMMEDIATE_CHECKS => {
                 self.deferred.insert(Arc::clone(name), wall_ms);
             }
@@ -181,13 +181,13 @@ impl<H: Home> Publisher<H> {
     /// stays, because Unknown would send requests to an origin that was last seen dead. Up stays
     /// only if the resolver has failed, which says nothing about the origin.
     pub(crate) fn retained(&self, id: CheckId) -> Option<Published> {
-        let watched = self.catalogue.watched(id)?;
-        let refusal = watched.refused().filter(|it| it.lacks_address())?;
+        let record = self.catalogue.check_record(id)?;
+        let refusal = record.refusal().filter(|it| it.lacks_address())?;
         let carried = || {
-            let entry = self.written.verdict_shown(watched.names().first()?)?;
+            let entry = self.written.verdict_shown(record.single_check_origins().first()?)?;
             Some(published_of(entry, entry.owner.unwrap_or(self.me)))
         };
-        match watched.published {
+        match record.published {
             Some(last) if last.verdict == Verdict::Up => {
                 let reason = refusal.reason.cause();
                 (refusal.reason == Unmeasured::NameUnresolved)
@@ -205,7 +205,7 @@ impl<H: Home> Publisher<H> {
         if &**name != POP {
             self.inheriting.remove(name);
             self.written.decide(name, what);
-            let mut heirs = self.catalogue.members_and_entries(name);
+            let mut heirs = self.catalogue.group_members_and_entries(name);
             heirs.extend(self.catalogue.entries_of(name).cloned());
             self.inherit_override(name);
             for name in heirs.iter().chain([name]) {
@@ -215,7 +215,7 @@ impl<H: Home> Publisher<H> {
             return;
         }
         self.written.freeze(what);
-        let names: Vec<_> = self.catalogue.all_names().cloned().collect();
+        let names: Vec<_> = self.catalogue.origin_names().cloned().collect();
         for name in names {
             self.show_anew(&name, wall_ms);
         }
@@ -282,9 +282,9 @@ impl<H: Home> Publisher<H> {
 
     /// What the checks of a name say together; nothing if it has one or none.
     #[must_use]
-    pub fn together(&self, name: &str) -> Option<Together> {
+    pub fn combined_verdict(&self, name: &str) -> Option<CombinedVerdict> {
         match self.catalogue.checks_of(name)? {
-            OriginChecks::Several(several) => Some(self.catalogue.together(name, several, self.me)),
+            OriginChecks::Several(several) => Some(self.catalogue.combined_verdict(name, several, self.me)),
             OriginChecks::One(_) => None,
         }
     }
@@ -294,9 +294,9 @@ impl<H: Home> Publisher<H> {
         let Some(OriginChecks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
             return;
         };
-        let (place, what) = match self.catalogue.together(name, &several, self.me) {
-            Together::Is(place, what) => (place, what),
-            Together::NotYet => {
+        let (place, what) = match self.catalogue.combined_verdict(name, &several, self.me) {
+            CombinedVerdict::Is(place, what) => (place, what),
+            CombinedVerdict::NotYet => {
                 if !self.written.shows_a_verdict(name) {
                     self.written
                         .show(name, unknown(self.me, Unmeasured::NotYet, wall_ms));
@@ -305,7 +305,7 @@ impl<H: Home> Publisher<H> {
             }
         };
         self.written.show(name, entry_of(what, false));
-        if let Some(from) = self.catalogue.tell(name, what.verdict) {
+        if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
             self.turned.push(JointTransition {
                 origin: Arc::clone(name),
                 check: several.checks[place],
@@ -315,7 +315,7 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    fn set_name(&mut self, name: &Arc<str>, checks: &OriginChecks, wall_ms: u64) {
+    fn set_origin_checks(&mut self, name: &Arc<str>, checks: &OriginChecks, wall_ms: u64) {
         let before = self.catalogue.checks_of(name).cloned();
         if before.as_ref() == Some(checks) {
             return;
@@ -325,29 +325,29 @@ impl<H: Home> Publisher<H> {
         // an adopted table holds from before a restart.
         let carried = match before {
             Some(OriginChecks::One(id)) => {
-                let published = self.catalogue.watched(id).and_then(|it| it.published);
+                let published = self.catalogue.check_record(id).and_then(|it| it.published);
                 published.map(|what| entry_of(what, true))
             }
             _ => None,
         };
         let carried = carried.or_else(|| self.written.carried(name));
-        self.catalogue.set_name(name, checks);
-        let watched = match checks {
-            OriginChecks::One(id) => self.catalogue.watched(*id),
+        self.catalogue.set_origin_checks(name, checks);
+        let record = match checks {
+            OriginChecks::One(id) => self.catalogue.check_record(*id),
             OriginChecks::Several(_) => None,
         };
-        let waits = |it: &Watched| it.published.is_none() && it.refused().is_none_or(waits);
-        let stays_down = |entry: &Entry, it: &Watched| {
-            let lacks_address = it.refused().is_some_and(Refusal::lacks_address);
+        let waits = |it: &CheckRecord| it.published.is_none() && it.refusal().is_none_or(waits);
+        let stays_down = |entry: &Entry, it: &CheckRecord| {
+            let lacks_address = it.refusal().is_some_and(Refusal::lacks_address);
             entry.verdict == TableVerdict::Down && it.published.is_none() && lacks_address
         };
         let carried =
-            carried.filter(|entry| watched.is_none_or(|it| waits(it) || stays_down(entry, it)));
-        let watched_verdict = watched
+            carried.filter(|entry| record.is_none_or(|it| waits(it) || stays_down(entry, it)));
+        let known_verdict = record
             .and_then(|it| it.published)
             .filter(|what| what.verdict != Verdict::Unknown);
-        let entry = carried.unwrap_or_else(|| match watched {
-            Some(watched) => told(self.me, watched, wall_ms),
+        let entry = carried.unwrap_or_else(|| match record {
+            Some(record) => told(self.me, record, wall_ms),
             None => unknown(self.me, Unmeasured::NotYet, wall_ms),
         });
         if let (false, OriginChecks::One(check)) = (is_new, checks) {
@@ -356,7 +356,7 @@ impl<H: Home> Publisher<H> {
         }
         self.written.show(name, entry);
         // Of one that joins others nobody tells by itself what is known already.
-        let known = watched_verdict.filter(|_| is_new);
+        let known = known_verdict.filter(|_| is_new);
         if let (Some(what), OriginChecks::One(check)) = (known, checks) {
             self.turned.push(JointTransition {
                 origin: Arc::clone(name),
@@ -367,7 +367,7 @@ impl<H: Home> Publisher<H> {
         }
         if matches!(checks, OriginChecks::Several(_)) {
             // What was told of it until now is no news.
-            let _ = self.catalogue.tell(name, measured_verdict(entry.verdict));
+            let _ = self.catalogue.replace_reported_verdict(name, measured_verdict(entry.verdict));
             self.show_together(name, wall_ms);
         }
     }
@@ -375,25 +375,25 @@ impl<H: Home> Publisher<H> {
     /// Sets or clears the reason why this agent does not probe a check. If the table keeps
     /// following the other members, the caller publishes their verdict afterwards.
     fn refuse(&mut self, id: CheckId, refusal: Option<Refusal>, wall_ms: u64) {
-        let Some(watched) = self.catalogue.watched_mut(id) else {
+        let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
         };
-        watched.set_refused(refusal, wall_ms);
-        if watched.refused().is_some_and(Refusal::follows) {
+        record.set_refusal(refusal, wall_ms);
+        if record.refusal().is_some_and(Refusal::accepts_peer_verdicts) {
             return;
         }
-        watched.published = None;
-        let waits = watched.refused().is_none_or(waits);
-        let entry = told(self.me, watched, wall_ms);
-        let joint = watched.joint().to_vec();
-        for name in watched.names().to_vec() {
+        record.published = None;
+        let waits = record.refusal().is_none_or(waits);
+        let entry = told(self.me, record, wall_ms);
+        let multi_check_origins = record.multi_check_origins().to_vec();
+        for name in record.single_check_origins().to_vec() {
             let carried = self.written.carried(&name).filter(|_| waits);
             let entry = carried.unwrap_or(entry);
             self.turned
                 .extend(transition(&self.written, &name, id, entry));
             self.written.show(&name, entry);
         }
-        for name in joint {
+        for name in multi_check_origins {
             self.show_or_defer(&name, wall_ms);
         }
     }
@@ -402,11 +402,11 @@ impl<H: Home> Publisher<H> {
     pub(crate) fn carries(&self, id: CheckId) -> Option<Carried> {
         // The combined verdict of all addresses says nothing about one of them.
         let is_own = |name: &&Arc<str>| {
-            let group = self.catalogue.group(name);
+            let group = self.catalogue.group_checks(name);
             self.catalogue.templates_of(name).is_none()
                 && group.is_none_or(|it| it.checks.len() == 1)
         };
-        let names = self.catalogue.all_names_of(id).filter(is_own);
+        let names = self.catalogue.origins_using_check(id).filter(is_own);
         let carried = names.filter_map(|name| {
             let shown = self.written.verdict_shown(name)?;
             Some(Carried {
@@ -419,7 +419,7 @@ impl<H: Home> Publisher<H> {
 
     /// Writes what a name shows now that operators have decided.
     fn show_anew(&mut self, name: &Arc<str>, wall_ms: u64) {
-        if self.catalogue.has(name) {
+        if self.catalogue.contains_origin(name) {
             let not_yet = || unknown(self.me, Unmeasured::NotYet, wall_ms);
             let measured = self.written.measured(name).unwrap_or_else(not_yet);
             self.written.show(name, measured);
@@ -501,14 +501,14 @@ const fn measured_verdict(shown: TableVerdict) -> Verdict {
 
 /// What is told of an origin with this one check: what the POP holds, why there is
 /// nothing, or what its rule says until there is.
-fn told(me: NodeId, watched: &Watched, wall_ms: u64) -> Entry {
-    match watched.published {
-        Some(what) if what.verdict == watched.verdict() => return entry_of(what, false),
+fn told(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
+    match record.published {
+        Some(what) if what.verdict == record.verdict() => return entry_of(what, false),
         _ => {}
     }
-    let refused = watched.refused().map(|refusal| refusal.reason);
+    let refused = record.refusal().map(|refusal| refusal.reason);
     Entry {
-        verdict: watched.verdict().into(),
+        verdict: record.verdict().into(),
         ..unknown(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)
     }
 }

@@ -6,8 +6,8 @@ use watchfire_wire::NodeId;
 use super::shown::verdict_of;
 use super::written::Written;
 use crate::origins::catalogue::Catalogue;
-use crate::origins::combine::{OriginChecks, Together};
-use crate::origins::watched::Watched;
+use crate::origins::combine::{OriginChecks, CombinedVerdict};
+use crate::origins::check_record::CheckRecord;
 
 /// Verdicts by number of origins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,32 +31,32 @@ impl Tally {
     pub(crate) fn of<H: Home>(catalogue: &Catalogue, written: &Written<H>, me: NodeId) -> Self {
         let counted = |name: &str| counted(catalogue, written, me, name);
         let mut tally = Self::default();
-        for watched in catalogue.all_watched() {
-            if watched.published.is_some_and(|what| !what.is_undecided()) {
-                *tally.count(watched.verdict().into()) += watched.names().len();
+        for record in catalogue.check_records() {
+            if record.published.is_some_and(|what| !what.is_undecided()) {
+                *tally.count(record.verdict().into()) += record.single_check_origins().len();
             } else {
-                for name in watched.names() {
+                for name in record.single_check_origins() {
                     *tally.count(counted(name)) += 1;
                 }
             }
         }
-        for (name, _) in catalogue.all_joint() {
+        for (name, _) in catalogue.multi_check_origins() {
             *tally.count(counted(name)) += 1;
         }
         if written.decisions().frozen().is_some() {
             // Tables keep what they showed, whatever is measured.
             tally = Self::default();
-            for name in catalogue.all_names() {
+            for name in catalogue.origin_names() {
                 let there = written.shown(name);
                 let shown = there.map_or(TableVerdict::Unknown, |entry| entry.verdict);
                 *tally.count(shown) += 1;
             }
             let forced = written.decisions().forced();
-            tally.forced = forced.filter(|(name, _)| catalogue.has(name)).count();
+            tally.forced = forced.filter(|(name, _)| catalogue.contains_origin(name)).count();
             return tally;
         }
         for (name, decision) in written.decisions().forced() {
-            if !catalogue.has(name) {
+            if !catalogue.contains_origin(name) {
                 continue;
             }
             let (counted, shown) = (counted(name), verdict_of(decision.op));
@@ -92,12 +92,12 @@ fn counted<H: Home>(
     }
     match catalogue.checks_of(name) {
         Some(OriginChecks::One(check)) => {
-            let watched = catalogue.watched(*check);
-            watched.map(Watched::verdict).unwrap_or_default().into()
+            let record = catalogue.check_record(*check);
+            record.map(CheckRecord::verdict).unwrap_or_default().into()
         }
-        Some(OriginChecks::Several(several)) => match catalogue.together(name, several, me) {
-            Together::Is(_, what) => what.verdict.into(),
-            Together::NotYet => TableVerdict::Unknown,
+        Some(OriginChecks::Several(several)) => match catalogue.combined_verdict(name, several, me) {
+            CombinedVerdict::Is(_, what) => what.verdict.into(),
+            CombinedVerdict::NotYet => TableVerdict::Unknown,
         },
         None => TableVerdict::Unknown,
     }

@@ -1,4 +1,4 @@
-//! Drives a host with templates, and reads the names and checks that result.
+//! Tests which table entries and checks result when a host is configured with templates.
 
 use watchfire_core::io::{Input, Published};
 use watchfire_core::node::{Node, NodeConfig};
@@ -10,7 +10,7 @@ use super::*;
 use crate::origins::per_address::{TEMPLATE, check_at};
 use crate::{Host, Origins, Publisher};
 
-fn template(port: u16) -> Arc<CheckSpec> {
+fn tcp_template(port: u16) -> Arc<CheckSpec> {
     let draft = CheckDraft {
         name: HostName::parse("shop.example").ok(),
         addresses: TEMPLATE,
@@ -19,24 +19,24 @@ fn template(port: u16) -> Arc<CheckSpec> {
     Arc::new(draft.build().unwrap())
 }
 
-fn address(octet: u8, port: u16) -> SocketAddr {
+fn origin_address(octet: u8, port: u16) -> SocketAddr {
     ([192, 0, 2, octet], port).into()
 }
 
-fn id_at(octet: u8, port: u16) -> CheckId {
-    check_at(&template(port), address(octet, port))
+fn check_id_at(octet: u8, port: u16) -> CheckId {
+    check_at(&tcp_template(port), origin_address(octet, port))
         .unwrap()
         .id()
 }
 
 /// Adds an origin with one template per port, whose name resolves to `octets`.
-fn add_each(origins: &mut Origins, name: &str, ports: &[u16], octets: &[u8]) {
+fn add_per_address_origin(origins: &mut Origins, name: &str, ports: &[u16], octets: &[u8]) {
     let mut ids = Vec::new();
     for &port in ports {
-        let spec = template(port);
+        let spec = tcp_template(port);
         ids.push(spec.id());
         if !octets.is_empty() {
-            let addresses = octets.iter().map(|octet| address(*octet, port));
+            let addresses = octets.iter().map(|octet| origin_address(*octet, port));
             origins.alternates.insert(spec.id(), addresses.collect());
         }
         origins.tenants.insert(spec.id(), "acme".into());
@@ -44,7 +44,7 @@ fn add_each(origins: &mut Origins, name: &str, ports: &[u16], octets: &[u8]) {
     }
     let checks = match ids[..] {
         [id] => id.into(),
-        _ => OriginChecks::Several(Arc::new(Several {
+        _ => OriginChecks::Several(Arc::new(CombinedChecks {
             combine: Combine::All,
             called: ports.iter().map(|port| port.to_string().into()).collect(),
             checks: ids.into(),
@@ -53,27 +53,28 @@ fn add_each(origins: &mut Origins, name: &str, ports: &[u16], octets: &[u8]) {
     origins.names.insert(name.into(), checks);
 }
 
-fn add_fixed(origins: &mut Origins, name: &str, octet: u8) {
-    let spec = CheckDraft::tcp(address(octet, 80)).build().unwrap();
+fn add_fixed_address_origin(origins: &mut Origins, name: &str, octet: u8) {
+    let spec = CheckDraft::tcp(origin_address(octet, 80)).build().unwrap();
     origins.names.insert(name.into(), spec.id().into());
     origins.checks.insert(spec.id(), Arc::new(spec));
 }
 
-fn node_and_table() -> (Node, Writer<HeapHome>) {
+fn new_node_and_table() -> (Node, Writer<HeapHome>) {
     let config = NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into());
     let node = Node::new(config, Time::ZERO);
     let options = WriterOptions::new(node.actor(), "me");
     (node, Writer::open_in(HeapHome::new(), &options, 1).unwrap())
 }
 
-/// Returns configuration number `case`, with the names and the last octets that it must produce.
-fn configuration(case: usize) -> (Origins, BTreeSet<String>, BTreeSet<u8>) {
+/// Builds the test configuration numbered `case`. Also returns the table names that it must
+/// produce, and the last octets of the addresses that it must check.
+fn build_configuration_case(case: usize) -> (Origins, BTreeSet<String>, BTreeSet<u8>) {
     let (mut origins, mut names, mut used) = (Origins::default(), Vec::new(), Vec::new());
     let octets = [&[][..], &[1, 2], &[2, 3]][case % 3];
     for (name, bit) in [("shop", 1), ("twin", 2)] {
         if (case / 3) & bit != 0 {
-            add_each(&mut origins, name, &[80], octets);
-            names.extend(octets.iter().map(|it| entry_name(name, address(*it, 80))));
+            add_per_address_origin(&mut origins, name, &[80], octets);
+            names.extend(octets.iter().map(|it| entry_name(name, origin_address(*it, 80))));
             used.extend(octets);
         }
     }
@@ -81,7 +82,7 @@ fn configuration(case: usize) -> (Origins, BTreeSet<String>, BTreeSet<u8>) {
         // The name of an address entry is free while its origin is not configured.
         let is_reserved = origins.names.contains_key("shop");
         let name = ["shop/192.0.2.1:80", "fixed"][usize::from(is_reserved)];
-        add_fixed(&mut origins, name, 1);
+        add_fixed_address_origin(&mut origins, name, 1);
         used.push(1);
     }
     names.extend(origins.names.keys().map(ToString::to_string));
@@ -93,28 +94,28 @@ fn configuration(case: usize) -> (Origins, BTreeSet<String>, BTreeSet<u8>) {
 fn every_change_leaves_exactly_the_names_and_checks_in_use() {
     const CASES: usize = 24;
     for (case, step_size) in (0..CASES * CASES).flat_map(|case| [(case, 1), (case, 1_000)]) {
-        let (node, table) = node_and_table();
+        let (node, table) = new_node_and_table();
         let mut host = Host::new(node, "me", table);
         let mut active = Origins::default();
         for number in [case % CASES, case / CASES, 0] {
-            let (origins, names, used) = configuration(number);
+            let (origins, names, used) = build_configuration_case(number);
             let change = OriginChange::between(Some(&active), &origins);
-            for step in change.steps(&active, step_size) {
+            for step in change.split_into_steps(&active, step_size) {
                 host.configure(Time::ZERO, &step);
             }
             host.handle(Time::ZERO, Input::Tick);
             let catalogue = host.catalogue();
-            let listed: BTreeSet<_> = catalogue.all_names().map(ToString::to_string).collect();
+            let listed: BTreeSet<_> = catalogue.origin_names().map(ToString::to_string).collect();
             assert_eq!(listed, names, "{case}");
-            assert_eq!(catalogue.checks(), used.len(), "{case}");
+            assert_eq!(catalogue.check_count(), used.len(), "{case}");
             for octet in 1..=3 {
-                let is_known = host.node().meta(id_at(octet, 80)).is_some();
+                let is_known = host.node().meta(check_id_at(octet, 80)).is_some();
                 assert_eq!(is_known, used.contains(&octet), "{case}, {octet}");
-                let entry = entry_name("shop", address(octet, 80));
+                let entry = entry_name("shop", origin_address(octet, 80));
                 let is_written = host.publisher().written.shown(&entry).is_some();
                 assert_eq!(is_written, names.contains(&entry), "{case}, {octet}");
             }
-            assert!(host.node().meta(template(80).id()).is_none());
+            assert!(host.node().meta(tcp_template(80).id()).is_none());
             active = origins;
         }
     }
@@ -122,13 +123,13 @@ fn every_change_leaves_exactly_the_names_and_checks_in_use() {
 
 #[test]
 fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
-    let mut publisher = Publisher::new(node_and_table().1, "me");
+    let mut publisher = Publisher::new(new_node_and_table().1, "me");
     let mut origins = Origins::default();
-    add_each(&mut origins, "shop", &[80, 81], &[1, 2]);
-    let change = publisher.expand(&OriginChange::between(None, &origins));
+    add_per_address_origin(&mut origins, "shop", &[80, 81], &[1, 2]);
+    let change = publisher.expand_templates(&OriginChange::between(None, &origins));
     publisher.configure(&change.unwrap(), 1);
     assert_eq!(
-        &**publisher.catalogue().tenant(id_at(2, 81)).unwrap(),
+        &**publisher.catalogue().tenant(check_id_at(2, 81)).unwrap(),
         "acme"
     );
     let mut publish = |octet, port, verdict| {
@@ -140,7 +141,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
             owner: NodeId(1),
             frozen: false,
         };
-        publisher.publish(id_at(octet, port), Some(what), 2);
+        publisher.publish(check_id_at(octet, port), Some(what), 2);
         let names = ["shop", "shop/192.0.2.1:80", "shop/192.0.2.2:80"];
         names.map(|name| publisher.written.shown(name).unwrap().verdict)
     };
@@ -156,27 +157,27 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
 fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
     let mut origins = Origins::default();
     for port in 1..=20 {
-        add_each(&mut origins, &format!("o{port}"), &[port], &[1, 2]);
+        add_per_address_origin(&mut origins, &format!("o{port}"), &[port], &[1, 2]);
     }
-    let crowds = origins.crowds(&watchfire_probe_core::crowd::Limits {
+    let crowds = origins.destination_limits(&watchfire_probe_core::crowd::Limits {
         per_address: Some(10),
         per_prefix: None,
         len_v4: 24,
         len_v6: 48,
     });
     let tenant = watchfire_probe_core::Tenant::of("acme");
-    let gaps = [1, 2, 3].map(|octet| crowds.gap(address(octet, 0).ip(), tenant).as_secs());
+    let gaps = [1, 2, 3].map(|octet| crowds.gap(origin_address(octet, 0).ip(), tenant).as_secs());
     assert_eq!(gaps, [2, 2, 0]);
 }
 
-/// Adds the group `shop` of all origins.
+/// Adds a group named `shop` whose members are all origins in `origins`.
 fn add_group(origins: &mut Origins) {
     let members = origins.names.iter().map(|(name, it)| (name, it.ids()));
     let checks = group::checks(members);
     origins.names.insert("shop".into(), checks);
 }
 
-fn publish(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Verdict) {
+fn publish_verdict(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Verdict) {
     let what = Published {
         verdict,
         reason: Reason::Passed.cause(),
@@ -191,26 +192,26 @@ fn publish(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Verdict) {
 #[test]
 fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
     for step_size in [1, 1_000] {
-        let mut publisher = Publisher::new(node_and_table().1, "me");
+        let mut publisher = Publisher::new(new_node_and_table().1, "me");
         let mut active = Origins::default();
         for octet in [1, 2] {
             let mut origins = Origins::default();
-            add_each(&mut origins, "shop/each", &[80, 81], &[octet]);
-            add_fixed(&mut origins, "shop/fixed", 9);
+            add_per_address_origin(&mut origins, "shop/each", &[80, 81], &[octet]);
+            add_fixed_address_origin(&mut origins, "shop/fixed", 9);
             add_group(&mut origins);
-            for step in OriginChange::between(Some(&active), &origins).steps(&active, step_size) {
-                let expanded = publisher.expand(&step);
+            for step in OriginChange::between(Some(&active), &origins).split_into_steps(&active, step_size) {
+                let expanded = publisher.expand_templates(&step);
                 publisher.configure(expanded.as_ref().unwrap_or(&step), 1);
             }
             let fixed = origins.names["shop/fixed"].ids()[0];
-            publish(&mut publisher, fixed, Verdict::Down);
-            publish(&mut publisher, id_at(octet, 80), Verdict::Up);
+            publish_verdict(&mut publisher, fixed, Verdict::Down);
+            publish_verdict(&mut publisher, check_id_at(octet, 80), Verdict::Up);
             for verdict in [Verdict::Down, Verdict::Up] {
-                publish(&mut publisher, id_at(octet, 81), verdict);
+                publish_verdict(&mut publisher, check_id_at(octet, 81), verdict);
                 let shown = publisher.written.shown("shop").unwrap();
                 assert_eq!(shown.verdict, verdict.into());
             }
-            assert_eq!(publisher.catalogue().checks(), 3);
+            assert_eq!(publisher.catalogue().check_count(), 3);
             active = origins;
         }
     }
@@ -218,15 +219,15 @@ fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
 
 #[test]
 fn a_large_group_is_recomputed_once_for_many_changes() {
-    let mut publisher = Publisher::new(node_and_table().1, "me");
+    let mut publisher = Publisher::new(new_node_and_table().1, "me");
     let mut origins = Origins::default();
     for octet in 1..=200 {
-        add_fixed(&mut origins, &format!("shop/{octet}"), octet);
+        add_fixed_address_origin(&mut origins, &format!("shop/{octet}"), octet);
     }
     add_group(&mut origins);
     publisher.configure(&OriginChange::between(None, &origins), 1);
     for id in origins.checks.keys() {
-        publish(&mut publisher, *id, Verdict::Down);
+        publish_verdict(&mut publisher, *id, Verdict::Down);
     }
     let shown = |it: &Publisher<HeapHome>| it.written.shown("shop").unwrap().verdict;
     assert_eq!(shown(&publisher), TableVerdict::Unknown);

@@ -11,7 +11,7 @@ use watchfire_wire::Actor;
 use super::*;
 use crate::effect::Trouble;
 use crate::origins::change::Origins;
-use crate::origins::combine::{Combine, Several};
+use crate::origins::combine::{Combine, CombinedChecks};
 
 const OTHER: NodeId = NodeId(2);
 
@@ -71,7 +71,7 @@ impl Bed {
     fn configure_joint(&mut self, name: &str, combine: Combine, ports: &[u16]) {
         let mut origins = Origins::default();
         let checks = ports.iter().map(|port| add(&mut origins.checks, *port));
-        let several = Several {
+        let several = CombinedChecks {
             combine,
             checks: checks.collect(),
             called: ports.iter().map(|port| port.to_string().into()).collect(),
@@ -266,7 +266,7 @@ fn a_refused_check_says_so_and_nothing_else_does() {
     assert_eq!(reason(&bed), denied);
     bed.publish("a", Verdict::Up);
     assert_eq!(reason(&bed), denied, "what is refused has no verdict");
-    assert_eq!(bed.publisher.catalogue().refused(), 1);
+    assert_eq!(bed.publisher.catalogue().refused_check_count(), 1);
     let change = OriginChange::between(Some(&refused), allowed.as_ref().unwrap());
     bed.publisher.configure(&change, 6);
     let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.cause());

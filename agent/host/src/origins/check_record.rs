@@ -10,20 +10,21 @@ use watchfire_wire::{CheckId, NodeId, Verdict};
 use super::change::Refusal;
 use super::combine::OriginChecks;
 
-/// One check and the origins that use it.
+/// The definition and verdict of one check, and the origins that use the check.
 #[derive(Debug)]
-pub(crate) struct Watched {
-    /// The check's ID, in the form that the catalogue returns for each of `names`.
+pub(crate) struct CheckRecord {
+    /// The check's ID, stored as `OriginChecks` so that the catalogue can return a reference to it
+    /// for each origin in `names`.
     checks: OriginChecks,
     spec: PackedCheck,
     names: Names,
-    /// The POP's verdict.
+    /// The POP's current verdict on the check, if there is one.
     pub(crate) published: Option<Published>,
     pub(super) tenant: Option<Arc<Arc<str>>>,
-    rare: OnceLock<Box<Rare>>,
+    rare: OnceLock<Box<RareFields>>,
 }
 
-/// The origins that have no other check, in the order in which they were added.
+/// The names of the origins that use only this check, in the order in which they were added.
 #[derive(Debug)]
 enum Names {
     One(Arc<str>),
@@ -32,15 +33,15 @@ enum Names {
 }
 
 #[derive(Debug, Default)]
-struct Rare {
-    joint: Vec<Arc<str>>,
+struct RareFields {
+    multi_check_origins: Vec<Arc<str>>,
     refused: Option<Refusal>,
-    /// When `refused` was set, in milliseconds since 1970.
+    /// The time at which `refused` was set, in milliseconds since 1970.
     refused_ms: u64,
     unpacked: OnceLock<Arc<CheckSpec>>,
 }
 
-impl Watched {
+impl CheckRecord {
     pub(super) fn new(id: CheckId, spec: PackedCheck) -> Self {
         Self {
             checks: id.into(),
@@ -72,11 +73,11 @@ impl Watched {
 
     pub(super) fn set_spec(&mut self, spec: PackedCheck) {
         self.spec = spec;
-        self.change_rare(|rare| rare.unpacked = OnceLock::new());
+        self.update_rare_fields(|rare| rare.unpacked = OnceLock::new());
     }
 
-    /// Returns the origins that have no other check.
-    pub(crate) fn names(&self) -> &[Arc<str>] {
+    /// Returns the names of the origins that use only this check.
+    pub(crate) fn single_check_origins(&self) -> &[Arc<str>] {
         match &self.names {
             Names::One(name) => std::slice::from_ref(name),
             Names::Other(Some(names)) => names,
@@ -103,27 +104,27 @@ impl Watched {
     }
 
     /// Returns the origins that combine this check with others.
-    pub(crate) fn joint(&self) -> &[Arc<str>] {
-        self.rare.get().map_or(&[], |rare| &rare.joint)
+    pub(crate) fn multi_check_origins(&self) -> &[Arc<str>] {
+        self.rare.get().map_or(&[], |rare| &rare.multi_check_origins)
     }
 
-    pub(super) fn change_joint(&mut self, change: impl FnOnce(&mut Vec<Arc<str>>)) {
-        self.change_rare(|rare| change(&mut rare.joint));
+    pub(super) fn update_multi_check_origins(&mut self, change: impl FnOnce(&mut Vec<Arc<str>>)) {
+        self.update_rare_fields(|rare| change(&mut rare.multi_check_origins));
     }
 
-    /// Returns why this agent does not probe the check.
-    pub(crate) fn refused(&self) -> Option<&Refusal> {
+    /// Returns the reason why this agent does not probe the check, if there is one.
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
         self.rare.get()?.refused.as_ref()
     }
 
-    pub(crate) fn set_refused(&mut self, refusal: Option<Refusal>, wall_ms: u64) {
-        self.change_rare(|rare| (rare.refused, rare.refused_ms) = (refusal, wall_ms));
+    pub(crate) fn set_refusal(&mut self, refusal: Option<Refusal>, wall_ms: u64) {
+        self.update_rare_fields(|rare| (rare.refused, rare.refused_ms) = (refusal, wall_ms));
     }
 
-    fn change_rare(&mut self, change: impl FnOnce(&mut Rare)) {
+    fn update_rare_fields(&mut self, change: impl FnOnce(&mut RareFields)) {
         let mut rare = self.rare.take().unwrap_or_default();
         change(&mut rare);
-        if !rare.joint.is_empty() || rare.refused.is_some() || rare.unpacked.get().is_some() {
+        if !rare.multi_check_origins.is_empty() || rare.refused.is_some() || rare.unpacked.get().is_some() {
             self.rare = rare.into();
         }
     }
@@ -132,13 +133,14 @@ impl Watched {
     pub(crate) fn verdict(&self) -> Verdict {
         match self.published {
             Some(what) if !what.is_undecided() => what.verdict,
-            _ if self.refused().is_some() => Verdict::Unknown,
+            _ if self.refusal().is_some() => Verdict::Unknown,
             _ => self.spec.template().rule.initial(),
         }
     }
 
-    /// Returns the POP's verdict, or else the reason why this agent, `me`, has none.
-    pub(super) fn held(&self, me: NodeId) -> Option<Published> {
+    /// Returns the POP's verdict on the check. If there is none and this agent (`me`) refuses the
+    /// check, returns an Unknown verdict with the reason for the refusal.
+    pub(super) fn published_or_refusal(&self, me: NodeId) -> Option<Published> {
         let refused = || {
             let rare = self.rare.get()?;
             Some(Published {
