@@ -22,7 +22,7 @@ use watchfire_table::{Home, Writer};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Reason, Time, Verdict};
 
-use crate::dns::demand::{Demands, NameDemand};
+use crate::dns::demand::{NameDemands, NameDemand};
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
@@ -41,7 +41,7 @@ pub struct Host<H: Home> {
     /// What the node was last told of its probe threads.
     prober_healthy: bool,
     probes: Probes,
-    demands: Demands,
+    demands: NameDemands,
     out: VecDeque<Effect>,
 }
 
@@ -54,7 +54,7 @@ impl<H: Home> Host<H> {
             publisher: Publisher::new(table, name),
             prober_healthy: true,
             probes: Probes::default(),
-            demands: Demands::default(),
+            demands: NameDemands::default(),
             out: VecDeque::new(),
         };
         host.settle(Time::ZERO);
@@ -194,14 +194,14 @@ impl<H: Home> Host<H> {
         for (check, spec) in &change.checks_added {
             // Every member resolves the name of a template, regardless of demand.
             if spec.name.is_some() && !is_template(spec) {
-                self.demands.add(now, *check);
+                self.demands.track_check(now, *check);
             }
         }
         for (check, alternates) in &change.alternates {
             self.probes.set_alternates(*check, Arc::clone(alternates));
         }
         for check in &change.checks_removed {
-            self.demands.remove(*check);
+            self.demands.untrack_check(*check);
             self.probes.set_alternates(*check, Arc::default());
         }
     }
@@ -226,7 +226,7 @@ impl<H: Home> Host<H> {
                 self.take(now, report);
             }
         }
-        for ask in self.demands.take_waiting(check) {
+        for ask in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
                 self.take(now, opinion(check, ask, outcome, Phases::default()));
@@ -239,14 +239,14 @@ impl<H: Home> Host<H> {
     /// Returns the checks whose demand for their name has changed since the last call. Call it
     /// after each batch of inputs, and a few times per second.
     pub fn poll_name_demand(&mut self, now: Time) -> Vec<(CheckId, NameDemand)> {
-        self.demands.poll(now, &self.node)
+        self.demands.poll_changes(now, &self.node)
     }
 
     /// Requests the names of the origin `name`, so that they can be shown to an operator.
     pub fn request_names(&mut self, now: Time, name: &str) {
         let checks = self.publisher.catalogue().checks_of(name);
         for check in checks.into_iter().flat_map(|checks| checks.ids()) {
-            self.demands.need(now, *check);
+            self.demands.request_name(now, *check);
         }
     }
 
@@ -460,11 +460,11 @@ impl<H: Home> Host<H> {
     fn track_demand(&mut self, now: Time, output: &Output) {
         match output {
             Output::Resolve { check } | Output::Start { check, .. } | Output::Ask { check, .. } => {
-                self.demands.need(now, *check);
+                self.demands.request_name(now, *check);
             }
             Output::Stop { .. }
             | Output::Event(Event::Joined(..) | Event::Died(_) | Event::Left(_)) => {
-                self.demands.rescan(now);
+                self.demands.speed_up_scans(now);
             }
             _ => {}
         }
@@ -474,7 +474,7 @@ impl<H: Home> Host<H> {
     fn ask(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
         let spec = self.catalogue().unpack(check)?;
         // The probe thread reports a check without an address as not measured.
-        let waits = !spec.has_address() && self.demands.wait(check, ask);
+        let waits = !spec.has_address() && self.demands.defer_probe(check, ask);
         (!waits).then(|| ProbeEffect::Ask {
             check,
             spec,

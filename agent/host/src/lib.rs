@@ -58,7 +58,9 @@ mod publish;
 pub use cpu_budget::CpuBudget;
 pub use dns::demand::NameDemand;
 // These modules were released at the crate root.
-pub use dns::{book, resolve};
+#[allow(deprecated)]
+pub use dns::deprecated::book;
+pub use dns::resolve;
 pub use effect::{Effect, JointTransition, ProbeEffect, Trouble};
 pub use host::Host;
 pub use origins::catalogue::Catalogue;

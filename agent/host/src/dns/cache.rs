@@ -1,4 +1,4 @@
-//! The addresses of all configured names, kept fresh for those that are in demand.
+//! Caches the addresses of all configured host names, and refreshes those that are in demand.
 //!
 //! A resolver failure never removes a known address. A name that no longer exists keeps its
 //! addresses for `missing_after`, because a negative answer may be a transient error too.
@@ -12,10 +12,10 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 use super::demand::NameDemand;
-use super::lookup::{LookupInputs, NameLookup, evaluate};
+use super::lookup::{LookupInputs, NameLookup, evaluate_name};
 use super::records::{DnsAnswer, DnsQuestion};
 use super::resolve::{
-    ADDRESSES, AGAIN_MAX, NameChange, Queries, Resolution, ResolveConfig, Wanted, lowest,
+    ADDRESSES, RETRY_DELAY_MAX, NameChange, QueryCounters, Resolution, ResolveConfig, NameTenants, keep_lowest_addresses,
 };
 use super::schedule::Questions;
 use super::system::{Hosts, ResolvConf};
@@ -24,12 +24,12 @@ use super::system::{Hosts, ResolvConf};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LocalNames {
-    /// Names that the operator configured; see [`HostName::is_trusted`].
+    /// Only the names that the operator configured; see [`HostName::is_trusted`].
     #[default]
     Operator,
     /// All names, including those of tenants.
     All,
-    /// No names.
+    /// The hosts file and the search list are never used.
     None,
 }
 
@@ -37,16 +37,17 @@ pub enum LocalNames {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheConfig {
-    /// The bounds on TTLs.
+    /// The limits on how long answers are cached.
     pub times: ResolveConfig,
-    /// The rate limit. At the limit, due queries wait, and tenants take turns.
+    /// The maximum number of queries per second. At the limit, due queries wait and are served
+    /// round-robin by tenant.
     pub queries_per_s: u32,
     /// The names to which the hosts file and the search list apply.
     pub local_names: LocalNames,
 }
 
 impl CacheConfig {
-    /// Returns the default settings with `times`.
+    /// Returns the default settings, with the cache time limits in `times`.
     #[must_use]
     pub const fn new(times: ResolveConfig) -> Self {
         Self {
@@ -57,7 +58,8 @@ impl CacheConfig {
     }
 }
 
-/// See the module.
+/// A sans-IO DNS cache that schedules the queries for the configured host names and derives their
+/// addresses from the answers.
 #[derive(Debug)]
 pub struct Cache {
     config: CacheConfig,
@@ -67,7 +69,7 @@ pub struct Cache {
     questions: Questions,
     /// Names whose resolution changed since [`take_changes`](Self::take_changes).
     changed: BTreeSet<HostName>,
-    counters: Queries,
+    counters: QueryCounters,
 }
 
 #[derive(Debug)]
@@ -77,9 +79,9 @@ struct NameState {
     known: Resolution,
     /// The questions that the name depends on, sorted.
     questions: Vec<DnsQuestion>,
-    /// The smallest TTL of the records that it last had.
+    /// The smallest TTL among the name's most recent records.
     ttl: Duration,
-    /// Since when it has been failing or missing.
+    /// The time since which the name has been failing or missing, if it is.
     troubled_since: Option<Time>,
 }
 
@@ -94,21 +96,22 @@ impl Cache {
             names: BTreeMap::new(),
             questions: Questions::new(config.times, config.queries_per_s),
             changed: BTreeSet::new(),
-            counters: Queries::default(),
+            counters: QueryCounters::default(),
         }
     }
 
-    /// Replaces the system's configuration, and evaluates the names in demand again.
+    /// Replaces the resolv.conf settings and the hosts file, and reevaluates the names that are in
+    /// demand.
     pub fn set_system(&mut self, now: Time, conf: ResolvConf, hosts: Hosts) {
         (self.conf, self.hosts) = (conf, hosts);
         for name in self.names.keys().cloned().collect::<Vec<_>>() {
-            self.refresh(now, &name);
+            self.reevaluate_name(now, &name);
         }
     }
 
     /// Replaces the set of names. A new name starts with `initial(name)`, and is not queried until
     /// it is in demand.
-    pub fn set_names(&mut self, wanted: &Wanted, initial: impl Fn(&HostName) -> Resolution) {
+    pub fn set_names(&mut self, wanted: &NameTenants, initial: impl Fn(&HostName) -> Resolution) {
         self.names.retain(|name, state| {
             let stays = wanted.contains_key(name);
             if !stays {
@@ -132,14 +135,15 @@ impl Cache {
         }
     }
 
-    /// Sets how urgently `name` is needed.
+    /// Sets how urgently `name` is needed. A higher demand schedules the name's queries, and
+    /// [`NameDemand::Idle`] cancels them.
     pub fn set_demand(&mut self, now: Time, name: &HostName, demand: NameDemand) {
         let Some(state) = self.names.get_mut(name) else {
             return;
         };
         let before = std::mem::replace(&mut state.demand, demand);
         if demand > before {
-            self.refresh(now, name);
+            self.reevaluate_name(now, name);
         } else if demand == NameDemand::Idle {
             for question in std::mem::take(&mut state.questions) {
                 self.questions.unsubscribe(&question, name);
@@ -155,7 +159,7 @@ impl Cache {
 
     /// Returns the next query to send. Its result must be passed to [`answer`](Self::answer).
     pub fn poll_query(&mut self, now: Time) -> Option<DnsQuestion> {
-        let question = self.questions.poll(now)?;
+        let question = self.questions.poll_query(now)?;
         self.counters.queries += 1;
         Some(question)
     }
@@ -166,13 +170,14 @@ impl Cache {
         self.questions.next_timeout()
     }
 
-    /// Applies the result of a query.
+    /// Applies `answer` to `question`, and updates the names that depend on that question.
     pub fn answer(&mut self, now: Time, question: &DnsQuestion, answer: DnsAnswer) {
         self.counters.failed += u64::from(matches!(
             answer,
             DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)
         ));
-        // The absence of a record type is not queried more often than the name's records are.
+        // Cache a negative answer, such as "no AAAA record", at least as long as the name's other
+        // records.
         let first_user = self
             .questions
             .get(question)
@@ -185,13 +190,13 @@ impl Cache {
         };
         if !self
             .questions
-            .apply(now, question, answer, negative_ttl_min)
+            .apply_answer(now, question, answer, negative_ttl_min)
         {
             return;
         }
         let users = self.questions.get(question).map(|it| it.users.clone());
         for name in users.unwrap_or_default() {
-            self.refresh(now, &name);
+            self.reevaluate_name(now, &name);
             let is_missing = self.names[&name].known.missing.is_some();
             self.counters.missing += u64::from(is_negative && is_missing);
         }
@@ -207,7 +212,8 @@ impl Cache {
         names.map(change).collect()
     }
 
-    /// Returns whether [`take_changes`](Self::take_changes) has something.
+    /// Returns whether any name's resolution has changed since the last call to
+    /// [`take_changes`](Self::take_changes).
     #[must_use]
     pub fn has_changes(&self) -> bool {
         !self.changed.is_empty()
@@ -219,14 +225,15 @@ impl Cache {
         self.names.is_empty()
     }
 
-    /// Returns the counters since the start.
+    /// Returns the query counters, accumulated since the cache was created.
     #[must_use]
-    pub const fn counters(&self) -> Queries {
+    pub const fn counters(&self) -> QueryCounters {
         self.counters
     }
 
-    /// Evaluates a name that is in demand, and schedules the queries that it needs.
-    fn refresh(&mut self, now: Time, name: &HostName) {
+    /// Recomputes the resolution of `name` and schedules the queries that it needs. Does nothing if
+    /// the name is idle.
+    fn reevaluate_name(&mut self, now: Time, name: &HostName) {
         let state = self.names.get_mut(name);
         let Some(state) = state.filter(|state| state.demand != NameDemand::Idle) else {
             return;
@@ -241,8 +248,8 @@ impl Cache {
             conf: &self.conf,
             hosts: is_local.then_some(&self.hosts),
         };
-        let mut lookup = evaluate(name, inputs);
-        state.depend_on(
+        let mut lookup = evaluate_name(name, inputs);
+        state.set_dependencies(
             now,
             name,
             std::mem::take(&mut lookup.questions),
@@ -253,7 +260,7 @@ impl Cache {
         let before = state.known.clone();
         let is_service = name.service_of().is_some();
         let times = self.config.times;
-        let has_result = apply(
+        let has_result = update_resolution(
             &mut state.known,
             now,
             lookup,
@@ -273,8 +280,8 @@ impl Cache {
 }
 
 impl NameState {
-    /// Replaces the questions that the name depends on.
-    fn depend_on(
+    /// Subscribes `name` to the DNS questions in `needed`, and unsubscribes it from all others.
+    fn set_dependencies(
         &mut self,
         now: Time,
         name: &HostName,
@@ -293,7 +300,7 @@ impl NameState {
             if self.questions.binary_search(question).is_err() {
                 all.subscribe(question, name, &self.tenant, due);
             } else if all.get(question).is_some_and(|state| state.is_pending) {
-                all.expedite(question, due);
+                all.expedite_query(question, due);
             }
         }
         for question in &self.questions {
@@ -304,8 +311,8 @@ impl NameState {
         self.questions = needed;
     }
 
-    /// Queries a failing or missing name again soon. A member that is only a fallback backs off,
-    /// because all members of the POP may be fallbacks for that name.
+    /// Schedules an early retry if the name is failing or missing. With [`NameDemand::Fallback`],
+    /// the delay grows over time, because every member of the POP may be querying that name.
     fn schedule_retry(&mut self, now: Time, times: ResolveConfig, all: &mut Questions) {
         if self.known.failing.is_none() && self.known.missing.is_none() {
             self.troubled_since = None;
@@ -314,21 +321,21 @@ impl NameState {
         let troubled_for = now.since(*self.troubled_since.get_or_insert(now));
         let is_missing = self.known.missing.is_some();
         let delay = match self.demand {
-            NameDemand::Fallback => troubled_for.max(AGAIN_MAX),
-            _ if is_missing => AGAIN_MAX,
-            _ => self.ttl.min(AGAIN_MAX),
+            NameDemand::Fallback => troubled_for.max(RETRY_DELAY_MAX),
+            _ if is_missing => RETRY_DELAY_MAX,
+            _ => self.ttl.min(RETRY_DELAY_MAX),
         };
         let due = now + delay.min(times.ttl_max).max(times.ttl_min);
         for question in &self.questions {
             if is_missing || all.get(question).is_some_and(|it| it.failure.is_some()) {
-                all.expedite(question, due);
+                all.expedite_query(question, due);
             }
         }
     }
 }
 
 /// Updates `known` from `lookup`. Returns `false` if outstanding answers must be awaited first.
-fn apply(
+fn update_resolution(
     known: &mut Resolution,
     now: Time,
     mut lookup: NameLookup,
@@ -363,7 +370,7 @@ fn apply(
             .filter(|it| lookup.unanswered[is_v6(it)]);
         lookup.addresses.extend(retained);
     }
-    let (addresses, left_out) = lowest(lookup.addresses);
+    let (addresses, left_out) = keep_lowest_addresses(lookup.addresses);
     let mut seen: HashSet<_> = addresses.iter().copied().collect();
     lookup.backups.retain(|address| seen.insert(*address));
     known.left_out = lookup.left_out + left_out + lookup.backups.len().saturating_sub(ADDRESSES);

@@ -1,5 +1,6 @@
-//! Decides which names this member resolves. The first three ranks of a check keep its name
-//! fresh; any other member resolves it when it has to probe.
+//! Decides which host names this member resolves. The three highest-ranked members for a check
+//! refresh its name continuously. Any other member resolves the name only when it has to probe the
+//! check.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,10 +10,12 @@ use watchfire_core::io::Proximity;
 use watchfire_core::node::Node;
 use watchfire_wire::{CheckId, Time};
 
-/// How long a name stays fresh after it was needed for something other than regular probing.
+/// How long a name keeps being refreshed after an explicit request, even if this member does not
+/// probe its check.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// Checks whose rank is evaluated in one step of a scan, about a millisecond of work.
+/// The number of checks whose rank is evaluated in one step of a scan, which takes about a
+/// millisecond.
 const CHECKS_PER_STEP: usize = 4_096;
 
 /// The pause between two steps of a scan.
@@ -21,40 +24,44 @@ const STEP_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between two scans while members or checks are changing.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long after a change [`BUSY_PAUSE`] applies.
+/// How long scans use [`BUSY_PAUSE`] after members or checks have changed.
 const BUSY_FOR: Duration = Duration::from_secs(10);
 
-/// The pause between two scans otherwise.
+/// The pause between two scans in steady state.
 const QUIET_PAUSE: Duration = Duration::from_secs(30);
 
-/// One-off probes that wait for a name. Further ones are answered as not measured.
+/// The maximum number of one-off probes that wait for name resolution. Further probes are reported
+/// as not measured.
 const WAITING_PROBES: usize = 4_096;
 
-/// How urgently this member needs a name, in ascending order.
+/// How urgently this member needs a host name resolved. The variants are in ascending order of
+/// urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum NameDemand {
     /// The name is not queried.
     Idle,
-    /// The first ranks cannot probe the check. The name is kept fresh, with backoff if it fails.
+    /// The highest-ranked members cannot probe the check, so this member may have to. The name is
+    /// refreshed, with backoff if lookups fail.
     Fallback,
-    /// This member is among the first ranks. The name is kept fresh.
+    /// This member is among the highest-ranked members for the check. The name is refreshed as its
+    /// TTL expires.
     Standby,
     /// This member probes the check or is about to. The name is queried before others.
     Needed,
 }
 
-/// The demand for the name of each check that has one.
+/// Tracks how urgently this member needs the host name of each check that has one.
 #[derive(Debug, Default)]
-pub(crate) struct Demands {
+pub(crate) struct NameDemands {
     checks: BTreeMap<CheckId, Tracked>,
-    /// Changes that the resolver has not received yet.
+    /// The changes in demand that the resolver has not received yet.
     changes: BTreeMap<CheckId, NameDemand>,
     /// The last check that the running scan evaluated.
     cursor: Option<CheckId>,
     last_step: Option<Time>,
     busy_until: Time,
-    /// The sum of all [`Tracked::waiting`].
+    /// The total number of deferred one-off probes, across all checks.
     waiting: usize,
 }
 
@@ -62,29 +69,31 @@ pub(crate) struct Demands {
 struct Tracked {
     reported: Option<NameDemand>,
     leased_until: Time,
-    /// The ids of one-off probes that wait for the name.
+    /// The IDs of the one-off probes that wait for the check's name to be resolved.
     waiting: Vec<u64>,
 }
 
-impl Demands {
-    pub(crate) fn add(&mut self, now: Time, check: CheckId) {
+impl NameDemands {
+    pub(crate) fn track_check(&mut self, now: Time, check: CheckId) {
         self.checks.entry(check).or_default();
-        self.rescan(now);
+        self.speed_up_scans(now);
     }
 
-    pub(crate) fn remove(&mut self, check: CheckId) {
-        self.take_waiting(check);
+    pub(crate) fn untrack_check(&mut self, check: CheckId) {
+        self.take_deferred_probes(check);
         self.checks.remove(&check);
         self.changes.remove(&check);
     }
 
-    /// Notes that ranks may have changed.
-    pub(crate) fn rescan(&mut self, now: Time) {
+    /// Scans more often for the next [`BUSY_FOR`], because this member's rank for some checks may
+    /// have changed.
+    pub(crate) fn speed_up_scans(&mut self, now: Time) {
         self.busy_until = now + BUSY_FOR;
     }
 
-    /// Requests the name of `check` at once, and keeps it fresh for [`LEASE`].
-    pub(crate) fn need(&mut self, now: Time, check: CheckId) {
+    /// Requests that the host name of `check` be resolved at once, and be refreshed for the
+    /// duration of [`LEASE`].
+    pub(crate) fn request_name(&mut self, now: Time, check: CheckId) {
         if let Some(tracked) = self.checks.get_mut(&check) {
             tracked.leased_until = now + LEASE;
             if tracked.reported.replace(NameDemand::Needed) != Some(NameDemand::Needed) {
@@ -93,8 +102,9 @@ impl Demands {
         }
     }
 
-    /// Holds the one-off probe `ask` until the name is resolved. Returns `false` at the limit.
-    pub(crate) fn wait(&mut self, check: CheckId, ask: u64) -> bool {
+    /// Defers the one-off probe `ask` until the host name of `check` is resolved. Returns `false`
+    /// if the check is not tracked or too many probes are waiting.
+    pub(crate) fn defer_probe(&mut self, check: CheckId, ask: u64) -> bool {
         let tracked = self.checks.get_mut(&check);
         let Some(tracked) = tracked.filter(|_| self.waiting < WAITING_PROBES) else {
             return false;
@@ -105,15 +115,16 @@ impl Demands {
     }
 
     /// Removes and returns the one-off probes that wait for the name of `check`.
-    pub(crate) fn take_waiting(&mut self, check: CheckId) -> Vec<u64> {
+    pub(crate) fn take_deferred_probes(&mut self, check: CheckId) -> Vec<u64> {
         let tracked = self.checks.get_mut(&check);
         let asks = tracked.map_or_else(Vec::new, |it| std::mem::take(&mut it.waiting));
         self.waiting -= asks.len();
         asks
     }
 
-    /// Advances the scan if a step is due, and returns the changes since the last call.
-    pub(crate) fn poll(&mut self, now: Time, node: &Node) -> Vec<(CheckId, NameDemand)> {
+    /// Runs the next step of the periodic scan of this member's ranks, if one is due. Returns the
+    /// checks whose demand has changed since the last call.
+    pub(crate) fn poll_changes(&mut self, now: Time, node: &Node) -> Vec<(CheckId, NameDemand)> {
         // A node that has not joined yet ranks first for everything.
         if self.checks.is_empty() || !node.is_ready() {
             return self.take_changes();
@@ -125,7 +136,7 @@ impl Demands {
         };
         if self.last_step.is_none_or(|at| now >= at + pause) {
             self.last_step = Some(now);
-            self.scan(now, node);
+            self.scan_next_batch(now, node);
         }
         self.take_changes()
     }
@@ -134,7 +145,7 @@ impl Demands {
         std::mem::take(&mut self.changes).into_iter().collect()
     }
 
-    fn scan(&mut self, now: Time, node: &Node) {
+    fn scan_next_batch(&mut self, now: Time, node: &Node) {
         let start = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         for (done, (&check, tracked)) in (1..).zip(self.checks.range_mut((start, Bound::Unbounded)))
         {
@@ -142,10 +153,12 @@ impl Demands {
             let demand = match node.proximity(now, check) {
                 _ if now < tracked.leased_until || node.is_probing(check) => NameDemand::Needed,
                 Some(Proximity::Ranked) => NameDemand::Standby,
-                // The brake of every member needs the address family of a reference.
+                // Every member resolves reference checks, because its brake needs their address
+                // family.
                 _ if is_reference() => NameDemand::Standby,
                 Some(Proximity::Distant) => NameDemand::Idle,
-                // A check whose addresses are denied has no rank here.
+                // This also covers a check whose addresses are denied, for which this member has no
+                // rank.
                 _ => NameDemand::Fallback,
             };
             if tracked.reported.replace(demand) != Some(demand) {

@@ -1,25 +1,27 @@
-//! A queue of DNS queries that is fair between tenants. Tenants take turns, and one with many
-//! queries in flight leaves part of the concurrency limit to the others.
+//! A queue of DNS queries that is fair between tenants. Tenants are served round-robin, and a
+//! tenant with many queries in flight leaves part of the concurrency limit to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use watchfire_wire::Time;
 
-/// The default concurrency limit. At the limit, further queries wait for answers.
+/// The default limit on concurrent DNS queries. At the limit, further queries wait for answers.
 pub const IN_FLIGHT: usize = 64;
 
-/// If there are several tenants, each may have fewer queries in flight than this multiple of the
-/// unused concurrency.
+/// Limits each tenant's concurrency when there are several tenants. A tenant may start a query only
+/// while it has fewer queries in flight than this factor times the number of free concurrency
+/// slots.
 const SHARE: usize = 4;
 
-/// Scheduled queries by tenant, and the queries in flight.
+/// A fair queue of scheduled DNS queries, grouped by tenant, that also tracks the queries in
+/// flight.
 #[derive(Debug)]
 pub(crate) struct QuestionQueue<K> {
     queues: BTreeMap<Arc<str>, Queue<K>>,
-    /// Tenants by the time of their next query, until that time has come.
+    /// The tenants whose next query is not known to be due yet, ordered by the time of that query.
     waiting: BTreeSet<(Time, Arc<str>)>,
-    /// Tenants with a due query, by their last turn.
+    /// The tenants that have a due query, least recently served first.
     due: BTreeSet<(u64, Arc<str>)>,
     in_flight: Vec<(K, Arc<str>)>,
     limit: usize,
@@ -38,7 +40,7 @@ impl<K> Queue<K>
 where
     K: Ord,
 {
-    fn next(&self) -> Option<Time> {
+    fn next_due(&self) -> Option<Time> {
         self.scheduled.first().map(|(at, _)| *at)
     }
 }
@@ -61,24 +63,24 @@ impl<K: Clone + Ord> QuestionQueue<K> {
         }
     }
 
-    pub(crate) fn add(&mut self, tenant: &Arc<str>, at: Time, key: K) {
-        self.edit(tenant, |queue| queue.scheduled.insert((at, key)));
+    pub(crate) fn schedule(&mut self, tenant: &Arc<str>, at: Time, key: K) {
+        self.update_tenant_queue(tenant, |queue| queue.scheduled.insert((at, key)));
     }
 
-    pub(crate) fn remove(&mut self, tenant: &Arc<str>, at: Time, key: K) {
-        self.edit(tenant, |queue| queue.scheduled.remove(&(at, key)));
+    pub(crate) fn unschedule(&mut self, tenant: &Arc<str>, at: Time, key: K) {
+        self.update_tenant_queue(tenant, |queue| queue.scheduled.remove(&(at, key)));
     }
 
-    /// Starts and returns a due query of the tenant whose last turn is the oldest.
-    pub(crate) fn take(&mut self, now: Time) -> Option<K> {
+    /// Marks a due query of the least recently served tenant as in flight, and returns its key.
+    pub(crate) fn start_due_query(&mut self, now: Time) -> Option<K> {
         while self.waiting.first().is_some_and(|(at, _)| *at <= now) {
             let (_, tenant) = self.waiting.pop_first()?;
             self.due.insert((self.queues[&tenant].last_turn, tenant));
         }
-        let tenant = Arc::clone(self.first_admitted(&self.due)?);
+        let tenant = Arc::clone(self.first_admitted_tenant(&self.due)?);
         self.turn += 1;
         let turn = self.turn;
-        let (_, key) = self.edit(&tenant, |queue| {
+        let (_, key) = self.update_tenant_queue(&tenant, |queue| {
             queue.last_turn = turn;
             queue.in_flight += 1;
             queue.scheduled.pop_first()
@@ -87,24 +89,24 @@ impl<K: Clone + Ord> QuestionQueue<K> {
         Some(key)
     }
 
-    /// Ends a query. Returns whether it was in flight.
-    pub(crate) fn ended(&mut self, key: &K) -> bool {
+    /// Frees the concurrency slot of the query `key`. Returns whether the query was in flight.
+    pub(crate) fn finish_query(&mut self, key: &K) -> bool {
         let Some(at) = self.in_flight.iter().position(|(it, _)| it == key) else {
             return false;
         };
         let (_, tenant) = self.in_flight.swap_remove(at);
-        self.edit(&tenant, |queue| queue.in_flight -= 1);
+        self.update_tenant_queue(&tenant, |queue| queue.in_flight -= 1);
         true
     }
 
-    /// Returns when [`take`](Self::take) may have another query.
-    pub(crate) fn next(&self) -> Option<Time> {
-        let tenant = self.first_admitted(&self.due);
-        self.queues[tenant.or_else(|| self.first_admitted(&self.waiting))?].next()
+    /// Returns when [`start_due_query`](Self::start_due_query) may have another query.
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        let tenant = self.first_admitted_tenant(&self.due);
+        self.queues[tenant.or_else(|| self.first_admitted_tenant(&self.waiting))?].next_due()
     }
 
-    /// Returns the first of `tenants` that may start a query.
-    fn first_admitted<'a, T>(&self, tenants: &'a BTreeSet<(T, Arc<str>)>) -> Option<&'a Arc<str>> {
+    /// Returns the first of `tenants` that the concurrency limits allow to start a query.
+    fn first_admitted_tenant<'a, T>(&self, tenants: &'a BTreeSet<(T, Arc<str>)>) -> Option<&'a Arc<str>> {
         let free = self.limit.checked_sub(self.in_flight.len());
         let free = free.filter(|free| *free > 0)?;
         let is_alone = self.queues.len() == 1;
@@ -112,20 +114,21 @@ impl<K: Clone + Ord> QuestionQueue<K> {
         tenants.find(|tenant| is_alone || self.queues[*tenant].in_flight < SHARE * free)
     }
 
-    /// Changes the queue of `tenant`, and updates the indexes.
-    fn edit<T>(&mut self, tenant: &Arc<str>, change: impl FnOnce(&mut Queue<K>) -> T) -> T {
+    /// Applies `change` to the queue of `tenant`, and updates the `waiting` and `due` indexes to
+    /// match.
+    fn update_tenant_queue<T>(&mut self, tenant: &Arc<str>, change: impl FnOnce(&mut Queue<K>) -> T) -> T {
         let name = || Arc::clone(tenant);
         let queue = self.queues.entry(name()).or_insert_with(|| Queue {
             scheduled: BTreeSet::new(),
             in_flight: 0,
             last_turn: 0,
         });
-        if let Some(at) = queue.next() {
+        if let Some(at) = queue.next_due() {
             self.waiting.remove(&(at, name()));
             self.due.remove(&(queue.last_turn, name()));
         }
         let result = change(queue);
-        match queue.next() {
+        match queue.next_due() {
             Some(at) => drop(self.waiting.insert((at, name()))),
             None if queue.in_flight == 0 => drop(self.queues.remove(tenant)),
             None => {}
@@ -140,28 +143,29 @@ mod tests {
 
     use super::*;
 
-    fn name(text: &str) -> HostName {
+    fn host_name(text: &str) -> HostName {
         HostName::parse(text).unwrap()
     }
 
-    /// A thousand names of one tenant, whose servers never answer, before two of another.
+    /// One tenant queues a thousand names whose servers never answer, ahead of two queries of
+    /// another tenant.
     #[test]
-    fn nobodys_names_wait_for_all_of_anothers() {
+    fn a_tenant_does_not_wait_for_the_backlog_of_another() {
         let (much, little): (Arc<str>, Arc<str>) = ("much".into(), "little".into());
-        let mut turns = QuestionQueue::default();
+        let mut queue = QuestionQueue::default();
         for n in 0..1_000 {
-            turns.add(&much, Time::ZERO, name(&format!("a{n}.example")));
+            queue.schedule(&much, Time::ZERO, host_name(&format!("a{n}.example")));
         }
-        turns.add(&little, Time(5), name("b.example"));
+        queue.schedule(&little, Time(5), host_name("b.example"));
         let first: Vec<_> = (0..IN_FLIGHT)
-            .map_while(|_| turns.take(Time::ZERO))
+            .map_while(|_| queue.start_due_query(Time::ZERO))
             .collect();
         assert!(first.len() < IN_FLIGHT, "{}", first.len());
-        assert_eq!(turns.next(), Some(Time(5)));
-        assert_eq!(turns.take(Time(5)), Some(name("b.example")));
-        turns.ended(&name("b.example"));
-        turns.add(&little, Time(6), name("b.example"));
-        turns.ended(&first[0]);
-        assert_eq!(turns.take(Time(9)), Some(name("b.example")), "its turn");
+        assert_eq!(queue.next_due(), Some(Time(5)));
+        assert_eq!(queue.start_due_query(Time(5)), Some(host_name("b.example")));
+        queue.finish_query(&host_name("b.example"));
+        queue.schedule(&little, Time(6), host_name("b.example"));
+        queue.finish_query(&first[0]);
+        assert_eq!(queue.start_due_query(Time(9)), Some(host_name("b.example")), "its turn");
     }
 }

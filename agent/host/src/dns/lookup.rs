@@ -10,10 +10,11 @@ use super::records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 use super::schedule::{QuestionState, Questions};
 use super::system::{Hosts, ResolvConf};
 
-/// The order in which clients try addresses: the SRV priority, then current before backup records.
+/// The sort key for the order in which clients try addresses: the SRV priority, then whether the
+/// record is a backup.
 type Preference = (u16, bool);
 
-/// The inputs of a lookup.
+/// The DNS state and system configuration from which a name's addresses are derived.
 #[derive(Clone, Copy)]
 pub(super) struct LookupInputs<'a> {
     pub(super) questions: &'a Questions,
@@ -22,7 +23,7 @@ pub(super) struct LookupInputs<'a> {
     pub(super) hosts: Option<&'a Hosts>,
 }
 
-/// The result of evaluating one name.
+/// The result of deriving one host name's addresses from the available answers.
 #[derive(Debug, Default)]
 pub(super) struct NameLookup {
     /// The questions that the result depends on.
@@ -31,24 +32,26 @@ pub(super) struct NameLookup {
     pub(super) addresses: Vec<SocketAddr>,
     /// The other addresses, in order of preference.
     pub(super) backups: Vec<SocketAddr>,
-    /// Records that exceed the limit.
+    /// The number of records that were dropped because they exceed the limit.
     pub(super) left_out: usize,
-    /// An answer that may add addresses is outstanding.
+    /// Whether an outstanding answer may still add addresses.
     pub(super) is_pending: bool,
-    /// Why the result may be outdated or is empty.
+    /// The DNS failure that makes the result outdated or empty, if any.
     pub(super) failure: Option<Arc<str>>,
-    /// The first SRV target without an address, and the cause.
+    /// A description of the first SRV target that has no address, including the cause.
     pub(super) unresolved_target: Option<Arc<str>>,
-    /// Whether the A and the AAAA query have only failed so far.
+    /// For the A and the AAAA query respectively, whether every attempt so far has failed.
     pub(super) unanswered: [bool; 2],
-    /// The hosts file or the search candidate that matched; `None` for the name as written.
+    /// The source of the addresses: the hosts file or the matching search-list candidate. `None` if
+    /// the name resolved as written.
     pub(super) source: Option<Arc<str>>,
     /// The smallest TTL of the records in use.
     pub(super) ttl: Option<Duration>,
 }
 
-/// Evaluates `name`.
-pub(super) fn evaluate(name: &HostName, inputs: LookupInputs<'_>) -> NameLookup {
+/// Derives the addresses of `name` from the hosts file, or else from the answers for its first
+/// search-list candidate that has records.
+pub(super) fn evaluate_name(name: &HostName, inputs: LookupInputs<'_>) -> NameLookup {
     let mut lookup = NameLookup::default();
     let (text, is_service) = (name.as_str(), name.service_of().is_some());
     if !is_service && let Some(addresses) = inputs.hosts.and_then(|hosts| hosts.get(text)) {
@@ -68,7 +71,7 @@ pub(super) fn evaluate(name: &HostName, inputs: LookupInputs<'_>) -> NameLookup 
         return lookup;
     }
     let candidates = match inputs.hosts {
-        Some(_) => inputs.conf.candidates(text),
+        Some(_) => inputs.conf.search_candidates(text),
         None => vec![absolute.into()],
     };
     let mut is_unreachable = false;
@@ -80,25 +83,25 @@ pub(super) fn evaluate(name: &HostName, inputs: LookupInputs<'_>) -> NameLookup 
         let kinds = if is_service {
             &[RecordKind::Srv]
         } else {
-            address_kinds(inputs.conf)
+            address_record_kinds(inputs.conf)
         };
-        let node = Node::read(&candidate, kinds, inputs.questions, &mut lookup.questions);
-        if !node.records.is_empty() {
+        let answers = NameAnswers::from_questions(&candidate, kinds, inputs.questions, &mut lookup.questions);
+        if !answers.records.is_empty() {
             lookup.source = (*candidate != *absolute).then_some(candidate);
-            lookup.accept(node, inputs);
+            lookup.collect_addresses(answers, inputs);
             break;
         }
-        lookup.is_pending |= node.is_pending;
-        lookup.failure = lookup.failure.or(node.failure);
-        is_unreachable |= node.is_unreachable;
-        if node.is_undecided {
+        lookup.is_pending |= answers.is_pending;
+        lookup.failure = lookup.failure.or(answers.failure);
+        is_unreachable |= answers.is_unreachable;
+        if answers.is_undecided {
             break;
         }
     }
     lookup
 }
 
-const fn address_kinds(conf: &ResolvConf) -> &'static [RecordKind] {
+const fn address_record_kinds(conf: &ResolvConf) -> &'static [RecordKind] {
     if conf.no_aaaa {
         &[RecordKind::A]
     } else {
@@ -107,14 +110,16 @@ const fn address_kinds(conf: &ResolvConf) -> &'static [RecordKind] {
 }
 
 impl NameLookup {
-    /// Takes the addresses of the candidate that has records.
-    fn accept(&mut self, node: Node<'_>, inputs: LookupInputs<'_>) {
-        (self.is_pending, self.failure) = (node.is_pending, node.failure);
-        (self.left_out, self.unanswered, self.ttl) = (node.left_out, node.unanswered, node.ttl);
+    /// Splits the addresses in `answers` into preferred and backup addresses, resolving SRV targets
+    /// as needed.
+    fn collect_addresses(&mut self, answers: NameAnswers<'_>, inputs: LookupInputs<'_>) {
+        (self.is_pending, self.failure) = (answers.is_pending, answers.failure);
+        (self.left_out, self.unanswered, self.ttl) = (answers.left_out, answers.unanswered, answers.ttl);
         let mut found: Vec<(Preference, SocketAddr)> = Vec::new();
-        // A preferred target that is still being resolved keeps the backups in reserve.
+        // While a more preferred SRV target is still being resolved, the other targets remain
+        // backups.
         let mut best_pending = None;
-        for (record, is_backup) in node.records {
+        for (record, is_backup) in answers.records {
             match record {
                 AnswerData::Address(ip) => found.push(((0, is_backup), (*ip, 0).into())),
                 AnswerData::Service {
@@ -152,7 +157,8 @@ impl NameLookup {
         }
     }
 
-    /// Returns the addresses of an SRV target, and whether an answer is outstanding.
+    /// Returns the addresses of the SRV `target`, each with a flag that marks a backup, and whether
+    /// an answer for the target is outstanding.
     fn resolve_target(
         &mut self,
         target: &Arc<str>,
@@ -162,46 +168,48 @@ impl NameLookup {
             self.source.get_or_insert_with(|| "the hosts file".into());
             return (addresses.iter().map(|ip| (*ip, false)).collect(), false);
         }
-        let kinds = address_kinds(inputs.conf);
-        let node = Node::read(target, kinds, inputs.questions, &mut self.questions);
-        self.is_pending |= node.is_pending;
-        self.left_out += node.left_out;
-        self.ttl = self.ttl.into_iter().chain(node.ttl).min();
-        if node.records.is_empty() && !node.is_pending {
-            let cause = node.failure.as_deref().unwrap_or("no address");
+        let kinds = address_record_kinds(inputs.conf);
+        let answers = NameAnswers::from_questions(target, kinds, inputs.questions, &mut self.questions);
+        self.is_pending |= answers.is_pending;
+        self.left_out += answers.left_out;
+        self.ttl = self.ttl.into_iter().chain(answers.ttl).min();
+        if answers.records.is_empty() && !answers.is_pending {
+            let cause = answers.failure.as_deref().unwrap_or("no address");
             let text = || format!("SRV target {target}: {cause}").into();
             self.unresolved_target.get_or_insert_with(text);
-            self.unanswered[0] |= node.failure.is_some();
+            self.unanswered[0] |= answers.failure.is_some();
         }
-        let ips = node
+        let ips = answers
             .records
             .iter()
             .filter_map(|(record, is_backup)| match record {
                 AnswerData::Address(ip) => Some((*ip, *is_backup)),
                 AnswerData::Service { .. } => None,
             });
-        (ips.collect(), node.is_pending)
+        (ips.collect(), answers.is_pending)
     }
 }
 
 /// The combined state of the questions about one fully qualified name.
 #[derive(Default)]
-struct Node<'a> {
+struct NameAnswers<'a> {
     records: Vec<(&'a AnswerData, bool)>,
     left_out: usize,
     ttl: Option<Duration>,
     is_pending: bool,
-    /// The first question is pending, so the search cannot continue yet.
+    /// Whether the first question (A or SRV) is pending, so that the search list cannot advance
+    /// yet.
     is_undecided: bool,
-    /// The first question got no response from any server.
+    /// Whether the first question (A or SRV) got no response from any server.
     is_unreachable: bool,
     failure: Option<Arc<str>>,
     unanswered: [bool; 2],
 }
 
-impl<'a> Node<'a> {
-    /// Reads the questions of `kinds` about `name`, and appends them to `needed`.
-    fn read(
+impl<'a> NameAnswers<'a> {
+    /// Collects the state of the questions about `name` for the record types in `kinds`, and
+    /// appends those questions to `needed`.
+    fn from_questions(
         name: &Arc<str>,
         kinds: &[RecordKind],
         questions: &'a Questions,
@@ -218,32 +226,32 @@ impl<'a> Node<'a> {
         // Some servers return NXDOMAIN for AAAA although the name has an A record (RFC 4074), so
         // only the first question can show that the name does not exist.
         let is_nxdomain = states[0].is_some_and(|state| state.is_nxdomain) && !any_records;
-        let mut node = Self::default();
+        let mut answers = Self::default();
         for (index, state) in states.into_iter().enumerate() {
             if index > 0 && is_nxdomain {
                 break;
             }
             let is_pending = state.is_none_or(|state| state.is_pending);
-            node.is_pending |= is_pending;
-            node.is_undecided |= is_pending && index == 0;
+            answers.is_pending |= is_pending;
+            answers.is_undecided |= is_pending && index == 0;
             let Some(state) = state else { continue };
             if has_records(state) {
-                node.records.extend(state.records.records());
-                node.left_out += state.records.left_out;
-                node.ttl = node.ttl.into_iter().chain(state.ttl).min();
+                answers.records.extend(state.records.records());
+                answers.left_out += state.records.left_out;
+                answers.ttl = answers.ttl.into_iter().chain(state.ttl).min();
             }
             if let Some(failure @ (DnsAnswer::Error(cause) | DnsAnswer::NoResponse(cause))) =
                 &state.failure
             {
                 let is_unanswered = state.ttl.is_none();
-                node.unanswered[index] = is_unanswered;
-                node.is_unreachable |=
+                answers.unanswered[index] = is_unanswered;
+                answers.is_unreachable |=
                     index == 0 && is_unanswered && matches!(failure, DnsAnswer::NoResponse(_));
                 if has_records(state) || !any_records {
-                    node.failure.get_or_insert_with(|| Arc::clone(cause));
+                    answers.failure.get_or_insert_with(|| Arc::clone(cause));
                 }
             }
         }
-        node
+        answers
     }
 }

@@ -12,19 +12,19 @@ use super::records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 /// server truncates a larger response, and the query is repeated over TCP.
 pub const UDP_PAYLOAD_BYTES: u16 = 1_232;
 
-/// The longest chain of CNAME records that is followed. A longer one is an error.
+/// The maximum length of a CNAME chain that is followed. A longer chain is an error.
 pub const CNAME_HOPS: usize = 16;
 
 /// The TTL of a negative answer without an SOA record.
 const NEGATIVE_TTL: Duration = Duration::from_secs(30);
 
-/// A response that matches its query.
+/// A decoded DNS response that matches the query it was expected for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DnsResponse {
     /// The answer, and whether the server sent an OPT record.
     Complete(DnsAnswer, bool),
-    /// The name is an alias that the server did not follow: its target, and its TTL.
+    /// The name is a CNAME that the server did not follow. Contains the CNAME's target and TTL.
     Alias(Arc<str>, Duration),
     /// The response did not fit into a datagram.
     Truncated,
@@ -44,8 +44,8 @@ pub fn encode_query(id: u16, question: &DnsQuestion, with_edns: bool) -> Option<
     message.to_vec().ok()
 }
 
-/// Interprets `bytes`. Returns `None` if they are not a response to the query `id` for
-/// `question`.
+/// Decodes the DNS message in `bytes`. Returns `None` if it is not a response to the query with
+/// this `id` and `question`.
 #[must_use]
 pub fn decode_response(id: u16, question: &DnsQuestion, bytes: &[u8]) -> Option<DnsResponse> {
     const IS_RESPONSE: u8 = 0x80;
@@ -74,10 +74,10 @@ pub fn decode_response(id: u16, question: &DnsQuestion, bytes: &[u8]) -> Option<
     if is_error {
         return error(format!("response code {code:?}"), message.edns.is_some());
     }
-    Some(interpret(&message, &query))
+    Some(interpret_response(&message, &query))
 }
 
-fn interpret(message: &Message, query: &Query) -> DnsResponse {
+fn interpret_response(message: &Message, query: &Query) -> DnsResponse {
     let complete = |answer| DnsResponse::Complete(answer, message.edns.is_some());
     let (mut name, mut ttl) = (query.name(), u32::MAX);
     for hop in 0.. {
@@ -96,7 +96,7 @@ fn interpret(message: &Message, query: &Query) -> DnsResponse {
         if record.name == *name && record.record_type() == query.query_type() {
             has_type = true;
             ttl = ttl.min(record.ttl);
-            records.extend(to_record(&record.data));
+            records.extend(to_answer_data(&record.data));
         }
     }
     let ttl = Duration::from_secs(ttl.into());
@@ -112,11 +112,11 @@ fn interpret(message: &Message, query: &Query) -> DnsResponse {
         return complete(DnsAnswer::NoSuchName(negative_ttl));
     }
     if soa.is_none() {
-        if let Some(target) = to_text(name).filter(|_| name != query.name()) {
+        if let Some(target) = name_to_string(name).filter(|_| name != query.name()) {
             return DnsResponse::Alias(target, ttl);
         }
         if !message.metadata.recursion_available && !message.metadata.authoritative {
-            // A referral says nothing about the name; glibc tries the next server.
+            // A referral carries no information about the name. Like glibc, try the next server.
             return complete(DnsAnswer::Error("recursion not available".into()));
         }
     }
@@ -133,11 +133,11 @@ fn to_query(question: &DnsQuestion) -> Option<Query> {
     Some(Query::query(name, kind))
 }
 
-fn to_record(data: &RData) -> Option<AnswerData> {
+fn to_answer_data(data: &RData) -> Option<AnswerData> {
     match data {
         RData::SRV(service) => Some(AnswerData::Service {
             priority: service.priority,
-            target: to_text(&service.target)?,
+            target: name_to_string(&service.target)?,
             port: service.port,
         }),
         other => Some(AnswerData::Address(other.ip_addr()?.to_canonical())),
@@ -146,7 +146,7 @@ fn to_record(data: &RData) -> Option<AnswerData> {
 
 /// Returns `name` in the form of [`DnsQuestion::name`]. Returns `None` for the root, which as an SRV
 /// target means "no service" (RFC 2782), and for names that are unsafe to print.
-fn to_text(name: &Name) -> Option<Arc<str>> {
+fn name_to_string(name: &Name) -> Option<Arc<str>> {
     let mut text = String::new();
     for label in name {
         if !label.iter().all(|it| it.is_ascii_graphic() && *it != b'.') {
@@ -164,11 +164,11 @@ mod tests {
 
     use super::*;
 
-    fn name(text: &str) -> Name {
+    fn dns_name(text: &str) -> Name {
         Name::from_labels(text.split('.').map(str::as_bytes)).unwrap()
     }
 
-    fn respond(kind: RecordKind, edit: impl FnOnce(&mut Message)) -> Option<DnsResponse> {
+    fn decode_edited_response(kind: RecordKind, edit: impl FnOnce(&mut Message)) -> Option<DnsResponse> {
         let question = DnsQuestion {
             name: "web_1.test".into(),
             kind,
@@ -181,62 +181,62 @@ mod tests {
         decode_response(7, &question, &message.to_vec().unwrap())
     }
 
-    fn record(owner: &str, ttl: u32, data: RData) -> hickory_proto::rr::Record {
-        hickory_proto::rr::Record::from_rdata(name(owner), ttl, data)
+    fn resource_record(owner: &str, ttl: u32, data: RData) -> hickory_proto::rr::Record {
+        hickory_proto::rr::Record::from_rdata(dns_name(owner), ttl, data)
     }
 
-    fn alias(owner: &str, target: &str) -> hickory_proto::rr::Record {
-        record(owner, 5, RData::CNAME(CNAME(name(target))))
+    fn cname_record(owner: &str, target: &str) -> hickory_proto::rr::Record {
+        resource_record(owner, 5, RData::CNAME(CNAME(dns_name(target))))
     }
 
-    fn complete(answer: DnsAnswer) -> Option<DnsResponse> {
+    fn complete_response(answer: DnsAnswer) -> Option<DnsResponse> {
         Some(DnsResponse::Complete(answer, true))
     }
 
     #[test]
     fn only_records_at_the_end_of_the_cname_chain_count() {
-        let found = respond(RecordKind::A, |it| {
-            it.add_answer(record("B.test", 60, RData::A(A::new(192, 0, 2, 1))));
-            it.add_answer(record("other.test", 1, RData::A(A::new(192, 0, 2, 2))));
-            it.add_answer(alias("web_1.test", "b.test"));
+        let found = decode_edited_response(RecordKind::A, |it| {
+            it.add_answer(resource_record("B.test", 60, RData::A(A::new(192, 0, 2, 1))));
+            it.add_answer(resource_record("other.test", 1, RData::A(A::new(192, 0, 2, 2))));
+            it.add_answer(cname_record("web_1.test", "b.test"));
         });
         let records = vec![AnswerData::Address([192, 0, 2, 1].into())];
         let ttl = Duration::from_secs(5);
-        assert_eq!(found, complete(DnsAnswer::Records(records, ttl)));
-        let unfollowed = respond(RecordKind::A, |it| {
-            it.add_answer(alias("web_1.test", "b.test"));
+        assert_eq!(found, complete_response(DnsAnswer::Records(records, ttl)));
+        let unfollowed = decode_edited_response(RecordKind::A, |it| {
+            it.add_answer(cname_record("web_1.test", "b.test"));
         });
         assert_eq!(unfollowed, Some(DnsResponse::Alias("b.test".into(), ttl)));
-        let cycle = respond(RecordKind::A, |it| {
-            it.add_answer(alias("web_1.test", "web_1.test"));
+        let cycle = decode_edited_response(RecordKind::A, |it| {
+            it.add_answer(cname_record("web_1.test", "web_1.test"));
         });
         assert_eq!(
             cycle,
-            complete(DnsAnswer::Error("CNAME chain too long".into()))
+            complete_response(DnsAnswer::Error("CNAME chain too long".into()))
         );
     }
 
     #[test]
     fn a_negative_answer_has_the_ttl_of_its_soa_record() {
-        let found = respond(RecordKind::A, |it| {
-            let soa = SOA::new(name("ns.test"), name("a.test"), 1, 1, 1, 1, 90);
-            it.add_authority(record("test", 600, RData::SOA(soa)));
+        let found = decode_edited_response(RecordKind::A, |it| {
+            let soa = SOA::new(dns_name("ns.test"), dns_name("a.test"), 1, 1, 1, 1, 90);
+            it.add_authority(resource_record("test", 600, RData::SOA(soa)));
             it.metadata.response_code = ResponseCode::NXDomain;
         });
         assert_eq!(
             found,
-            complete(DnsAnswer::NoSuchName(Duration::from_secs(90)))
+            complete_response(DnsAnswer::NoSuchName(Duration::from_secs(90)))
         );
-        let referral = respond(RecordKind::A, |it| it.metadata.recursion_available = false);
+        let referral = decode_edited_response(RecordKind::A, |it| it.metadata.recursion_available = false);
         let error = DnsAnswer::Error("recursion not available".into());
-        assert_eq!(referral, complete(error));
+        assert_eq!(referral, complete_response(error));
     }
 
     #[test]
     fn the_root_and_unprintable_names_are_not_srv_targets() {
-        let found = respond(RecordKind::Srv, |it| {
-            for target in [Name::root(), name("a\n.test"), name("Shop_1")] {
-                it.add_answer(record(
+        let found = decode_edited_response(RecordKind::Srv, |it| {
+            for target in [Name::root(), dns_name("a\n.test"), dns_name("Shop_1")] {
+                it.add_answer(resource_record(
                     "web_1.test",
                     0,
                     RData::SRV(SRV::new(1, 2, 80, target)),
@@ -250,15 +250,15 @@ mod tests {
         };
         assert_eq!(
             found,
-            complete(DnsAnswer::Records(vec![service], Duration::ZERO))
+            complete_response(DnsAnswer::Records(vec![service], Duration::ZERO))
         );
     }
 
     #[test]
     fn a_response_to_another_query_is_ignored() {
-        assert_eq!(respond(RecordKind::A, |it| it.metadata.id = 8), None);
-        assert_eq!(respond(RecordKind::A, |it| it.queries.clear()), None);
-        let truncated = respond(RecordKind::A, |it| it.metadata.truncation = true);
+        assert_eq!(decode_edited_response(RecordKind::A, |it| it.metadata.id = 8), None);
+        assert_eq!(decode_edited_response(RecordKind::A, |it| it.queries.clear()), None);
+        let truncated = decode_edited_response(RecordKind::A, |it| it.metadata.truncation = true);
         assert_eq!(truncated, Some(DnsResponse::Truncated));
     }
 }

@@ -1,12 +1,13 @@
-//! A stub resolver without IO. It decides which DNS queries to send and when, and derives each
-//! name's addresses from the answers, the hosts file and the search list.
+//! A sans-IO stub resolver. It decides which DNS queries to send and when, and derives each name's
+//! addresses from the answers, the hosts file and the search list.
 //!
 //! The unit of scheduling is the [`DnsQuestion`]: one name and one record type. Each has its own TTL
 //! and its own failures, so a dropped AAAA query or a broken SRV target affects nothing else.
 
-pub mod book;
+pub mod check_addresses;
 mod cache;
 pub(crate) mod demand;
+pub(crate) mod deprecated;
 mod fair_queue;
 mod lookup;
 pub mod message;

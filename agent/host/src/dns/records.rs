@@ -1,31 +1,31 @@
-//! Questions and their answers.
+//! Types for DNS questions and their answers.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The record types that are queried.
+/// A DNS record type that the resolver queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum RecordKind {
-    /// IPv4 addresses.
+    /// An IPv4 address record.
     A,
-    /// IPv6 addresses.
+    /// An IPv6 address record.
     Aaaa,
-    /// The targets of a service.
+    /// A service record, which names a target host and port.
     Srv,
 }
 
-/// One name and one record type.
+/// The subject of a DNS query: one name and one record type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DnsQuestion {
     /// The fully qualified name, in lower case and without a trailing dot.
     pub name: Arc<str>,
-    /// The record type.
+    /// The requested record type.
     pub kind: RecordKind,
 }
 
-/// One record of an answer.
+/// The data of one record in a DNS answer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum AnswerData {
@@ -33,16 +33,16 @@ pub enum AnswerData {
     Address(IpAddr),
     /// An SRV record. Its weight has no bearing on health and is omitted.
     Service {
-        /// Clients try lower priorities first.
+        /// The SRV priority. Clients try lower values first.
         priority: u16,
-        /// The host name, in the form of [`DnsQuestion::name`].
+        /// The target's host name, in lower case and without a trailing dot.
         target: Arc<str>,
-        /// The port on that host.
+        /// The port of the service on the target host.
         port: u16,
     },
 }
 
-/// The result of a query.
+/// The result of a DNS query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DnsAnswer {

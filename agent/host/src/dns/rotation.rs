@@ -11,30 +11,33 @@ use watchfire_wire::Time;
 
 use super::records::AnswerData;
 
-/// The most records of one answer that are used, and the most absent records that are tracked.
+/// The maximum number of records used from one answer, and of absent records that are tracked.
 /// Further records are counted and ignored.
 pub(super) const RECORDS: usize = crate::dns::resolve::ADDRESSES;
 
-/// An absent record expires after this many times the answers in which it is expected once.
+/// The number of full rotations (all known records divided by the records per answer) that a record
+/// may be absent before it expires.
 const ABSENCE_FACTOR: usize = 10;
 
-/// An absent record expires after this time at the latest.
+/// The maximum time for which a record that is absent from the answers stays valid.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
-/// Extra queries that sample a set of records, at most once per [`ABSENCE_MAX`].
+/// The maximum number of extra queries that sample a possibly rotating record set. Sampling starts
+/// at most once per [`ABSENCE_MAX`].
 const SAMPLES: u8 = 24;
 
 /// Sampling ends after this many consecutive identical answers.
 const STABLE_SAMPLES: u8 = 3;
 
-/// The records of one question.
+/// The valid records for one DNS question, including recently absent records if the server rotates
+/// its answers.
 #[derive(Debug, Default)]
 pub(super) struct RecordSet {
     /// The last answer, sorted.
     latest: Vec<AnswerData>,
     absent: Vec<Absent>,
     is_rotating: bool,
-    /// Records of the last answer beyond [`RECORDS`].
+    /// The number of records of the last answer that exceed [`RECORDS`].
     pub(super) left_out: usize,
     samples_left: u8,
     identical: u8,
@@ -50,7 +53,7 @@ struct Absent {
 
 impl RecordSet {
     /// Applies an answer. Returns whether [`records`](Self::records) may have changed.
-    pub(super) fn update(&mut self, now: Time, mut answer: Vec<AnswerData>) -> bool {
+    pub(super) fn apply_answer(&mut self, now: Time, mut answer: Vec<AnswerData>) -> bool {
         answer.sort_unstable();
         answer.dedup();
         self.left_out = answer.len().saturating_sub(RECORDS);
@@ -72,12 +75,12 @@ impl RecordSet {
             since: now,
             answers: 0,
         }));
-        self.expire(now);
+        self.expire_absent_records(now);
         self.is_rotating &= !self.absent.is_empty();
         differs || was_rotating
     }
 
-    fn expire(&mut self, now: Time) {
+    fn expire_absent_records(&mut self, now: Time) {
         let subset = self.latest.len();
         let whole = subset + self.absent.len();
         let limit = (ABSENCE_FACTOR * whole).checked_div(subset).unwrap_or(0);
@@ -115,9 +118,9 @@ impl RecordSet {
         self.latest.is_empty()
     }
 
-    /// Returns the valid records, each with whether it is only a backup. A single record that
-    /// alternates looks the same as a host that moves back and forth, so its predecessors are
-    /// backups.
+    /// Returns the valid records, each with a flag that marks a backup. If the answer has a single
+    /// record, the absent records are backups, because rotation then looks the same as a host that
+    /// moves back and forth.
     pub(super) fn records(&self) -> impl Iterator<Item = (&AnswerData, bool)> {
         let absent = self.absent.iter().filter(|_| self.is_rotating);
         let absent = absent.map(|it| (&it.record, self.latest.len() == 1));
@@ -130,11 +133,11 @@ mod tests {
     use super::*;
 
     /// Applies an answer, and returns the last octets of the records; backups are negative.
-    fn update(set: &mut RecordSet, second: u64, answer: &[u8]) -> Vec<i32> {
+    fn octets_after_answer(set: &mut RecordSet, second: u64, answer: &[u8]) -> Vec<i32> {
         let answer = answer
             .iter()
             .map(|n| AnswerData::Address([192, 0, 2, *n].into()));
-        set.update(Time::from_millis(second * 1_000), answer.collect());
+        set.apply_answer(Time::from_millis(second * 1_000), answer.collect());
         let octet = |(record, is_backup): (&AnswerData, bool)| match record {
             AnswerData::Address(std::net::IpAddr::V4(ip)) if is_backup => {
                 -i32::from(ip.octets()[3])
@@ -159,7 +162,7 @@ mod tests {
             &[5, 7],
         ] {
             let expected: Vec<_> = answer.iter().map(|n| i32::from(*n)).collect();
-            assert_eq!(update(&mut set, 0, answer), expected);
+            assert_eq!(octets_after_answer(&mut set, 0, answer), expected);
         }
     }
 
@@ -168,21 +171,21 @@ mod tests {
         let mut set = RecordSet::default();
         let rounds = [[1, 2], [3, 4], [5, 6]];
         for round in 0..300 {
-            let records = update(&mut set, round, &rounds[round as usize % 3]);
+            let records = octets_after_answer(&mut set, round, &rounds[round as usize % 3]);
             assert!(round < 3 || records == [1, 2, 3, 4, 5, 6], "{records:?}");
         }
-        let after = (0..31).map(|round| update(&mut set, 300, &rounds[round % 2]));
+        let after = (0..31).map(|round| octets_after_answer(&mut set, 300, &rounds[round % 2]));
         assert_eq!(after.last().unwrap(), [1, 2, 3, 4]);
-        assert_eq!(update(&mut set, 900, &[1, 2]), [1, 2], "the time limit");
-        assert_eq!(update(&mut set, 900, &[]), [0; 0]);
+        assert_eq!(octets_after_answer(&mut set, 900, &[1, 2]), [1, 2], "the time limit");
+        assert_eq!(octets_after_answer(&mut set, 900, &[]), [0; 0]);
     }
 
     #[test]
     fn an_alternating_single_record_keeps_the_other_as_a_backup() {
         let mut set = RecordSet::default();
-        assert_eq!(update(&mut set, 0, &[1]), [1]);
-        assert_eq!(update(&mut set, 1, &[2]), [2]);
-        assert_eq!(update(&mut set, 2, &[1]), [-2, 1]);
+        assert_eq!(octets_after_answer(&mut set, 0, &[1]), [1]);
+        assert_eq!(octets_after_answer(&mut set, 1, &[2]), [2]);
+        assert_eq!(octets_after_answer(&mut set, 2, &[1]), [-2, 1]);
         assert!(!set.wants_sample());
     }
 
@@ -191,7 +194,7 @@ mod tests {
         let samples = |answer: &dyn Fn(u8) -> [u8; 2]| {
             let mut set = RecordSet::default();
             let sampling = |n: &u8| {
-                update(&mut set, 0, &answer(*n));
+                octets_after_answer(&mut set, 0, &answer(*n));
                 set.wants_sample()
             };
             (0..100).take_while(sampling).count()

@@ -13,35 +13,39 @@ use super::records::{DnsAnswer, DnsQuestion, RecordKind};
 use super::resolve::ResolveConfig;
 use super::rotation::RecordSet;
 
-/// Concurrent queries per lane. At the limit, the lane waits for answers.
+/// The maximum number of concurrent queries per lane (see [`LANES`]). A lane at the limit waits for
+/// answers.
 const IN_FLIGHT: usize = 128;
 
-/// The lanes are A and SRV queries, AAAA queries, and retries of failed queries. Each has its own
-/// concurrency limit, so queries that time out do not hold up the others.
+/// The number of separate query queues (lanes): one for A and SRV queries, one for AAAA queries,
+/// and one for retries. Each has its own concurrency limit, so queries that time out do not hold up
+/// the others.
 const LANES: usize = 3;
 
-/// After a pause, the queries of this much time may be sent at once.
+/// The burst allowance of the rate limit. After an idle period, the queries allowed in this much
+/// time may be sent at once.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The delay before a query that samples a possibly rotating set of records.
 const SAMPLE_DELAY: Duration = Duration::from_millis(20);
 
-/// Added to a TTL. A caching resolver counts in whole seconds, and would answer a query at the
-/// moment of expiry with the old records and a TTL of 0.
+/// The time added to a TTL before the next query. A caching resolver counts in whole seconds, and
+/// would answer a query at the moment of expiry with the old records and a TTL of 0.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 
-/// The state of one question.
+/// The cached answer and the query schedule of one DNS question.
 #[derive(Debug)]
 pub(super) struct QuestionState {
     /// The records of the last successful query.
     pub(super) records: RecordSet,
-    /// Their TTL within the configured bounds; `None` until a query has succeeded.
+    /// The TTL of `records`, clamped to the configured bounds. `None` until a query has succeeded.
     pub(super) ttl: Option<Duration>,
-    /// The last successful query returned NXDOMAIN.
+    /// Whether the last successful query returned NXDOMAIN.
     pub(super) is_nxdomain: bool,
     /// The result of the last query, if it failed.
     pub(super) failure: Option<DnsAnswer>,
-    /// A result is awaited: the first one, or one that confirms doubtful records.
+    /// Whether the question awaits its first result, or a result that confirms possibly outdated
+    /// records.
     pub(super) is_pending: bool,
     /// The names whose lookup depends on this question.
     pub(super) users: SmallVec<[HostName; 1]>,
@@ -51,7 +55,7 @@ pub(super) struct QuestionState {
     queued: Option<(usize, Time)>,
 }
 
-/// All questions that some name depends on.
+/// The state and query schedule of every DNS question that a host name depends on.
 #[derive(Debug)]
 pub(super) struct Questions {
     states: HashMap<DnsQuestion, QuestionState>,
@@ -79,7 +83,8 @@ impl Questions {
         self.states.get(question)
     }
 
-    /// Makes `user` depend on `question`. A new question is due at `due`.
+    /// Registers the host name `user` as depending on `question`. If the question is new, schedules
+    /// its first query at `due`.
     pub(super) fn subscribe(
         &mut self,
         question: &DnsQuestion,
@@ -103,7 +108,7 @@ impl Questions {
             queued: None,
         };
         self.states.insert(question.clone(), state);
-        self.enqueue(question, due);
+        self.schedule_query(question, due);
     }
 
     /// Removes `user` from `question`, and drops the question if no name depends on it.
@@ -114,21 +119,22 @@ impl Questions {
         state.users.retain(|other| other != user);
         if state.users.is_empty() {
             if let Some((lane, due)) = state.queued {
-                self.lanes[lane].remove(&state.tenant, due, question.clone());
+                self.lanes[lane].unschedule(&state.tenant, due, question.clone());
             }
             self.states.remove(question);
         }
     }
 
-    /// Moves the next query for `question` forward to `due`, unless it is earlier or in flight.
-    pub(super) fn expedite(&mut self, question: &DnsQuestion, due: Time) {
+    /// Brings the next query for `question` forward to `due`. Does nothing if the query is in
+    /// flight or already due earlier.
+    pub(super) fn expedite_query(&mut self, question: &DnsQuestion, due: Time) {
         let queued = self.states.get(question).and_then(|state| state.queued);
         if queued.is_some_and(|(_, at)| at > due) {
-            self.enqueue(question, due);
+            self.schedule_query(question, due);
         }
     }
 
-    fn enqueue(&mut self, question: &DnsQuestion, due: Time) {
+    fn schedule_query(&mut self, question: &DnsQuestion, due: Time) {
         let Some(state) = self.states.get_mut(question) else {
             return;
         };
@@ -138,19 +144,19 @@ impl Questions {
             RecordKind::A | RecordKind::Srv => 0,
         };
         if let Some((lane, due)) = state.queued.replace((lane, due)) {
-            self.lanes[lane].remove(&state.tenant, due, question.clone());
+            self.lanes[lane].unschedule(&state.tenant, due, question.clone());
         }
-        self.lanes[lane].add(&state.tenant, due, question.clone());
+        self.lanes[lane].schedule(&state.tenant, due, question.clone());
     }
 
     /// Returns the next question to send, if one is due and the limits allow it.
-    pub(super) fn poll(&mut self, now: Time) -> Option<DnsQuestion> {
+    pub(super) fn poll_query(&mut self, now: Time) -> Option<DnsQuestion> {
         if self.next_query > now {
             return None;
         }
         let question = (0..LANES).find_map(|_| {
             self.next_lane = (self.next_lane + 1) % LANES;
-            self.lanes[self.next_lane].take(now)
+            self.lanes[self.next_lane].start_due_query(now)
         })?;
         if let Some(state) = self.states.get_mut(&question) {
             state.queued = None;
@@ -161,13 +167,13 @@ impl Questions {
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        let due = self.lanes.iter().filter_map(QuestionQueue::next).min();
+        let due = self.lanes.iter().filter_map(QuestionQueue::next_due).min();
         due.map_or(Time::NEVER, |due| due.max(self.next_query))
     }
 
     /// Applies `answer` and schedules the next query. A negative answer is valid for at least
     /// `negative_ttl_min`. Returns whether the lookups that depend on `question` may be affected.
-    pub(super) fn apply(
+    pub(super) fn apply_answer(
         &mut self,
         now: Time,
         question: &DnsQuestion,
@@ -175,7 +181,7 @@ impl Questions {
         negative_ttl_min: Duration,
     ) -> bool {
         // `any` stops at the lane that has the query in flight.
-        let _ = self.lanes.iter_mut().any(|lane| lane.ended(question));
+        let _ = self.lanes.iter_mut().any(|lane| lane.finish_query(question));
         let ResolveConfig {
             ttl_min, ttl_max, ..
         } = self.times;
@@ -190,12 +196,12 @@ impl Questions {
                 let backoff = ttl_min.saturating_mul(1 << state.failures.min(16));
                 state.failures = state.failures.saturating_add(1);
                 state.failure = Some(failure);
-                self.enqueue(question, now + backoff.min(ttl_max));
+                self.schedule_query(question, now + backoff.min(ttl_max));
                 return true;
             }
         };
         let had_records = !state.records.is_empty();
-        let has_changed = state.records.update(now, records);
+        let has_changed = state.records.apply_answer(now, records);
         let is_negative = state.records.is_empty();
         let ttl = if is_negative {
             ttl.max(negative_ttl_min)
@@ -211,7 +217,7 @@ impl Questions {
         } else {
             ttl
         };
-        self.enqueue(question, now + delay);
+        self.schedule_query(question, now + delay);
         if had_records && is_negative {
             self.confirm_other_family(now, question);
         }
@@ -231,7 +237,7 @@ impl Questions {
             && !state.records.is_empty()
         {
             state.is_pending = true;
-            self.expedite(&other, now);
+            self.expedite_query(&other, now);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Parsers for resolv.conf(5) and hosts(5). Like glibc's, they never fail: they skip what they
-//! do not understand.
+//! Parsers for resolv.conf(5) and hosts(5). Like glibc's parsers, they never fail, and skip any
+//! input that they do not recognise.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,11 +15,12 @@ const NAME_BYTES: usize = 253;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResolvConf {
-    /// Name servers in order, each with the zone of a link-local address.
+    /// The name servers in order, each with its zone ID if the address is link-local.
     pub nameservers: Vec<(IpAddr, Option<String>)>,
     /// The search list, without trailing dots. An empty entry stands for the root.
     pub search: Vec<String>,
-    /// A name with at least this many dots is tried as written before the search list.
+    /// The `ndots` option. A name with at least this many dots is tried as written before the
+    /// search list.
     pub ndots: usize,
     /// `options use-vc`: queries use TCP.
     pub use_tcp: bool,
@@ -36,13 +37,13 @@ impl Default for ResolvConf {
 }
 
 impl ResolvConf {
-    /// Parses `text`. Without a `search` or `domain` line, the domain of `host_name` is searched.
-    /// Without a valid `nameserver` line, the local host is queried.
+    /// Parses `text` as a resolv.conf file. Without a `search` or `domain` line, the domain of
+    /// `host_name` is searched. Without a valid `nameserver` line, the local host is queried.
     #[must_use]
     pub fn parse(text: &str, host_name: &str) -> Self {
         let mut conf = Self {
             nameservers: Vec::new(),
-            search: domains(host_name.split_once('.').map(|(_, domain)| domain)),
+            search: normalize_domains(host_name.split_once('.').map(|(_, domain)| domain)),
             ndots: 1,
             use_tcp: false,
             no_aaaa: false,
@@ -56,8 +57,8 @@ impl ResolvConf {
             };
             match keyword {
                 "nameserver" => conf.nameservers.extend(parse_server(value)),
-                "domain" => conf.search = domains([value]),
-                "search" => conf.search = domains(words),
+                "domain" => conf.search = normalize_domains([value]),
+                "search" => conf.search = normalize_domains(words),
                 "options" => words.for_each(|option| conf.set_option(option)),
                 _ => {}
             }
@@ -82,7 +83,7 @@ impl ResolvConf {
     }
 
     /// Returns the fully qualified names to try for `name`, in glibc's order.
-    pub(super) fn candidates(&self, name: &str) -> Vec<Arc<str>> {
+    pub(super) fn search_candidates(&self, name: &str) -> Vec<Arc<str>> {
         if let Some(absolute) = name.strip_suffix('.') {
             return vec![absolute.into()];
         }
@@ -105,7 +106,7 @@ impl ResolvConf {
     }
 }
 
-fn domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+fn normalize_domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let words = words.into_iter();
     let domains = words.map(|word| word.trim_matches('.').to_ascii_lowercase());
     let is_label = |label: &str| (1..=63).contains(&label.len());
@@ -144,7 +145,8 @@ fn parse_legacy_ipv4(text: &str) -> Option<Ipv4Addr> {
 pub struct Hosts(HashMap<Box<str>, Vec<IpAddr>>);
 
 impl Hosts {
-    /// Parses `text`. A name on several lines has all their addresses.
+    /// Parses `text` as a hosts file. A name that appears on several lines gets the addresses of
+    /// all of them.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut hosts = Self::default();
@@ -172,8 +174,8 @@ impl Hosts {
 mod tests {
     use super::*;
 
-    fn candidates(conf: &str, name: &str) -> String {
-        ResolvConf::parse(conf, "edge").candidates(name).join(" ")
+    fn joined_search_candidates(conf: &str, name: &str) -> String {
+        ResolvConf::parse(conf, "edge").search_candidates(name).join(" ")
     }
 
     #[test]
@@ -189,7 +191,7 @@ mod tests {
             ("domain b\nsearch . a\nsearch", "web", "web web.a"),
             ("search a..b c # d", "web", "web.c web"),
         ] {
-            assert_eq!(candidates(conf, name), expected, "{conf}");
+            assert_eq!(joined_search_candidates(conf, name), expected, "{conf}");
         }
         let from_host_name = ResolvConf::parse("", "edge.pop.example");
         assert_eq!(from_host_name.search, ["pop.example"]);

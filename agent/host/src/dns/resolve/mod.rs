@@ -1,14 +1,17 @@
-//! The results of name resolution, as the [resolver](crate::dns) passes them to the
-//! [checks](crate::dns::book).
+//! The results of name resolution, which the [resolver](crate::dns) passes to
+//! [`CheckAddresses`](crate::dns::check_addresses::CheckAddresses).
 
+mod deprecated;
 mod name_cache;
 mod resolution;
 
 // Released items stay available under their released paths.
 #[allow(deprecated)]
+pub use self::deprecated::{AGAIN_MAX, Queries, Remembered, Wanted};
+#[allow(deprecated)]
 pub use self::name_cache::{FamilyAnswer, NameCache};
-pub(crate) use self::resolution::lowest;
+pub(crate) use self::resolution::keep_lowest_addresses;
 pub use self::resolution::{
-    ADDRESSES, AGAIN_MAX, NameChange, Queries, Remembered, Resolution, ResolveConfig, Wanted,
+    ADDRESSES, RETRY_DELAY_MAX, NameChange, QueryCounters, PersistedAddresses, Resolution, ResolveConfig, NameTenants,
 };
 pub use super::fair_queue::IN_FLIGHT;

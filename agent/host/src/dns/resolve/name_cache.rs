@@ -1,5 +1,5 @@
-//! The released name-level cache. It remains for programs that use it; the agent uses
-//! [`dns::Cache`](crate::dns::Cache).
+//! A deprecated DNS cache that schedules lookups per host name. It remains for API compatibility;
+//! the agent uses [`dns::Cache`](crate::dns::Cache).
 
 // The deprecated type is implemented and tested here.
 #![allow(deprecated)]
@@ -13,31 +13,33 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 use super::resolution::{
-    AGAIN_MAX, NameChange, Queries, Remembered, Resolution, ResolveConfig, Wanted, lowest,
+    RETRY_DELAY_MAX, NameChange, QueryCounters, PersistedAddresses, Resolution, ResolveConfig, NameTenants, keep_lowest_addresses,
 };
 use crate::dns::fair_queue::QuestionQueue;
 
-/// The time between two lookups.
+/// The minimum interval between two lookups.
 const PACE: Duration = Duration::from_millis(10);
 
-/// What a question for the addresses of one family came to.
+/// The result of a DNS query for one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FamilyAnswer {
-    /// These, for so long. None, if the name has none or does not exist: servers say the
-    /// one where they mean the other (RFC 4074), so that the other family's answer counts.
+    /// The addresses and their TTL. The list is empty if the name has no such address or does not
+    /// exist. Servers confuse those two cases (RFC 4074), so the other family's answer still
+    /// applies.
     Answered(Vec<SocketAddr>, Duration),
-    /// Nobody answered, or the answer was an error.
+    /// The query timed out or returned an error, with a description of the cause.
     Failed(Arc<str>),
 }
 
 impl FamilyAnswer {
-    /// What another host of the same service came to. One that failed leaves nothing that
-    /// could be called all.
+    /// Merges `more`, the answer for another host of the same service, into this answer. If either
+    /// query failed, the result is a failure, because the address list would be incomplete.
+    #[doc(alias = "merge")]
     pub fn join(&mut self, more: Self) {
         match (&mut *self, more) {
-            (Self::Answered(all, lasts), Self::Answered(more, more_lasts)) => {
+            (Self::Answered(all, answer_ttl), Self::Answered(more, more_ttl)) => {
                 all.extend(more);
-                *lasts = (*lasts).min(more_lasts);
+                *answer_ttl = (*answer_ttl).min(more_ttl);
             }
             (Self::Answered(..), failed) => *self = failed,
             (Self::Failed(_), _) => {}
@@ -51,47 +53,49 @@ impl FamilyAnswer {
 pub struct NameCache {
     config: ResolveConfig,
     names: BTreeMap<HostName, State>,
-    /// When each is asked for next, unless a question is on its way.
-    turns: QuestionQueue<HostName>,
+    /// The scheduled lookups and those in flight.
+    queue: QuestionQueue<HostName>,
     next_query: Time,
-    asked: Queries,
-    remembered: Remembered,
+    counters: QueryCounters,
+    persisted: PersistedAddresses,
 }
 
 #[derive(Debug)]
 struct State {
     tenant: Arc<str>,
     known: Resolution,
-    /// The next question, if it is not on its way.
+    /// The time of the next lookup, or `None` while a lookup is in flight.
     due: Option<Time>,
-    /// What it is asked again after when that fails.
+    /// The last TTL, which determines the retry delay after a failed lookup.
     ttl: Duration,
 }
 
 impl NameCache {
-    /// No names yet.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(config: ResolveConfig) -> Self {
         Self {
             config,
             names: BTreeMap::new(),
-            turns: QuestionQueue::default(),
+            queue: QuestionQueue::default(),
             next_query: Time::ZERO,
-            asked: Queries::default(),
-            remembered: Remembered::new(),
+            counters: QueryCounters::default(),
+            persisted: PersistedAddresses::new(),
         }
     }
 
-    /// What an earlier life knew counts until there is an answer.
+    /// Sets the addresses from a previous run, which are used until DNS answers arrive.
+    #[doc(alias = "with_persisted_addresses")]
     #[must_use]
-    pub fn remembering(mut self, remembered: Remembered) -> Self {
-        self.remembered = remembered;
+    pub fn remembering(mut self, persisted: PersistedAddresses) -> Self {
+        self.persisted = persisted;
         self
     }
 
-    /// These names are wanted from now on, and no others. What is known of those that
-    /// were wanted before stays.
-    pub fn want(&mut self, now: Time, wanted: &Wanted) {
+    /// Replaces the set of names to resolve with `wanted`. Names that remain keep their cached
+    /// addresses.
+    #[doc(alias = "set_names")]
+    pub fn want(&mut self, now: Time, wanted: &NameTenants) {
         let kept = |name: &HostName, state: &State| wanted.get(name) == Some(&state.tenant);
         let other = self.names.iter().filter(|(name, state)| !kept(name, state));
         let other: Vec<_> = other.map(|(name, _)| name.clone()).collect();
@@ -100,13 +104,13 @@ impl NameCache {
                 continue;
             };
             if let Some(due) = state.due {
-                self.turns.remove(&state.tenant, due, name.clone());
+                self.queue.unschedule(&state.tenant, due, name.clone());
             }
-            // It is another's now.
+            // The name has moved to another tenant.
             if let Some(tenant) = wanted.get(&name) {
                 state.tenant = Arc::clone(tenant);
                 if let Some(due) = state.due {
-                    self.turns.add(tenant, due, name.clone());
+                    self.queue.schedule(tenant, due, name.clone());
                 }
                 self.names.insert(name, state);
             }
@@ -115,44 +119,48 @@ impl NameCache {
             if !self.names.contains_key(name) {
                 let state = State {
                     tenant: Arc::clone(tenant),
-                    known: Resolution::remembered(self.remembered.remove(name)),
+                    known: Resolution::from_persisted(self.persisted.remove(name)),
                     due: None,
                     ttl: Duration::ZERO,
                 };
                 self.names.insert(name.clone(), state);
-                self.arm(name, now);
+                self.schedule_query(name, now);
             }
         }
     }
 
-    /// The next name to ask for, if one is due and may be asked for now.
+    /// Returns the next name to look up, if one is due and the rate and concurrency limits allow
+    /// it.
     pub fn poll_query(&mut self, now: Time) -> Option<HostName> {
         if self.next_query > now {
             return None;
         }
-        let name = self.turns.take(now)?;
+        let name = self.queue.start_due_query(now)?;
         if let Some(state) = self.names.get_mut(&name) {
             state.due = None;
         }
         self.next_query = now + PACE;
-        self.asked.queries += 1;
+        self.counters.queries += 1;
         Some(name)
     }
 
-    /// When a question may be due next.
+    /// Returns the earliest time at which [`poll_query`](Self::poll_query) may return a name.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let due = self.turns.next();
+        let due = self.queue.next_due();
         due.map_or(Time::NEVER, |due| due.max(self.next_query))
     }
 
-    /// What was asked and answered.
+    /// Returns the counters of queries and their results.
+    #[doc(alias = "counters")]
     #[must_use]
-    pub const fn asked(&self) -> Queries {
-        self.asked
+    pub const fn asked(&self) -> QueryCounters {
+        self.counters
     }
 
-    /// Takes what a question came to. Gives what is known now, if that is news.
+    /// Applies the IPv4 and IPv6 answers for `host_name`. Returns the new resolution if it is the first
+    /// or has changed.
+    #[doc(alias = "handle_answer")]
     pub fn answered(
         &mut self,
         now: Time,
@@ -160,27 +168,27 @@ impl NameCache {
         v4: FamilyAnswer,
         v6: FamilyAnswer,
     ) -> Option<NameChange> {
-        self.turns.ended(name);
-        // One that is not wanted any more, or was given up and wanted again meanwhile.
+        self.queue.finish_query(name);
+        // Ignore the answer if the name was removed during the lookup, even if it was added again.
         let state = self.names.get_mut(name).filter(|it| it.due.is_none())?;
         let before = state.known.clone();
-        let (ttl, found) = combine(&before.addresses, v4, v6);
+        let (ttl, found) = combine_families(&before.addresses, v4, v6);
         let known = &mut state.known;
-        let again = match found {
-            Found::Addresses(addresses) => {
-                let (addresses, left_out) = lowest(addresses);
+        let delay = match found {
+            LookupResult::Addresses(addresses) => {
+                let (addresses, left_out) = keep_lowest_addresses(addresses);
                 known.left_out = left_out;
                 (known.missing, known.failing) = (None, None);
                 if *addresses != *known.addresses {
-                    self.asked.changed += u64::from(!known.addresses.is_empty());
+                    self.counters.changed += u64::from(!known.addresses.is_empty());
                     known.addresses = addresses.into();
                     known.since = now;
                 }
                 state.ttl = ttl.clamp(self.config.ttl_min, self.config.ttl_max);
                 state.ttl
             }
-            Found::Missing => {
-                self.asked.missing += 1;
+            LookupResult::Missing => {
+                self.counters.missing += 1;
                 known.failing = None;
                 let since = *known.missing.get_or_insert(now);
                 let over = now.since(since) >= self.config.missing_after;
@@ -188,49 +196,50 @@ impl NameCache {
                     known.addresses = Arc::default();
                     known.since = now;
                 }
-                ttl.clamp(self.config.ttl_min, self.config.ttl_max.min(AGAIN_MAX))
+                ttl.clamp(self.config.ttl_min, self.config.ttl_max.min(RETRY_DELAY_MAX))
             }
-            Found::Failed(why) => {
-                self.asked.failed += 1;
+            LookupResult::Failed(why) => {
+                self.counters.failed += 1;
                 known.failing = Some(why);
-                // Once it answers again, a new address is known within a TTL.
+                // Retry within one TTL, so that a new address is found soon after the resolver
+                // recovers.
                 state
                     .ttl
-                    .clamp(self.config.ttl_min, self.config.ttl_max.min(AGAIN_MAX))
+                    .clamp(self.config.ttl_min, self.config.ttl_max.min(RETRY_DELAY_MAX))
             }
         };
         let known = state.known.clone();
-        self.arm(name, now + again);
+        self.schedule_query(name, now + delay);
         (known != before || before == Resolution::default()).then(|| NameChange {
             name: name.clone(),
             known,
         })
     }
 
-    fn arm(&mut self, name: &HostName, at: Time) {
+    fn schedule_query(&mut self, name: &HostName, at: Time) {
         if let Some(state) = self.names.get_mut(name) {
             state.due = Some(at);
-            self.turns.add(&state.tenant, at, name.clone());
+            self.queue.schedule(&state.tenant, at, name.clone());
         }
     }
 }
 
-enum Found {
+enum LookupResult {
     Addresses(Vec<SocketAddr>),
     Missing,
     Failed(Arc<str>),
 }
 
-/// What both families' answers say together. A family that failed keeps the addresses
-/// that it had: half an answer moves nobody.
-fn combine(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Duration, Found) {
+/// Combines the IPv4 and IPv6 answers into a TTL and a result. A family whose query failed keeps
+/// its addresses from `before`, so that a partial answer does not move a check.
+fn combine_families(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Duration, LookupResult) {
     let mut addresses = Vec::new();
     let mut ttl = Duration::MAX;
     let mut failed = None;
     for (family, is_v4) in [(v4, true), (v6, false)] {
         match family {
-            FamilyAnswer::Answered(found, lasts) => {
-                ttl = ttl.min(lasts);
+            FamilyAnswer::Answered(found, answer_ttl) => {
+                ttl = ttl.min(answer_ttl);
                 addresses.extend(found);
             }
             FamilyAnswer::Failed(why) => {
@@ -240,9 +249,9 @@ fn combine(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Durati
         }
     }
     let found = match failed {
-        Some(why) if ttl == Duration::MAX || addresses.is_empty() => Found::Failed(why),
-        _ if addresses.is_empty() => Found::Missing,
-        _ => Found::Addresses(addresses),
+        Some(why) if ttl == Duration::MAX || addresses.is_empty() => LookupResult::Failed(why),
+        _ if addresses.is_empty() => LookupResult::Missing,
+        _ => LookupResult::Addresses(addresses),
     };
     (ttl, found)
 }
@@ -261,51 +270,52 @@ mod tests {
         missing_after: Duration::from_secs(30),
     };
 
-    fn name(text: &str) -> HostName {
+    fn host_name(text: &str) -> HostName {
         HostName::parse(text).unwrap()
     }
 
-    fn at(seconds: u64) -> Time {
+    fn at_second(seconds: u64) -> Time {
         Time::from_millis(1_000 * seconds)
     }
 
-    fn is(addresses: &[&str], ttl_s: u64) -> FamilyAnswer {
+    fn answer_with(addresses: &[&str], ttl_s: u64) -> FamilyAnswer {
         let addresses = addresses
             .iter()
             .map(|text| SocketAddr::new(text.parse().unwrap(), 0));
         FamilyAnswer::Answered(addresses.collect(), Duration::from_secs(ttl_s))
     }
 
-    fn fails() -> FamilyAnswer {
+    fn failed_answer() -> FamilyAnswer {
         FamilyAnswer::Failed("timeout".into())
     }
 
-    fn none() -> FamilyAnswer {
+    fn empty_answer() -> FamilyAnswer {
         FamilyAnswer::Answered(Vec::new(), Duration::MAX)
     }
 
-    /// All of one tenant.
-    fn wanted(names: impl IntoIterator<Item = HostName>) -> Wanted {
+    /// Assigns all `names` to the same tenant.
+    fn names_of_one_tenant(names: impl IntoIterator<Item = HostName>) -> NameTenants {
         names.into_iter().map(|name| (name, "a".into())).collect()
     }
 
-    fn one() -> NameCache {
+    fn cache_with_one_name() -> NameCache {
         let mut names = NameCache::new(CONFIG);
-        names.want(at(0), &wanted([name("a.example")]));
+        names.want(at_second(0), &names_of_one_tenant([host_name("a.example")]));
         names
     }
 
-    /// Asks at this second, if that is due, and gives what is known then, if it is news.
-    fn step(
+    /// Answers the query that is due at `second`. Returns the name's addresses if its resolution
+    /// changed.
+    fn answer_due_query(
         names: &mut NameCache,
         second: u64,
         v4: FamilyAnswer,
         v6: FamilyAnswer,
     ) -> Option<Vec<String>> {
-        let asked = names.poll_query(at(second)).expect("it is due");
-        let news = names.answered(at(second), &asked, v4, v6)?;
+        let asked = names.poll_query(at_second(second)).expect("a query is due");
+        let change = names.answered(at_second(second), &asked, v4, v6)?;
         Some(
-            news.known
+            change.known
                 .addresses
                 .iter()
                 .map(|address| address.ip().to_string())
@@ -314,97 +324,97 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_for_its_ttl_between_floor_and_ceiling() {
+    fn an_answer_is_cached_for_its_clamped_ttl() {
         for (ttl_s, next) in [(0, 1), (2, 2), (86_400, 300)] {
-            let mut names = one();
-            let news = step(&mut names, 5, is(&["192.0.2.1"], ttl_s), is(&[], 900));
-            assert_eq!(news.unwrap(), ["192.0.2.1"]);
-            assert_eq!(names.next_timeout(), at(5 + next));
-            assert_eq!(names.poll_query(at(4 + next)), None);
-            assert!(names.poll_query(at(5 + next)).is_some());
+            let mut names = cache_with_one_name();
+            let change = answer_due_query(&mut names, 5, answer_with(&["192.0.2.1"], ttl_s), answer_with(&[], 900));
+            assert_eq!(change.unwrap(), ["192.0.2.1"]);
+            assert_eq!(names.next_timeout(), at_second(5 + next));
+            assert_eq!(names.poll_query(at_second(4 + next)), None);
+            assert!(names.poll_query(at_second(5 + next)).is_some());
         }
     }
 
     #[test]
-    fn whatever_the_order_of_an_answer_it_is_the_same_one() {
-        let mut names = one();
-        let first = step(
+    fn the_order_of_records_does_not_matter() {
+        let mut names = cache_with_one_name();
+        let first = answer_due_query(
             &mut names,
             0,
-            is(&["192.0.2.9", "192.0.2.1"], 1),
-            is(&["::5"], 1),
+            answer_with(&["192.0.2.9", "192.0.2.1"], 1),
+            answer_with(&["::5"], 1),
         );
         assert_eq!(first.unwrap(), ["192.0.2.1", "192.0.2.9", "::5"]);
-        let again = is(&["192.0.2.1", "192.0.2.9", "192.0.2.9"], 1);
-        assert_eq!(step(&mut names, 1, again, is(&["::5"], 1)), None);
+        let again = answer_with(&["192.0.2.1", "192.0.2.9", "192.0.2.9"], 1);
+        assert_eq!(answer_due_query(&mut names, 1, again, answer_with(&["::5"], 1)), None);
         assert_eq!(names.asked().changed, 0);
-        let other = step(&mut names, 2, is(&["192.0.2.9"], 1), is(&["::5"], 1));
+        let other = answer_due_query(&mut names, 2, answer_with(&["192.0.2.9"], 1), answer_with(&["::5"], 1));
         assert_eq!(other.unwrap(), ["192.0.2.9", "::5"]);
         assert_eq!(names.asked().changed, 1);
     }
 
     #[test]
-    fn a_resolver_that_fails_keeps_what_was_known_and_is_asked_within_a_ttl() {
-        let mut names = one();
-        step(&mut names, 0, is(&["192.0.2.1"], 2), is(&[], 2));
-        let news = step(&mut names, 2, fails(), fails());
-        assert_eq!(news.unwrap(), ["192.0.2.1"], "it is news that it fails");
+    fn a_failed_lookup_keeps_the_addresses_and_is_retried_within_a_ttl() {
+        let mut names = cache_with_one_name();
+        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        let change = answer_due_query(&mut names, 2, failed_answer(), failed_answer());
+        assert_eq!(change.unwrap(), ["192.0.2.1"], "the first failure is reported");
         for second in (4..3_600).step_by(2) {
-            assert_eq!(step(&mut names, second, fails(), fails()), None);
+            assert_eq!(answer_due_query(&mut names, second, failed_answer(), failed_answer()), None);
         }
-        let news = step(&mut names, 3_600, is(&["192.0.2.2"], 2), is(&[], 2));
-        assert_eq!(news.unwrap(), ["192.0.2.2"]);
+        let change = answer_due_query(&mut names, 3_600, answer_with(&["192.0.2.2"], 2), answer_with(&[], 2));
+        assert_eq!(change.unwrap(), ["192.0.2.2"]);
     }
 
     #[test]
-    fn half_an_answer_moves_nobody() {
-        let mut names = one();
-        step(
+    fn a_failed_address_family_keeps_its_addresses() {
+        let mut names = cache_with_one_name();
+        answer_due_query(
             &mut names,
             0,
-            is(&["192.0.2.1"], 2),
-            is(&["2001:db8::1"], 2),
+            answer_with(&["192.0.2.1"], 2),
+            answer_with(&["2001:db8::1"], 2),
         );
-        assert_eq!(step(&mut names, 2, is(&["192.0.2.1"], 2), fails()), None);
-        assert_eq!(step(&mut names, 4, fails(), is(&["2001:db8::1"], 2)), None);
-        // Of who never had the other family nothing is missing.
-        let mut names = one();
-        let news = step(&mut names, 0, is(&["192.0.2.1"], 2), fails());
-        assert_eq!(news.unwrap(), ["192.0.2.1"]);
-        let mut names = one();
-        let asked = names.poll_query(at(0)).unwrap();
-        let news = names.answered(at(0), &asked, is(&[], 2), fails()).unwrap();
-        assert!(news.known.failing.is_some() && news.known.missing.is_none());
+        assert_eq!(answer_due_query(&mut names, 2, answer_with(&["192.0.2.1"], 2), failed_answer()), None);
+        assert_eq!(answer_due_query(&mut names, 4, failed_answer(), answer_with(&["2001:db8::1"], 2)), None);
+        // A failed family does not matter if the name never had an address of that family.
+        let mut names = cache_with_one_name();
+        let change = answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), failed_answer());
+        assert_eq!(change.unwrap(), ["192.0.2.1"]);
+        let mut names = cache_with_one_name();
+        let asked = names.poll_query(at_second(0)).unwrap();
+        let change = names.answered(at_second(0), &asked, answer_with(&[], 2), failed_answer()).unwrap();
+        assert!(change.known.failing.is_some() && change.known.missing.is_none());
     }
 
     #[test]
-    fn a_name_that_is_gone_keeps_its_addresses_for_a_while_and_then_has_none() {
-        let mut names = one();
-        step(&mut names, 0, is(&["192.0.2.1"], 2), is(&[], 2));
-        let news = step(&mut names, 2, none(), none());
-        assert_eq!(news.unwrap(), ["192.0.2.1"], "that it is said is news");
-        assert_eq!(step(&mut names, 12, none(), none()), None);
-        // A resolver that fails meanwhile says nothing either way.
-        step(&mut names, 22, fails(), fails());
-        let news = step(&mut names, 32, none(), none());
-        assert!(news.unwrap().is_empty());
-        let news = step(&mut names, 42, is(&["192.0.2.1"], 2), is(&[], 2));
-        assert_eq!(news.unwrap(), ["192.0.2.1"]);
-        // One that never had any has none at once.
-        let mut names = one();
-        assert!(step(&mut names, 0, none(), none()).unwrap().is_empty());
+    fn a_missing_name_keeps_its_addresses_until_missing_after() {
+        let mut names = cache_with_one_name();
+        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        let change = answer_due_query(&mut names, 2, empty_answer(), empty_answer());
+        assert_eq!(change.unwrap(), ["192.0.2.1"], "the missing name is reported");
+        assert_eq!(answer_due_query(&mut names, 12, empty_answer(), empty_answer()), None);
+        // A failed lookup in between does not affect the grace period.
+        answer_due_query(&mut names, 22, failed_answer(), failed_answer());
+        let change = answer_due_query(&mut names, 32, empty_answer(), empty_answer());
+        assert!(change.unwrap().is_empty());
+        let change = answer_due_query(&mut names, 42, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        assert_eq!(change.unwrap(), ["192.0.2.1"]);
+        // A name that never had an address gets no grace period.
+        let mut names = cache_with_one_name();
+        assert!(answer_due_query(&mut names, 0, empty_answer(), empty_answer()).unwrap().is_empty());
     }
 
     #[test]
-    fn ten_thousand_addresses_are_bounded_and_said() {
+    fn excess_addresses_are_dropped_and_counted() {
         let many: Vec<SocketAddr> = (0..10_000_u32)
             .map(|n| (std::net::Ipv4Addr::from_bits(0x0a00_0000 + n), 0).into())
             .collect();
-        let mut names = one();
-        let asked = names.poll_query(at(0)).unwrap();
+        let mut names = cache_with_one_name();
+        let asked = names.poll_query(at_second(0)).unwrap();
         let all = FamilyAnswer::Answered(many.into_iter().rev().collect(), SECOND);
         let known = names
-            .answered(at(0), &asked, all, is(&[], 1))
+            .answered(at_second(0), &asked, all, answer_with(&[], 1))
             .unwrap()
             .known;
         assert_eq!(known.addresses.len(), ADDRESSES);
@@ -413,12 +423,12 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_paced_and_few_at_once_and_one_per_name() {
-        let all: BTreeSet<_> = (0..1_000).map(|n| name(&format!("n{n}.example"))).collect();
+    fn queries_are_paced_limited_and_sent_once_per_name() {
+        let all: BTreeSet<_> = (0..1_000).map(|n| host_name(&format!("n{n}.example"))).collect();
         let mut names = NameCache::new(CONFIG);
-        names.want(at(0), &wanted(all.clone()));
-        names.want(at(0), &wanted(all.clone()));
-        let mut now = at(0);
+        names.want(at_second(0), &names_of_one_tenant(all.clone()));
+        names.want(at_second(0), &names_of_one_tenant(all.clone()));
+        let mut now = at_second(0);
         let mut asked = BTreeSet::new();
         while let Some(one) = names.poll_query(now) {
             assert_eq!(names.poll_query(now), None, "the pace");
@@ -427,11 +437,11 @@ mod tests {
         }
         assert_eq!(asked.len(), IN_FLIGHT);
         assert_eq!(names.next_timeout(), Time::NEVER);
-        // Answers make room; who is not wanted any more is forgotten.
+        // Answers free concurrency slots, and names that are removed are forgotten.
         let mut left = asked.clone();
         while asked.len() < all.len() {
             for one in std::mem::take(&mut left) {
-                names.answered(now, &one, is(&["192.0.2.1"], 100), is(&[], 100));
+                names.answered(now, &one, answer_with(&["192.0.2.1"], 100), answer_with(&[], 100));
             }
             while let Some(one) = names.poll_query(now) {
                 assert!(asked.insert(one.clone()), "once");
@@ -439,22 +449,22 @@ mod tests {
                 now += PACE;
             }
         }
-        assert!(now.since(at(0)) >= PACE * 1_000);
-        names.want(now, &Wanted::new());
+        assert!(now.since(at_second(0)) >= PACE * 1_000);
+        names.want(now, &NameTenants::new());
         for one in left {
-            assert_eq!(names.answered(now, &one, is(&[], 1), is(&[], 1)), None);
+            assert_eq!(names.answered(now, &one, answer_with(&[], 1), answer_with(&[], 1)), None);
         }
         assert_eq!(names.next_timeout(), Time::NEVER);
-        assert_eq!(names.turns.next(), None);
+        assert_eq!(names.queue.next_due(), None);
     }
 
     #[test]
-    fn what_is_known_outlives_a_reload_that_keeps_the_name() {
-        let mut names = one();
-        step(&mut names, 0, is(&["192.0.2.1"], 60), is(&[], 60));
-        names.want(at(1), &wanted([name("a.example"), name("b.example")]));
-        let asked = names.poll_query(at(1)).unwrap();
-        assert_eq!(asked, name("b.example"));
-        assert_eq!(names.next_timeout(), at(60));
+    fn a_cached_answer_survives_a_reload_that_keeps_the_name() {
+        let mut names = cache_with_one_name();
+        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 60), answer_with(&[], 60));
+        names.want(at_second(1), &names_of_one_tenant([host_name("a.example"), host_name("b.example")]));
+        let asked = names.poll_query(at_second(1)).unwrap();
+        assert_eq!(asked, host_name("b.example"));
+        assert_eq!(names.next_timeout(), at_second(60));
     }
 }

@@ -9,57 +9,61 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 /// The configured names, each with the tenant that its queries are charged to.
-pub type Wanted = BTreeMap<HostName, Arc<str>>;
+pub type NameTenants = BTreeMap<HostName, Arc<str>>;
 
-/// The addresses that a previous run of this agent knew.
-pub type Remembered = BTreeMap<HostName, Arc<[SocketAddr]>>;
+/// The addresses of each host name, as persisted by a previous run of this agent.
+pub type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
 
-/// The most addresses of one name that are used, and the most backup addresses. The lowest are
-/// kept, and the rest is counted in [`Resolution::left_out`].
+/// The maximum number of addresses, and of backup addresses, that are used for one name. The lowest
+/// are kept, and the rest are counted in [`Resolution::left_out`].
 pub const ADDRESSES: usize = 128;
 
 /// The longest delay before a failing or missing name is queried again.
-pub const AGAIN_MAX: Duration = Duration::from_secs(10);
+pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The bounds on how long answers are used.
+/// The limits on how long DNS answers are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResolveConfig {
-    /// Shorter TTLs are raised to this.
+    /// The minimum cache time. Shorter TTLs are raised to this value.
     pub ttl_min: Duration,
-    /// Longer TTLs are reduced to this.
+    /// The maximum cache time. Longer TTLs are reduced to this value.
     pub ttl_max: Duration,
     /// How long a name keeps its addresses after it has ceased to exist.
     pub missing_after: Duration,
 }
 
-/// The current result for one name.
+/// The current result of resolving one host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolution {
-    /// The preferred addresses in ascending order, IPv4 first. Only those of a service have ports.
+    /// The preferred addresses in ascending order, IPv4 first. The port is 0 unless the address
+    /// comes from an SRV record.
     pub addresses: Arc<[SocketAddr]>,
-    /// Addresses that clients try next, in order: those of worse SRV priorities, for example.
+    /// The addresses that clients try after the preferred ones, in order, such as the targets of
+    /// less preferred SRV priorities.
     pub backups: Arc<[SocketAddr]>,
-    /// The number of addresses beyond [`ADDRESSES`].
+    /// The number of addresses that were dropped because they exceed [`ADDRESSES`].
     pub left_out: usize,
-    /// When `addresses` last changed.
+    /// The time at which `addresses` last changed.
     pub since: Time,
-    /// Since when the DNS has reported that the name has no address.
+    /// The time since which DNS has reported that the name has no address, if it does.
     pub missing: Option<Time>,
-    /// Why the last query failed, if it did.
+    /// The cause of the failure, if the last query failed.
     pub failing: Option<Arc<str>>,
-    /// The first SRV target without an address, and the cause.
+    /// A description of the first SRV target that has no address, including the cause.
     pub unresolved_target: Option<Arc<str>>,
-    /// The hosts file or the search candidate that matched; `None` for the name as written.
+    /// The source of the addresses: the hosts file or the matching search-list candidate. `None` if
+    /// the name resolved as written.
     pub source: Option<Arc<str>>,
-    /// An outstanding answer may add addresses.
+    /// Whether an outstanding DNS answer may still add addresses.
     pub is_pending: bool,
-    /// This member does not keep the name fresh, so the addresses must not be probed.
+    /// Whether this member has stopped refreshing the name, in which case the addresses must not be
+    /// probed.
     pub is_idle: bool,
 }
 
 impl Resolution {
-    /// Returns the state before the first answer.
-    pub(crate) fn remembered(addresses: Option<Arc<[SocketAddr]>>) -> Self {
+    /// Creates the resolution that applies before the first DNS answer, from persisted `addresses`.
+    pub(crate) fn from_persisted(addresses: Option<Arc<[SocketAddr]>>) -> Self {
         Self {
             addresses: addresses.unwrap_or_default(),
             ..Self::default()
@@ -70,29 +74,29 @@ impl Resolution {
 /// A name whose resolution has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameChange {
-    /// The name.
+    /// The host name that was resolved.
     pub name: HostName,
-    /// Its new resolution.
+    /// The name's new resolution.
     pub known: Resolution,
 }
 
-/// Counters since the start.
+/// Counters of DNS queries and their results since the resolver started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queries {
-    /// Queries, not counting retransmissions.
+pub struct QueryCounters {
+    /// The number of queries sent, not counting retransmissions.
     pub queries: u64,
-    /// Queries that timed out or returned an error.
+    /// The number of queries that timed out or returned an error.
     pub failed: u64,
-    /// Negative answers for names that have no address.
+    /// The number of negative answers for names that have no address.
     pub missing: u64,
-    /// Answers that changed a name's addresses.
+    /// The number of answers that changed a name's addresses.
     pub changed: u64,
 }
 
 /// Sorts `addresses`, so that all members choose the same ones, and truncates them to
 /// [`ADDRESSES`]. Also returns how many were dropped.
-pub(crate) fn lowest(mut addresses: Vec<SocketAddr>) -> (Vec<SocketAddr>, usize) {
-    // An address of IPv4 in IPv6's form is that address; and IPv4 sorts first.
+pub(crate) fn keep_lowest_addresses(mut addresses: Vec<SocketAddr>) -> (Vec<SocketAddr>, usize) {
+    // Convert IPv4-mapped addresses to IPv4, so that they are deduplicated and sort first.
     for address in &mut addresses {
         address.set_ip(address.ip().to_canonical());
     }

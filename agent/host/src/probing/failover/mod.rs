@@ -20,7 +20,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
 use self::sweep::{Purpose, SweepResult, Sweeps, at, is_transient};
-use crate::dns::book::PROBED_ADDRESSES;
+use crate::dns::check_addresses::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
 
 /// Concurrent sweeps beyond which no failover starts. A Down then waits for the check's next probe.

@@ -1,5 +1,5 @@
-//! What is known of the names that checks have, and what it makes of those checks: an
-//! address that may be probed, or why this agent takes no part.
+//! Applies resolved host names to checks. Each check with a host name gets either addresses that it
+//! may probe or a [`Refusal`].
 
 #[cfg(test)]
 mod tests;
@@ -14,64 +14,70 @@ use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use super::demand::NameDemand;
-use super::resolve::{NameChange, Remembered, Resolution, Wanted};
+use super::resolve::{NameChange, PersistedAddresses, Resolution, NameTenants};
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::{ENTRIES, is_template};
 
-/// Names that one agent resolves. Checks of names beyond them are not probed by it, and
-/// say so.
+/// The maximum number of host names that one agent resolves. The agent refuses the checks of
+/// further names, and reports the limit as the reason.
 pub const NAMES: usize = 128_000;
 
-/// Names that a word for people shows. Of the rest the number is said.
+/// The maximum number of host names that a status report lists. Further names are only counted.
 pub const NAMES_SHOWN: usize = 10;
 
-/// Addresses of one name that a check of several is probed at: the lowest that may be. An
-/// answer with more costs an origin's tenant, and not the POP.
+/// The maximum number of addresses at which a multi-address check is probed regularly. The lowest
+/// permitted addresses are used, so a large DNS answer affects the origin's tenant and not the
+/// whole POP.
 pub const PROBED_ADDRESSES: usize = 16;
 
-/// A name that moves all the time, as a large pool's does, is said to move so often.
-const MOVES_SAID_AGAIN: Duration = Duration::from_secs(600);
+/// The minimum interval between log lines about address changes of one host name. The addresses of
+/// a large pool can change with every answer.
+const CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Why this agent takes no part in a check as it is; nothing if it does.
-pub type Judge<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
+/// A function that returns the reason why this agent must not probe a check, or `None` if the agent
+/// may probe it.
+pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
 
-/// All names that checks have.
+/// Tracks the resolution of every host name that a check uses, and assigns the resolved addresses
+/// to those checks.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct CheckAddresses {
     checks: BTreeMap<HostName, Vec<CheckId>>,
     known: BTreeMap<HostName, Resolution>,
-    /// Names beyond the limit.
+    /// The names that are not resolved because they exceed [`NAMES`].
     left_out: BTreeSet<HostName>,
-    /// Those whose last question failed.
+    /// The names whose last DNS query failed.
     failing: BTreeSet<HostName>,
-    remembered: BTreeMap<HostName, Resolution>,
+    persisted: BTreeMap<HostName, Resolution>,
     /// The last demand that the host reported for each check.
     demands: HashMap<CheckId, NameDemand>,
-    /// When it was last said of a name that it has moved.
-    moves_said: BTreeMap<HostName, Time>,
+    /// The time of the last logged address change of each name.
+    change_logged_at: BTreeMap<HostName, Time>,
 }
 
-impl Book {
-    /// What an earlier life knew counts until there is an answer.
+impl CheckAddresses {
+    /// Creates an instance that uses the addresses persisted by a previous run until DNS answers
+    /// arrive.
     #[must_use]
-    pub fn remembering(remembered: Remembered) -> Self {
-        let resolution = |(name, addresses)| (name, Resolution::remembered(Some(addresses)));
-        Self::restoring(remembered.into_iter().map(resolution).collect())
+    pub fn with_persisted_addresses(persisted: PersistedAddresses) -> Self {
+        let resolution = |(name, addresses)| (name, Resolution::from_persisted(Some(addresses)));
+        Self::restoring(persisted.into_iter().map(resolution).collect())
     }
 
-    /// Creates a book that uses the resolutions of a previous run until there are answers. A
-    /// trusted name without an entry takes that of the untrusted name, but not the reverse.
+    /// Creates an instance that uses the resolutions of a previous run until DNS answers arrive. A
+    /// trusted name without an entry uses the entry of the same untrusted name, but not the
+    /// reverse.
     #[must_use]
-    pub fn restoring(remembered: BTreeMap<HostName, Resolution>) -> Self {
+    pub fn restoring(persisted: BTreeMap<HostName, Resolution>) -> Self {
         Self {
-            remembered,
+            persisted,
             ..Self::default()
         }
     }
 
-    /// Takes origins as they were read: what is known of their names counts for them at
-    /// once. Gives the names that are to be asked for.
-    pub fn open(&mut self, origins: &mut Origins, judge: Judge<'_>) -> Wanted {
+    /// Registers the host names of the newly loaded `origins`, and applies the addresses that are
+    /// already known to their checks. Returns the names that the resolver must look up.
+    pub fn load_origins(&mut self, origins: &mut Origins, policy: ProbePolicy<'_>) -> NameTenants {
         self.checks.clear();
         for (id, spec) in &origins.checks {
             if let Some(name) = &spec.name {
@@ -82,27 +88,28 @@ impl Book {
                 self.demands.insert(*id, NameDemand::Standby);
             }
         }
-        let (wanted, left_out) = self.share(origins);
+        let (wanted, left_out) = self.allocate_name_quota(origins);
         self.left_out = left_out;
         self.known.retain(|name, _| wanted.contains_key(name));
         self.failing.retain(|name| wanted.contains_key(name));
-        self.moves_said.retain(|name, _| wanted.contains_key(name));
+        self.change_logged_at.retain(|name, _| wanted.contains_key(name));
         self.demands.retain(|id, _| origins.checks.contains_key(id));
-        let remembered = core::mem::take(&mut self.remembered);
-        for name in wanted.keys().take_while(|_| !remembered.is_empty()) {
-            let untrusted = || remembered.get(&name.with_trust(false));
-            if let Some(known) = remembered.get(name).or_else(untrusted) {
+        let persisted = core::mem::take(&mut self.persisted);
+        for name in wanted.keys().take_while(|_| !persisted.is_empty()) {
+            let untrusted = || persisted.get(&name.with_trust(false));
+            if let Some(known) = persisted.get(name).or_else(untrusted) {
                 self.known.entry(name.clone()).or_insert(known.clone());
             }
         }
         let ids: Vec<_> = self.checks.values().flatten().copied().collect();
         for id in ids {
-            self.settle(id, origins, judge);
+            self.assign_addresses(id, origins, policy);
         }
         wanted
     }
 
-    /// Records the demand of checks, and returns the resulting demand for their names.
+    /// Records how urgently each check in `changes` needs its host name. Returns the resulting
+    /// demand for each affected name.
     pub fn set_demand(
         &mut self,
         changes: &[(CheckId, NameDemand)],
@@ -126,22 +133,24 @@ impl Book {
         checks.filter_map(|id| self.demands.get(id).copied()).max()
     }
 
-    /// The names that are resolved, and those beyond the limit. Where there are more than
-    /// [`NAMES`] each tenant has as many as another, or all that it wants; of its own those
-    /// that were there before stay before those that are new.
-    fn share(&self, origins: &Origins) -> (Wanted, BTreeSet<HostName>) {
-        let nobody: Arc<str> = "".into();
-        let tenant = |id| origins.tenants.get(id).unwrap_or(&nobody);
-        let mut of: BTreeMap<&Arc<str>, BTreeSet<(bool, &HostName)>> = BTreeMap::new();
+    /// Divides the limit of [`NAMES`] between the tenants. Returns the names to resolve and the
+    /// names that exceed the limit.
+    ///
+    /// Each tenant gets an equal share, or all its names if it has fewer. Within a tenant, names
+    /// that are already resolved take priority over new ones.
+    fn allocate_name_quota(&self, origins: &Origins) -> (NameTenants, BTreeSet<HostName>) {
+        let no_tenant: Arc<str> = "".into();
+        let tenant = |id| origins.tenants.get(id).unwrap_or(&no_tenant);
+        let mut names_by_tenant: BTreeMap<&Arc<str>, BTreeSet<(bool, &HostName)>> = BTreeMap::new();
         for (name, ids) in &self.checks {
-            let place = (!self.known.contains_key(name), name);
+            let sort_key = (!self.known.contains_key(name), name);
             for id in ids {
-                of.entry(tenant(id)).or_default().insert(place);
+                names_by_tenant.entry(tenant(id)).or_default().insert(sort_key);
             }
         }
-        // A name of several is the one's that has the fewest: nobody's waits because
-        // another names it too.
-        let mut tenants: Vec<_> = of.into_iter().collect();
+        // A shared name is charged to the tenant with the fewest names, so that it is never dropped
+        // because a larger tenant also uses it.
+        let mut tenants: Vec<_> = names_by_tenant.into_iter().collect();
         tenants.sort_by_key(|(_, names)| names.len());
         let mut seen = BTreeSet::new();
         let mut all = Vec::new();
@@ -159,17 +168,17 @@ impl Book {
         (wanted.collect(), left_out.collect())
     }
 
-    /// Takes what became known. Gives what it changes, if anything, and what is to be
-    /// said of it.
-    pub fn hear(
+    /// Applies the resolver's `changes` to the checks in `origins`. Returns the resulting
+    /// configuration change, if any, and the lines to log.
+    pub fn apply_name_changes(
         &mut self,
-        news: Vec<NameChange>,
+        changes: Vec<NameChange>,
         origins: &mut Origins,
-        judge: Judge<'_>,
+        policy: ProbePolicy<'_>,
     ) -> (Option<OriginChange>, Vec<String>) {
         let mut lines = Vec::new();
         let mut ids = Vec::new();
-        for NameChange { name, known } in news {
+        for NameChange { name, known } in changes {
             let Some(checks) = self.checks.get(&name) else {
                 continue;
             };
@@ -191,15 +200,15 @@ impl Book {
             let before = self.known.insert(name.clone(), known);
             let known = &self.known[&name];
             let before = before.unwrap_or_default();
-            let said = self.moves_said.get(&name);
-            let quiet = said.is_some_and(|said| known.since.since(*said) < MOVES_SAID_AGAIN);
+            let logged_at = self.change_logged_at.get(&name);
+            let is_throttled = logged_at.is_some_and(|logged_at| known.since.since(*logged_at) < CHANGE_LOG_INTERVAL);
             let was_complete = !before.addresses.is_empty() && !before.is_pending;
-            if known.addresses != before.addresses && was_complete && !quiet {
-                self.moves_said.insert(name.clone(), known.since);
+            if known.addresses != before.addresses && was_complete && !is_throttled {
+                self.change_logged_at.insert(name.clone(), known.since);
                 lines.push(format!(
                     "the addresses of {name} changed from {} to {}{}",
-                    listed(&before.addresses),
-                    listed(&known.addresses),
+                    format_address_list(&before.addresses),
+                    format_address_list(&known.addresses),
                     match known.left_out {
                         0 => String::new(),
                         more => format!("; {more} more addresses exceed the limit and are ignored"),
@@ -210,51 +219,54 @@ impl Book {
                 lines.push(format!(
                     "DNS no longer has an address for {name}; keeping {} until \
                      resolver.missing_after expires",
-                    listed(&known.addresses)
+                    format_address_list(&known.addresses)
                 ));
             }
         }
-        let change = self.settle_all(&ids, origins, judge, &mut lines);
+        let change = self.assign_addresses_and_diff(&ids, origins, policy, &mut lines);
         (change, lines)
     }
 
-    /// Judges checks with a way of their own anew: this server may have gained or lost
-    /// it.
-    pub fn look_at_ways(
+    /// Applies `policy` again to the named checks that have egress settings, because this server
+    /// may have gained or lost their source address or interface. Returns the resulting change, if
+    /// any, and the lines to log.
+    pub fn reevaluate_egress_checks(
         &mut self,
         origins: &mut Origins,
-        judge: Judge<'_>,
+        policy: ProbePolicy<'_>,
     ) -> (Option<OriginChange>, Vec<String>) {
-        self.look(origins, judge, |spec| spec.egress.is_some())
+        self.reevaluate_checks(origins, policy, |spec| spec.egress.is_some())
     }
 
-    /// Judges all checks anew: this server may have gained or lost IPv4 or IPv6.
-    pub fn look_at_all(
+    /// Applies `policy` again to all checks with a host name, because this server may have gained
+    /// or lost IPv4 or IPv6 connectivity. Returns the resulting change, if any, and the lines to
+    /// log.
+    pub fn reevaluate_all_checks(
         &mut self,
         origins: &mut Origins,
-        judge: Judge<'_>,
+        policy: ProbePolicy<'_>,
     ) -> (Option<OriginChange>, Vec<String>) {
-        self.look(origins, judge, |_| true)
+        self.reevaluate_checks(origins, policy, |_| true)
     }
 
-    fn look(
+    fn reevaluate_checks(
         &self,
         origins: &mut Origins,
-        judge: Judge<'_>,
-        at: impl Fn(&CheckSpec) -> bool,
+        policy: ProbePolicy<'_>,
+        is_affected: impl Fn(&CheckSpec) -> bool,
     ) -> (Option<OriginChange>, Vec<String>) {
         let ids = self.checks.values().flatten();
-        let ids: Vec<_> = ids.filter(|id| at(&origins.checks[*id])).copied().collect();
+        let ids: Vec<_> = ids.filter(|id| is_affected(&origins.checks[*id])).copied().collect();
         let mut lines = Vec::new();
-        let change = self.settle_all(&ids, origins, judge, &mut lines);
+        let change = self.assign_addresses_and_diff(&ids, origins, policy, &mut lines);
         (change, lines)
     }
 
-    fn settle_all(
+    fn assign_addresses_and_diff(
         &self,
         ids: &[CheckId],
         origins: &mut Origins,
-        judge: Judge<'_>,
+        policy: ProbePolicy<'_>,
         lines: &mut Vec<String>,
     ) -> Option<OriginChange> {
         let mut change = OriginChange {
@@ -265,7 +277,7 @@ impl Book {
             let was = Arc::clone(&origins.checks[&id]);
             let refused = origins.refused.get(&id).cloned();
             let alternates = origins.alternates.get(&id).cloned();
-            self.settle(id, origins, judge);
+            self.assign_addresses(id, origins, policy);
             if origins.alternates.get(&id) != alternates.as_ref() {
                 let alternates = origins.alternates.get(&id).cloned();
                 change.alternates.push((id, alternates.unwrap_or_default()));
@@ -299,7 +311,8 @@ impl Book {
         (!change.is_empty()).then_some(change)
     }
 
-    /// Returns a log line if `id` is a template whose name has more addresses than entries.
+    /// Returns a log line if `id` is a template whose host name has more addresses than the limit
+    /// of [`ENTRIES`] address entries.
     fn entry_limit_warning(&self, id: CheckId, origins: &Origins) -> Option<String> {
         let spec = origins.checks.get(&id).filter(|it| is_template(it))?;
         let known = self.known.get(spec.name.as_ref()?)?;
@@ -313,8 +326,9 @@ impl Book {
         })
     }
 
-    /// Gives a check the address that it is to be probed at, or a reason why not.
-    fn settle(&self, id: CheckId, origins: &mut Origins, judge: Judge<'_>) {
+    /// Updates the check `id` in `origins` with the addresses to probe, or with the reason why it
+    /// cannot be probed.
+    fn assign_addresses(&self, id: CheckId, origins: &mut Origins, policy: ProbePolicy<'_>) {
         let Some(spec) = origins.checks.get_mut(&id) else {
             return;
         };
@@ -331,7 +345,7 @@ impl Book {
         } else {
             // A check with neither an address nor a refusal waits for its name, and keeps its rank.
             match self.known.get(name).filter(|known| !known.is_idle) {
-                Some(known) => match select_addresses(spec, known, judge) {
+                Some(known) => match select_addresses(spec, known, policy) {
                     Err(_) if known.is_pending => Ok(AddressSelection::default()),
                     selection => selection,
                 },
@@ -349,7 +363,7 @@ impl Book {
             origins.alternates.insert(id, selection.alternates.into());
         }
         let moved = spec.at_all(&addresses).build();
-        let moved = moved.expect("it was built for each of them, and a name needs none");
+        let moved = moved.expect("each address was validated, and a named check needs no address");
         if moved.has_moved(spec) {
             *spec = Arc::new(moved);
         }
@@ -359,9 +373,9 @@ impl Book {
         };
     }
 
-    /// What is known of a name.
+    /// Returns the current resolution of `name`, or an empty one if the name has not been resolved.
     #[must_use]
-    pub fn known(&self, name: &HostName) -> Resolution {
+    pub fn resolution(&self, name: &HostName) -> Resolution {
         self.known.get(name).cloned().unwrap_or_default()
     }
 
@@ -370,18 +384,18 @@ impl Book {
         self.known.iter()
     }
 
-    /// The addresses of all names that have some.
-    pub fn addresses(&self) -> impl Iterator<Item = (&HostName, &[SocketAddr])> {
+    /// Returns each host name that has at least one address, together with its addresses.
+    pub fn resolved_addresses(&self) -> impl Iterator<Item = (&HostName, &[SocketAddr])> {
         let known = self.known.iter().filter(|(_, it)| !it.addresses.is_empty());
         known.map(|(name, known)| (name, &*known.addresses))
     }
 
-    /// All names that checks have.
-    pub fn names(&self) -> impl Iterator<Item = &HostName> {
+    /// Returns all host names that the configured checks use.
+    pub fn host_names(&self) -> impl Iterator<Item = &HostName> {
         self.checks.keys()
     }
 
-    /// Whether the last question for a name failed.
+    /// Returns whether the last DNS query for `name` failed.
     #[must_use]
     pub fn is_failing(&self, name: &HostName) -> bool {
         self.failing.contains(name)
@@ -394,60 +408,60 @@ impl Book {
 pub struct AddressSelection {
     /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
     pub active: Vec<SocketAddr>,
-    /// The addresses that are tried if those fail, each with its port. A
+    /// The addresses that are tried if the active ones fail, each with its port. A
     /// [template](crate::per_address) has no active address, and expands to these.
     pub alternates: Vec<SocketAddr>,
 }
 
-/// Returns the addresses that are probed regularly; see [`select_addresses`].
+/// Returns the addresses at which the check `spec` is probed regularly; see [`select_addresses`].
 ///
 /// # Errors
 ///
-/// Returns why there are none.
-pub fn addresses_of(
+/// Returns a [`Refusal`] if the host name is unresolved or has no permitted address.
+pub fn active_addresses(
     spec: &CheckSpec,
     known: Option<&Resolution>,
-    judge: Judge<'_>,
+    policy: ProbePolicy<'_>,
 ) -> Result<Vec<SocketAddr>, Refusal> {
     let Some(known) = known else {
         let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
         let because = format!("{name} has not been resolved yet");
-        return Err(refusal(Unmeasured::NotYet, because));
+        return Err(new_refusal(Unmeasured::NotYet, because));
     };
-    Ok(select_addresses(spec, known, judge)?.active)
+    Ok(select_addresses(spec, known, policy)?.active)
 }
 
-/// Selects the addresses in `known` that `judge` permits. Members with the same answer and the same
-/// policy select the same ones.
+/// Selects the addresses in `known` at which `policy` permits probing the check `spec`. Members
+/// with the same DNS answer and the same policy select the same addresses.
 ///
 /// # Errors
 ///
-/// Returns why there are none.
+/// Returns a [`Refusal`] if the host name has no permitted address.
 pub fn select_addresses(
     spec: &CheckSpec,
     known: &Resolution,
-    judge: Judge<'_>,
+    policy: ProbePolicy<'_>,
 ) -> Result<AddressSelection, Refusal> {
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let mut first_refusal = None;
     let mut is_permitted = |address: &SocketAddr| {
         let refused = match spec.at(*address).build() {
-            // A check of a name is valid at 0.0.0.0, which stands for "no address".
-            Ok(candidate) if candidate.has_address() => judge(&candidate),
-            Ok(_) => Some(refusal(
+            // A check with a host name accepts 0.0.0.0, which stands for "no address".
+            Ok(candidate) if candidate.has_address() => policy(&candidate),
+            Ok(_) => Some(new_refusal(
                 Unmeasured::Denied,
                 "the address is not a unicast address".to_owned(),
             )),
-            Err(error) => Some(refusal(Unmeasured::Denied, error.to_string())),
+            Err(error) => Some(new_refusal(Unmeasured::Denied, error.to_string())),
         };
         let Some(refused) = refused else { return true };
         first_refusal.get_or_insert_with(|| {
             let because = format!(
                 "{name} resolves to {}: {}",
-                shown(*address),
+                format_address(*address),
                 refused.because
             );
-            refusal(refused.reason, because)
+            new_refusal(refused.reason, because)
         });
         false
     };
@@ -461,11 +475,11 @@ pub fn select_addresses(
     if active.is_empty() {
         return Err(
             first_refusal.unwrap_or_else(|| match (&known.failing, known.missing) {
-                (Some(why), None) => refusal(
+                (Some(why), None) => new_refusal(
                     Unmeasured::NameUnresolved,
                     format!("{name} has never resolved successfully: {why}"),
                 ),
-                _ => refusal(Unmeasured::NameNotFound, not_found(spec, name, known)),
+                _ => new_refusal(Unmeasured::NameNotFound, not_found_message(spec, name, known)),
             }),
         );
     }
@@ -489,7 +503,7 @@ pub fn select_addresses(
     Ok(AddressSelection { active, alternates })
 }
 
-fn not_found(spec: &CheckSpec, name: &str, known: &Resolution) -> String {
+fn not_found_message(spec: &CheckSpec, name: &str, known: &Resolution) -> String {
     let is_trusted = spec.name.as_ref().is_some_and(HostName::is_trusted);
     let detail = match &known.unresolved_target {
         Some(target) => format!(" ({target})"),
@@ -501,25 +515,25 @@ fn not_found(spec: &CheckSpec, name: &str, known: &Resolution) -> String {
     format!("DNS has no address for {name}{detail}")
 }
 
-fn refusal(reason: Unmeasured, because: String) -> Refusal {
+fn new_refusal(reason: Unmeasured, because: String) -> Refusal {
     Refusal {
         reason,
         because: because.into(),
     }
 }
 
-/// An address with its port, if that came with it.
+/// Formats `address` for display, omitting the port if it is 0.
 #[must_use]
-pub fn shown(address: SocketAddr) -> String {
+pub fn format_address(address: SocketAddr) -> String {
     match address.port() {
         0 => address.ip().to_string(),
         _ => address.to_string(),
     }
 }
 
-/// Addresses for people.
-fn listed(addresses: &[SocketAddr]) -> String {
-    let shown: Vec<_> = addresses.iter().take(4).map(|it| shown(*it)).collect();
+/// Formats the first four `addresses` for a log line, followed by the number of the remaining ones.
+fn format_address_list(addresses: &[SocketAddr]) -> String {
+    let shown: Vec<_> = addresses.iter().take(4).map(|it| format_address(*it)).collect();
     match addresses.len().checked_sub(4) {
         _ if addresses.is_empty() => "no address".to_owned(),
         None | Some(0) => shown.join(", "),
