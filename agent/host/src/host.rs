@@ -131,7 +131,7 @@ impl<H: Home> Host<H> {
         // Whoever becomes able to begins anew.
         let leaving = leaving.chain(&change.accepted);
         let remove: Vec<_> = leaving.filter(|id| taken(id)).copied().collect();
-        self.publisher.configure(change, wall_ms);
+        self.publisher.apply_origin_change(change, wall_ms);
         self.track_names(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
@@ -146,7 +146,7 @@ impl<H: Home> Host<H> {
                 let spec = &self.catalogue().unpack(*id).filter(|it| !is_template(it))?;
                 let refusal = self.catalogue().refusal(*id);
                 let able = refusal.is_none();
-                let carried = self.publisher.carries(*id);
+                let carried = self.publisher.oldest_carried_verdict(*id);
                 let reference = change.references.contains(id);
                 let meta = CheckMeta {
                     interval: self.interval(*id, spec),
@@ -314,20 +314,20 @@ impl<H: Home> Host<H> {
     /// The override of a name that is in force.
     #[must_use]
     pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> {
-        self.publisher.written.decisions().of(name)
+        self.publisher.writer.overrides().override_for(name)
     }
 
     /// The freeze of the POP, if it is frozen.
     #[must_use]
     pub const fn frozen(&self) -> Option<&Arc<Decision>> {
-        self.publisher.written.decisions().frozen()
+        self.publisher.writer.overrides().active_freeze()
     }
 
     /// Keeps the table alive; call it a few times per the table's
     /// [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms).
     pub fn heartbeat(&mut self, now_ns: u64) {
-        self.publisher.show_deferred_groups();
-        self.publisher.written.heartbeat(now_ns);
+        self.publisher.write_deferred_groups();
+        self.publisher.writer.write_heartbeat(now_ns);
         self.tell_troubles();
     }
 
@@ -375,7 +375,7 @@ impl<H: Home> Host<H> {
                 break;
             };
             if done.is_multiple_of(BATCH) {
-                self.publisher.prefetch(self.node.outputs().take(BATCH));
+                self.publisher.prefetch_entries(self.node.outputs().take(BATCH));
             }
             match self.effect_of(now, output, wall_ms) {
                 // Only a change of addresses can change a verdict by itself.
@@ -412,7 +412,7 @@ impl<H: Home> Host<H> {
                         contrary: known.contrary,
                         passing: false,
                     }),
-                    None => self.publisher.carries(check).map(after_carried),
+                    None => self.publisher.oldest_carried_verdict(check).map(after_carried),
                 },
                 first,
             }),
@@ -425,11 +425,11 @@ impl<H: Home> Host<H> {
             Output::Ask { check, ask } => Effect::Probe(self.ask(check, ask)?),
             Output::Publish { check, what } => self.publish(check, what, wall_ms),
             Output::Override { name, what } => {
-                self.publisher.decide(&name, what, wall_ms);
+                self.publisher.apply_override(&name, what, wall_ms);
                 return None;
             }
             Output::OverridesSettled => {
-                self.publisher.settle_decisions(wall_ms);
+                self.publisher.mark_overrides_loaded(wall_ms);
                 return None;
             }
             Output::KeepOverrides(kept) => Effect::KeepOverrides(kept),
@@ -439,8 +439,8 @@ impl<H: Home> Host<H> {
             Output::Event(event) => {
                 match event {
                     Event::Joined(actor, _) => self.name_node(actor.node),
-                    Event::Braked { .. } => self.publisher.written.braked(Some(wall_ms)),
-                    Event::Released(_) => self.publisher.written.braked(None),
+                    Event::Braked { .. } => self.publisher.writer.set_braked_since(Some(wall_ms)),
+                    Event::Released(_) => self.publisher.writer.set_braked_since(None),
                     _ => {}
                 }
                 Effect::Event(event)
@@ -451,8 +451,8 @@ impl<H: Home> Host<H> {
     /// Writes the POP's verdict on `check` to the table, or the retained one if there is none.
     fn publish(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
         let decided = what.filter(|what| !what.is_undecided());
-        let what = decided.or_else(|| self.publisher.retained(check)).or(what);
-        self.publisher.publish(check, what, wall_ms);
+        let what = decided.or_else(|| self.publisher.retained_verdict(check)).or(what);
+        self.publisher.publish_verdict(check, what, wall_ms);
         Effect::Published { check, what }
     }
 
@@ -496,12 +496,12 @@ impl<H: Home> Host<H> {
     /// Lets readers of the table print a member's name.
     fn name_node(&mut self, id: NodeId) {
         if let Some(member) = self.node.member(id) {
-            self.publisher.written.name_node(id, &member.profile.name);
+            self.publisher.writer.name_node(id, &member.profile.name);
         }
     }
 
     fn tell_troubles(&mut self) {
-        for mut transition in self.publisher.take_turned() {
+        for mut transition in self.publisher.take_transitions() {
             // The owner delivers the event. If nobody measures, the last owner may be gone.
             let owner = self.node.member(transition.what.owner);
             let is_living = owner.is_some_and(|it| self.node.swim().is_living(it.actor));
@@ -510,7 +510,7 @@ impl<H: Home> Host<H> {
             }
             self.out.push_back(Effect::Turned(transition));
         }
-        let troubles = self.publisher.written.take_troubles().map(Effect::Trouble);
+        let troubles = self.publisher.writer.take_problems().map(Effect::Trouble);
         self.out.extend(troubles);
     }
 

@@ -72,5 +72,7 @@ pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
 pub use probing::trigger_quota::TriggerQuota;
+#[allow(deprecated)]
+pub use publish::deprecated::Tally;
 pub use publish::publisher::Publisher;
-pub use publish::tally::Tally;
+pub use publish::verdict_counts::VerdictCounts;

@@ -59,7 +59,7 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
     let mut reader = HeapReader::open(&home).unwrap();
     let entry = reader.get(b"shop", 1).entry().expect("it is configured");
     assert_eq!(entry.verdict, TableVerdict::Up);
-    assert_eq!(host.publisher().tally().up, 1);
+    assert_eq!(host.publisher().verdict_counts().up, 1);
     let certificate = |check| engine::Report {
         check,
         kind: engine::ReportKind::Certificate { not_after_s: 7 },

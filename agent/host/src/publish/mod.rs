@@ -1,9 +1,9 @@
-//! Turns the verdicts of checks and the overrides into the table's entries for origins.
+//! Turns the verdicts of checks and the operators' overrides into table entries for origins.
 
 pub(crate) mod deprecated;
 mod pop_state;
 pub(crate) mod publisher;
-mod shown;
-pub(crate) mod tally;
-mod unwritten;
-mod written;
+mod overrides;
+pub(crate) mod verdict_counts;
+mod retry_queue;
+mod table_writer;

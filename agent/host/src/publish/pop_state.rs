@@ -1,20 +1,21 @@
-//! How the POP is, as the table's readers are told: an operator's freeze hides
-//! the brake, and both may come and go in any order.
+//! Derives the POP state that the table shows to its readers. A freeze takes precedence over the
+//! brake, and the two may start and end in any order.
 
 use watchfire_table::{Condition, PopState};
 
-/// What is known of the POP's state.
+/// The start times of the brake and of an operator's freeze, while each is active.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct States {
-    /// This agent holds new Downs back since then, milliseconds since 1970.
+pub(crate) struct PopConditions {
+    /// The time since which this agent's brake has suspended new Down verdicts, in milliseconds
+    /// since 1970.
     pub(crate) braked_ms: Option<u64>,
-    /// An operator froze the POP then.
+    /// The time at which an operator froze the POP, in milliseconds since 1970.
     pub(crate) frozen_ms: Option<u64>,
 }
 
-impl States {
-    /// What the table is to say.
-    pub(crate) fn shown(self) -> PopState {
+impl PopConditions {
+    /// Returns the POP state to write to the table.
+    pub(crate) fn to_pop_state(self) -> PopState {
         let frozen = self.frozen_ms.map(|since| (Condition::Frozen, since));
         let braked = self.braked_ms.map(|since| (Condition::Braked, since));
         let (condition, since_ms) = frozen.or(braked).unwrap_or_default();
@@ -30,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_state() {
+    fn a_freeze_takes_precedence_over_the_brake() {
         let rows = [
             (None, None, Condition::Normal, 0),
             (Some(5), None, Condition::Braked, 5),
@@ -38,7 +39,7 @@ mod tests {
             (Some(5), Some(7), Condition::Frozen, 7),
         ];
         for (braked_ms, frozen_ms, condition, since_ms) in rows {
-            let states = States {
+            let conditions = PopConditions {
                 braked_ms,
                 frozen_ms,
             };
@@ -46,7 +47,7 @@ mod tests {
                 condition,
                 since_ms,
             };
-            assert_eq!(states.shown(), shown);
+            assert_eq!(conditions.to_pop_state(), shown);
         }
     }
 }

@@ -1,8 +1,9 @@
-//! From what the POP holds of checks to what the table says of names.
+//! Maps the POP's verdicts on checks to table entries for origins.
 //!
-//! The core speaks of checks; the proxy asks by origin name. One check may
-//! stand behind many names, and several behind one ([`CombinedVerdict`]). A name may change its
-//! checks: then it keeps the old verdict, marked carried, until the new ones have one.
+//! The core produces verdicts per check, but proxies look up origins by name. Many origins may
+//! share one check, and one origin may have several checks ([`CombinedVerdict`]). If an origin's
+//! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
+//! one.
 
 #[cfg(test)]
 mod tests;
@@ -17,8 +18,8 @@ use watchfire_core::prefetch::{BATCH, prefetch};
 use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 
-use super::tally::Tally;
-use super::written::Written;
+use super::verdict_counts::VerdictCounts;
+use super::table_writer::TableWriter;
 use crate::effect::JointTransition;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
@@ -26,42 +27,44 @@ use crate::origins::combine::{OriginChecks, CombinedVerdict};
 use crate::origins::group;
 use crate::origins::check_record::CheckRecord;
 
-/// The table, and what it is to say.
+/// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
+/// checks and the active overrides.
 #[derive(Debug)]
 pub struct Publisher<H: Home> {
-    pub(crate) written: Written<H>,
+    pub(crate) writer: TableWriter<H>,
     catalogue: Catalogue,
     me: NodeId,
-    turned: Vec<JointTransition>,
-    /// Address entries and group members that show the override of their parent.
+    transitions: Vec<JointTransition>,
+    /// The address entries and group members that currently inherit the override of their parent
+    /// origin.
     inheriting: BTreeSet<Arc<str>>,
-    /// Groups whose verdict must be recomputed, each with the time of its last change.
+    /// The groups whose verdict must be recomputed, each with the time of its last change.
     deferred: BTreeMap<Arc<str>, u64>,
 }
 
 impl<H: Home> Publisher<H> {
-    /// A publisher into this table, of the node of this name.
+    /// Creates a publisher that writes to `table` on behalf of the member called `name`.
     pub(crate) fn new(table: Writer<H>, name: &str) -> Self {
         let me = NodeId::of_name(name);
         let mut publisher = Self {
-            written: Written::new(table),
+            writer: TableWriter::new(table),
             catalogue: Catalogue::default(),
             me,
-            turned: Vec::new(),
+            transitions: Vec::new(),
             inheriting: BTreeSet::new(),
             deferred: BTreeMap::new(),
         };
-        publisher.written.name_node(me, name);
+        publisher.writer.name_node(me, name);
         publisher
     }
 
-    /// See [`Catalogue::expand_templates`].
+    /// Expands the templates in `change`; see [`Catalogue::expand_templates`].
     pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
         self.catalogue.expand_templates(change)
     }
 
-    /// Takes a changed set of origins. The caller tells the core afterwards.
-    pub(crate) fn configure(&mut self, change: &OriginChange, wall_ms: u64) {
+    /// Applies `change` to the catalogue and the table. The caller must notify the core afterwards.
+    pub(crate) fn apply_origin_change(&mut self, change: &OriginChange, wall_ms: u64) {
         for (id, spec) in &change.checks_added {
             self.catalogue.add_check(*id, spec);
         }
@@ -73,18 +76,18 @@ impl<H: Home> Publisher<H> {
         }
         self.catalogue.set_references(&change.references);
         for (id, refusal) in &change.refused {
-            self.refuse(*id, Some(refusal.clone()), wall_ms);
+            self.set_refusal(*id, Some(refusal.clone()), wall_ms);
         }
         for id in &change.accepted {
-            self.refuse(*id, None, wall_ms);
+            self.set_refusal(*id, None, wall_ms);
         }
         let mut members = Vec::new();
         for name in &change.names_removed {
             members.extend(self.catalogue.group_members_and_entries(name));
             self.catalogue.remove_origin(name);
-            self.written.remove(name);
+            self.writer.remove_origin(name);
             if self.inheriting.remove(name) {
-                self.written.decide(name, None);
+                self.writer.set_override(name, None);
             }
         }
         for (name, checks) in &change.names_set {
@@ -93,7 +96,7 @@ impl<H: Home> Publisher<H> {
             self.set_origin_checks(name, checks, wall_ms);
             members.extend(self.catalogue.group_members_and_entries(name));
             if has_other_override {
-                self.show_anew(name, wall_ms);
+                self.rewrite_entry(name, wall_ms);
             }
             if let Some(group) = self.catalogue.group_of(name) {
                 self.deferred.insert(Arc::clone(group), wall_ms);
@@ -101,32 +104,34 @@ impl<H: Home> Publisher<H> {
         }
         for name in &members {
             if self.catalogue.contains_origin(name) && self.inherit_override(name) {
-                self.show_anew(name, wall_ms);
+                self.rewrite_entry(name, wall_ms);
             }
         }
-        self.show_deferred_groups();
+        self.write_deferred_groups();
         for id in &change.checks_removed {
             self.catalogue.remove_check(*id);
         }
         if change.first {
             let catalogue = &self.catalogue;
-            self.written.forget_others(|name| catalogue.contains_origin(name));
+            self.writer.remove_unconfigured(|name| catalogue.contains_origin(name));
         }
     }
 
-    /// What is to be published among these will be soon, see [`prefetch`].
-    pub(crate) fn prefetch<'a>(&self, outputs: impl Iterator<Item = &'a Output>) {
+    /// Loads the table entries that `outputs` are about to update into the CPU cache; see
+    /// [`prefetch`].
+    pub(crate) fn prefetch_entries<'a>(&self, outputs: impl Iterator<Item = &'a Output>) {
         let names = outputs.filter_map(|output| match output {
             Output::Publish { check, .. } => self.catalogue.single_check_origins_of(*check).first(),
             _ => None,
         });
         let names: SmallVec<[_; BATCH]> = names.collect();
         prefetch(&names, |name| name.bytes().next());
-        prefetch(&names, |name| self.written.shown(name).is_some());
+        prefetch(&names, |name| self.writer.table_entry(name).is_some());
     }
 
-    /// Takes what the POP holds of a check.
-    pub(crate) fn publish(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
+    /// Records `what` as the POP's verdict on the check `id`, and updates the entries of the
+    /// origins that use the check.
+    pub(crate) fn publish_verdict(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
         let me = self.me;
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
@@ -139,53 +144,55 @@ impl<H: Home> Publisher<H> {
         let has_verdict =
             |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
         let is_observed = has_verdict(what) || (what.is_some() && has_verdict(before));
-        // Measured but not yet decided: what the table holds from before this
-        // definition or this start is better than nothing.
+        // While the check is measured but undecided, keep any verdict that the table has from a
+        // previous definition or a previous run.
         let undecided = what.is_some_and(|what| what.is_undecided());
-        let entry = told(me, record, wall_ms);
+        let entry = entry_for_check(me, record, wall_ms);
         let multi_check_origins = record.multi_check_origins().to_vec();
         for name in record.single_check_origins() {
-            if undecided && self.written.shows_a_verdict(name) {
+            if undecided && self.writer.has_measured_verdict(name) {
                 continue;
             }
             if !is_observed {
-                self.turned
-                    .extend(transition(&self.written, name, id, entry));
+                self.transitions
+                    .extend(detect_transition(&self.writer, name, id, entry));
             }
-            self.written.show(name, entry);
+            self.writer.write_measured_entry(name, entry);
         }
         for name in &multi_check_origins {
-            self.show_or_defer(name, wall_ms);
+            self.write_or_defer_combined_verdict(name, wall_ms);
         }
     }
 
     /// Writes the combined verdict of `name`. A large group is deferred, because the cost of
     /// recomputing it for every member would be quadratic.
-    fn show_or_defer(&mut self, name: &Arc<str>, wall_ms: u64) {
+    fn write_or_defer_combined_verdict(&mut self, name: &Arc<str>, wall_ms: u64) {
         match self.catalogue.group_checks(name) {
             Some(it) if it.checks.len() > group::IMMEDIATE_CHECKS => {
                 self.deferred.insert(Arc::clone(name), wall_ms);
             }
-            _ => self.show_together(name, wall_ms),
+            _ => self.write_combined_verdict(name, wall_ms),
         }
     }
 
     /// Writes the verdicts of the groups that have changed since the previous call.
-    pub(crate) fn show_deferred_groups(&mut self) {
+    pub(crate) fn write_deferred_groups(&mut self) {
         while let Some((name, wall_ms)) = self.deferred.pop_first() {
-            self.show_together(&name, wall_ms);
+            self.write_combined_verdict(&name, wall_ms);
         }
     }
 
-    /// Returns the verdict that stays in the table while nobody has an address for a check. Down
-    /// stays, because Unknown would send requests to an origin that was last seen dead. Up stays
-    /// only if the resolver has failed, which says nothing about the origin.
-    pub(crate) fn retained(&self, id: CheckId) -> Option<Published> {
+    /// Returns the verdict to keep in the table while no member has an address for the check `id`.
+    ///
+    /// Down is kept, because Unknown would send requests to an origin that was last seen failing.
+    /// Up is kept only if the resolver has failed, because a resolver failure is no evidence about
+    /// the origin.
+    pub(crate) fn retained_verdict(&self, id: CheckId) -> Option<Published> {
         let record = self.catalogue.check_record(id)?;
         let refusal = record.refusal().filter(|it| it.lacks_address())?;
         let carried = || {
-            let entry = self.written.verdict_shown(record.single_check_origins().first()?)?;
-            Some(published_of(entry, entry.owner.unwrap_or(self.me)))
+            let entry = self.writer.entry_with_verdict(record.single_check_origins().first()?)?;
+            Some(entry_to_published(entry, entry.owner.unwrap_or(self.me)))
         };
         match record.published {
             Some(last) if last.verdict == Verdict::Up => {
@@ -199,42 +206,42 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// An operator's override of a name begins or ends; of an empty name, the
-    /// freeze of the POP.
-    pub(crate) fn decide(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>, wall_ms: u64) {
+    /// Sets the override of the origin `name` to `what`, or clears it, and rewrites the affected
+    /// entries. If `name` is [`POP`], starts or ends the freeze instead.
+    pub(crate) fn apply_override(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>, wall_ms: u64) {
         if &**name != POP {
             self.inheriting.remove(name);
-            self.written.decide(name, what);
-            let mut heirs = self.catalogue.group_members_and_entries(name);
-            heirs.extend(self.catalogue.entries_of(name).cloned());
+            self.writer.set_override(name, what);
+            let mut children = self.catalogue.group_members_and_entries(name);
+            children.extend(self.catalogue.entries_of(name).cloned());
             self.inherit_override(name);
-            for name in heirs.iter().chain([name]) {
+            for name in children.iter().chain([name]) {
                 self.inherit_override(name);
-                self.show_anew(name, wall_ms);
+                self.rewrite_entry(name, wall_ms);
             }
             return;
         }
-        self.written.freeze(what);
+        self.writer.set_freeze(what);
         let names: Vec<_> = self.catalogue.origin_names().cloned().collect();
         for name in names {
-            self.show_anew(&name, wall_ms);
+            self.rewrite_entry(&name, wall_ms);
         }
     }
 
     /// Applies the override of the [parent](Catalogue::parent_of) of `name`, unless `name` has an
     /// override of its own. Returns `true` if `name` inherits an override, or did before.
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
-        let decisions = self.written.decisions();
+        let overrides = self.writer.overrides();
         let inherited_before = self.inheriting.remove(name);
         let origin = self.catalogue.parent_of(name);
-        let inherited = origin.and_then(|origin| decisions.of(origin)).cloned();
-        if !inherited_before && (inherited.is_none() || decisions.of(name).is_some()) {
+        let inherited = origin.and_then(|origin| overrides.override_for(origin)).cloned();
+        if !inherited_before && (inherited.is_none() || overrides.override_for(name).is_some()) {
             return false;
         }
         if inherited.is_some() {
             self.inheriting.insert(Arc::clone(name));
         }
-        self.written.decide(name, inherited);
+        self.writer.set_override(name, inherited);
         true
     }
 
@@ -244,43 +251,47 @@ impl<H: Home> Publisher<H> {
         self.inheriting.contains(name)
     }
 
-    /// All that operators decided and that is in force was told.
-    pub(crate) fn settle_decisions(&mut self, wall_ms: u64) {
-        self.written.settle_decisions();
-        for name in self.written.decisions().covered() {
-            self.show_anew(&name, wall_ms);
+    /// Records that the core has delivered all active overrides, and rewrites the entries that were
+    /// held back until then.
+    pub(crate) fn mark_overrides_loaded(&mut self, wall_ms: u64) {
+        self.writer.mark_overrides_loaded();
+        for name in self.writer.overrides().masked_origins() {
+            self.rewrite_entry(&name, wall_ms);
         }
     }
 
-    /// What is configured.
+    /// Returns the configured origins and checks.
     pub(crate) const fn catalogue(&self) -> &Catalogue {
         &self.catalogue
     }
 
-    /// Verdicts by number of origins.
+    /// Counts the configured origins by verdict.
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        Tally::of(&self.catalogue, &self.written, self.me)
+    pub fn verdict_counts(&self) -> VerdictCounts {
+        VerdictCounts::count_origins(&self.catalogue, &self.writer, self.me)
     }
 
-    /// What a name shows from before its checks had a verdict.
+    /// Returns the entry that the origin `name` carries over from a previous run or check
+    /// definition, while its current checks have no verdict.
     #[must_use]
-    pub fn carried_by(&self, name: &str) -> Option<Entry> {
-        self.written.carried_by(name)
+    pub fn carried_entry(&self, name: &str) -> Option<Entry> {
+        self.writer.carried_entry(name)
     }
 
-    /// Writes that the table refused.
+    /// Returns the number of table writes that have failed.
     #[must_use]
-    pub const fn failed_writes(&self) -> u64 {
-        self.written.failed
+    pub const fn failed_write_count(&self) -> u64 {
+        self.writer.failed
     }
 
-    /// Names with several checks whose verdict has changed since the last time.
-    pub(crate) fn take_turned(&mut self) -> impl Iterator<Item = JointTransition> + '_ {
-        self.turned.drain(..)
+    /// Removes and returns the queued transitions of origins, which `Effect::Published` does not
+    /// report.
+    pub(crate) fn take_transitions(&mut self) -> impl Iterator<Item = JointTransition> + '_ {
+        self.transitions.drain(..)
     }
 
-    /// What the checks of a name say together; nothing if it has one or none.
+    /// Returns the combined verdict of the checks of the origin `name`, or `None` unless the origin
+    /// has several checks.
     #[must_use]
     pub fn combined_verdict(&self, name: &str) -> Option<CombinedVerdict> {
         match self.catalogue.checks_of(name)? {
@@ -289,26 +300,27 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Writes what the checks of a name say together.
-    fn show_together(&mut self, name: &Arc<str>, wall_ms: u64) {
+    /// Writes the combined verdict of the multi-check origin `name` to the table, and queues a
+    /// transition if the verdict changed.
+    fn write_combined_verdict(&mut self, name: &Arc<str>, wall_ms: u64) {
         let Some(OriginChecks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
             return;
         };
-        let (place, what) = match self.catalogue.combined_verdict(name, &several, self.me) {
-            CombinedVerdict::Is(place, what) => (place, what),
+        let (index, what) = match self.catalogue.combined_verdict(name, &several, self.me) {
+            CombinedVerdict::Is(index, what) => (index, what),
             CombinedVerdict::NotYet => {
-                if !self.written.shows_a_verdict(name) {
-                    self.written
-                        .show(name, unknown(self.me, Unmeasured::NotYet, wall_ms));
+                if !self.writer.has_measured_verdict(name) {
+                    self.writer
+                        .write_measured_entry(name, unknown_entry(self.me, Unmeasured::NotYet, wall_ms));
                 }
                 return;
             }
         };
-        self.written.show(name, entry_of(what, false));
+        self.writer.write_measured_entry(name, published_to_entry(what, false));
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
-            self.turned.push(JointTransition {
+            self.transitions.push(JointTransition {
                 origin: Arc::clone(name),
-                check: several.checks[place],
+                check: several.checks[index],
                 from,
                 what,
             });
@@ -320,23 +332,23 @@ impl<H: Home> Publisher<H> {
         if before.as_ref() == Some(checks) {
             return;
         }
-        let is_new = before.is_none() && !self.written.shows_a_verdict(name);
-        // What it shows stays, marked, until its new checks have a verdict; so does what
-        // an adopted table holds from before a restart.
+        let is_new = before.is_none() && !self.writer.has_measured_verdict(name);
+        // The current verdict stays, flagged as carried, until the new checks have a verdict. The
+        // same applies to an entry that the table has from before a restart.
         let carried = match before {
             Some(OriginChecks::One(id)) => {
                 let published = self.catalogue.check_record(id).and_then(|it| it.published);
-                published.map(|what| entry_of(what, true))
+                published.map(|what| published_to_entry(what, true))
             }
             _ => None,
         };
-        let carried = carried.or_else(|| self.written.carried(name));
+        let carried = carried.or_else(|| self.writer.entry_to_carry(name));
         self.catalogue.set_origin_checks(name, checks);
         let record = match checks {
             OriginChecks::One(id) => self.catalogue.check_record(*id),
             OriginChecks::Several(_) => None,
         };
-        let waits = |it: &CheckRecord| it.published.is_none() && it.refusal().is_none_or(waits);
+        let waits = |it: &CheckRecord| it.published.is_none() && it.refusal().is_none_or(is_awaiting_address);
         let stays_down = |entry: &Entry, it: &CheckRecord| {
             let lacks_address = it.refusal().is_some_and(Refusal::lacks_address);
             entry.verdict == TableVerdict::Down && it.published.is_none() && lacks_address
@@ -347,18 +359,19 @@ impl<H: Home> Publisher<H> {
             .and_then(|it| it.published)
             .filter(|what| what.verdict != Verdict::Unknown);
         let entry = carried.unwrap_or_else(|| match record {
-            Some(record) => told(self.me, record, wall_ms),
-            None => unknown(self.me, Unmeasured::NotYet, wall_ms),
+            Some(record) => entry_for_check(self.me, record, wall_ms),
+            None => unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
         });
         if let (false, OriginChecks::One(check)) = (is_new, checks) {
-            self.turned
-                .extend(transition(&self.written, name, *check, entry));
+            self.transitions
+                .extend(detect_transition(&self.writer, name, *check, entry));
         }
-        self.written.show(name, entry);
-        // Of one that joins others nobody tells by itself what is known already.
+        self.writer.write_measured_entry(name, entry);
+        // If a new origin shares a check that already has a verdict, the core publishes nothing, so
+        // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
         if let (Some(what), OriginChecks::One(check)) = (known, checks) {
-            self.turned.push(JointTransition {
+            self.transitions.push(JointTransition {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
@@ -366,15 +379,15 @@ impl<H: Home> Publisher<H> {
             });
         }
         if matches!(checks, OriginChecks::Several(_)) {
-            // What was told of it until now is no news.
+            // Start from the verdict in the entry, so that it is not reported as a transition.
             let _ = self.catalogue.replace_reported_verdict(name, measured_verdict(entry.verdict));
-            self.show_together(name, wall_ms);
+            self.write_combined_verdict(name, wall_ms);
         }
     }
 
-    /// Sets or clears the reason why this agent does not probe a check. If the table keeps
-    /// following the other members, the caller publishes their verdict afterwards.
-    fn refuse(&mut self, id: CheckId, refusal: Option<Refusal>, wall_ms: u64) {
+    /// Sets or clears the reason why this agent does not probe the check `id`. If the refusal still
+    /// accepts the verdicts of other members, the caller must publish their verdict afterwards.
+    fn set_refusal(&mut self, id: CheckId, refusal: Option<Refusal>, wall_ms: u64) {
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
         };
@@ -383,24 +396,25 @@ impl<H: Home> Publisher<H> {
             return;
         }
         record.published = None;
-        let waits = record.refusal().is_none_or(waits);
-        let entry = told(self.me, record, wall_ms);
+        let waits = record.refusal().is_none_or(is_awaiting_address);
+        let entry = entry_for_check(self.me, record, wall_ms);
         let multi_check_origins = record.multi_check_origins().to_vec();
         for name in record.single_check_origins().to_vec() {
-            let carried = self.written.carried(&name).filter(|_| waits);
+            let carried = self.writer.entry_to_carry(&name).filter(|_| waits);
             let entry = carried.unwrap_or(entry);
-            self.turned
-                .extend(transition(&self.written, &name, id, entry));
-            self.written.show(&name, entry);
+            self.transitions
+                .extend(detect_transition(&self.writer, &name, id, entry));
+            self.writer.write_measured_entry(&name, entry);
         }
         for name in multi_check_origins {
-            self.show_or_defer(&name, wall_ms);
+            self.write_or_defer_combined_verdict(&name, wall_ms);
         }
     }
 
-    /// The verdict from before that an origin of this check shows, the oldest of them.
-    pub(crate) fn carries(&self, id: CheckId) -> Option<Carried> {
-        // The combined verdict of all addresses says nothing about one of them.
+    /// Returns the oldest previous verdict that any origin of the check `id` still has in the
+    /// table.
+    pub(crate) fn oldest_carried_verdict(&self, id: CheckId) -> Option<Carried> {
+        // The combined verdict of all addresses does not apply to a single address.
         let is_own = |name: &&Arc<str>| {
             let group = self.catalogue.group_checks(name);
             self.catalogue.templates_of(name).is_none()
@@ -408,7 +422,7 @@ impl<H: Home> Publisher<H> {
         };
         let names = self.catalogue.origins_using_check(id).filter(is_own);
         let carried = names.filter_map(|name| {
-            let shown = self.written.verdict_shown(name)?;
+            let shown = self.writer.entry_with_verdict(name)?;
             Some(Carried {
                 verdict: measured_verdict(shown.verdict),
                 since_ms: shown.since_ms,
@@ -417,32 +431,34 @@ impl<H: Home> Publisher<H> {
         carried.min_by_key(|it| it.since_ms)
     }
 
-    /// Writes what a name shows now that operators have decided.
-    fn show_anew(&mut self, name: &Arc<str>, wall_ms: u64) {
+    /// Rewrites the table entry of the origin `name`, after a change of its override or of the
+    /// freeze.
+    fn rewrite_entry(&mut self, name: &Arc<str>, wall_ms: u64) {
         if self.catalogue.contains_origin(name) {
-            let not_yet = || unknown(self.me, Unmeasured::NotYet, wall_ms);
-            let measured = self.written.measured(name).unwrap_or_else(not_yet);
-            self.written.show(name, measured);
+            let not_yet = || unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
+            let measured = self.writer.measured_entry(name).unwrap_or_else(not_yet);
+            self.writer.write_measured_entry(name, measured);
         }
     }
 }
 
-/// This agent takes part as soon as it knows where: until then what was known stays.
-fn waits(refusal: &Refusal) -> bool {
+/// Returns whether `refusal` lasts only until the check's address is known. The previous verdict
+/// stays in the table until then.
+fn is_awaiting_address(refusal: &Refusal) -> bool {
     refusal.reason == Unmeasured::NotYet
 }
 
 /// Returns the transition that writing `entry` causes, if it replaces an Up or a Down.
-fn transition<H: Home>(
-    written: &Written<H>,
+fn detect_transition<H: Home>(
+    writer: &TableWriter<H>,
     name: &Arc<str>,
     check: CheckId,
     entry: Entry,
 ) -> Option<JointTransition> {
-    let before = written.measured(name)?;
+    let before = writer.measured_entry(name)?;
     let from = measured_verdict(before.verdict);
     let is_measured = entry.reason.reason().is_some();
-    // If nobody measured `entry`, the previous owner delivers the event for the whole POP.
+    // If `entry` is not a measurement, the previous owner delivers the event for the whole POP.
     let owner = if is_measured {
         entry.owner
     } else {
@@ -452,11 +468,11 @@ fn transition<H: Home>(
         origin: Arc::clone(name),
         check,
         from,
-        what: published_of(entry, owner?),
+        what: entry_to_published(entry, owner?),
     })
 }
 
-const fn published_of(entry: Entry, owner: NodeId) -> Published {
+const fn entry_to_published(entry: Entry, owner: NodeId) -> Published {
     Published {
         verdict: measured_verdict(entry.verdict),
         reason: entry.reason,
@@ -467,7 +483,7 @@ const fn published_of(entry: Entry, owner: NodeId) -> Published {
     }
 }
 
-fn entry_of(what: Published, carried: bool) -> Entry {
+fn published_to_entry(what: Published, carried: bool) -> Entry {
     let carried = if carried { Flags::CARRIED } else { Flags::NONE };
     let frozen = if what.frozen {
         Flags::FROZEN
@@ -490,7 +506,8 @@ fn entry_of(what: Published, carried: bool) -> Entry {
     }
 }
 
-/// What was measured, as a table shows it without an operator's word.
+/// Converts a table verdict to a probe verdict. Draining, which only an override can set, becomes
+/// Unknown.
 const fn measured_verdict(shown: TableVerdict) -> Verdict {
     match shown {
         TableVerdict::Up => Verdict::Up,
@@ -499,21 +516,21 @@ const fn measured_verdict(shown: TableVerdict) -> Verdict {
     }
 }
 
-/// What is told of an origin with this one check: what the POP holds, why there is
-/// nothing, or what its rule says until there is.
-fn told(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
+/// Builds the table entry for an origin whose only check is `record`. Without a verdict from the
+/// POP, the entry shows the reason for a refusal, or else the initial verdict of the check's rule.
+fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
     match record.published {
-        Some(what) if what.verdict == record.verdict() => return entry_of(what, false),
+        Some(what) if what.verdict == record.verdict() => return published_to_entry(what, false),
         _ => {}
     }
     let refused = record.refusal().map(|refusal| refusal.reason);
     Entry {
         verdict: record.verdict().into(),
-        ..unknown(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)
+        ..unknown_entry(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)
     }
 }
 
-fn unknown(me: NodeId, reason: Unmeasured, wall_ms: u64) -> Entry {
+fn unknown_entry(me: NodeId, reason: Unmeasured, wall_ms: u64) -> Entry {
     Entry {
         verdict: TableVerdict::Unknown,
         flags: Flags::NONE,

@@ -112,7 +112,7 @@ fn every_change_leaves_exactly_the_names_and_checks_in_use() {
                 let is_known = host.node().meta(check_id_at(octet, 80)).is_some();
                 assert_eq!(is_known, used.contains(&octet), "{case}, {octet}");
                 let entry = entry_name("shop", origin_address(octet, 80));
-                let is_written = host.publisher().written.shown(&entry).is_some();
+                let is_written = host.publisher().writer.table_entry(&entry).is_some();
                 assert_eq!(is_written, names.contains(&entry), "{case}, {octet}");
             }
             assert!(host.node().meta(tcp_template(80).id()).is_none());
@@ -127,7 +127,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
     let mut origins = Origins::default();
     add_per_address_origin(&mut origins, "shop", &[80, 81], &[1, 2]);
     let change = publisher.expand_templates(&OriginChange::between(None, &origins));
-    publisher.configure(&change.unwrap(), 1);
+    publisher.apply_origin_change(&change.unwrap(), 1);
     assert_eq!(
         &**publisher.catalogue().tenant(check_id_at(2, 81)).unwrap(),
         "acme"
@@ -141,9 +141,9 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
             owner: NodeId(1),
             frozen: false,
         };
-        publisher.publish(check_id_at(octet, port), Some(what), 2);
+        publisher.publish_verdict(check_id_at(octet, port), Some(what), 2);
         let names = ["shop", "shop/192.0.2.1:80", "shop/192.0.2.2:80"];
-        names.map(|name| publisher.written.shown(name).unwrap().verdict)
+        names.map(|name| publisher.writer.table_entry(name).unwrap().verdict)
     };
     use TableVerdict::{Down, Unknown, Up};
     assert_eq!(publish(1, 80, Verdict::Up), [Unknown; 3]);
@@ -186,7 +186,7 @@ fn publish_verdict(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Ve
         owner: NodeId(1),
         frozen: false,
     };
-    publisher.publish(id, Some(what), 2);
+    publisher.publish_verdict(id, Some(what), 2);
 }
 
 #[test]
@@ -201,14 +201,14 @@ fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
             add_group(&mut origins);
             for step in OriginChange::between(Some(&active), &origins).split_into_steps(&active, step_size) {
                 let expanded = publisher.expand_templates(&step);
-                publisher.configure(expanded.as_ref().unwrap_or(&step), 1);
+                publisher.apply_origin_change(expanded.as_ref().unwrap_or(&step), 1);
             }
             let fixed = origins.names["shop/fixed"].ids()[0];
             publish_verdict(&mut publisher, fixed, Verdict::Down);
             publish_verdict(&mut publisher, check_id_at(octet, 80), Verdict::Up);
             for verdict in [Verdict::Down, Verdict::Up] {
                 publish_verdict(&mut publisher, check_id_at(octet, 81), verdict);
-                let shown = publisher.written.shown("shop").unwrap();
+                let shown = publisher.writer.table_entry("shop").unwrap();
                 assert_eq!(shown.verdict, verdict.into());
             }
             assert_eq!(publisher.catalogue().check_count(), 3);
@@ -225,12 +225,12 @@ fn a_large_group_is_recomputed_once_for_many_changes() {
         add_fixed_address_origin(&mut origins, &format!("shop/{octet}"), octet);
     }
     add_group(&mut origins);
-    publisher.configure(&OriginChange::between(None, &origins), 1);
+    publisher.apply_origin_change(&OriginChange::between(None, &origins), 1);
     for id in origins.checks.keys() {
         publish_verdict(&mut publisher, *id, Verdict::Down);
     }
-    let shown = |it: &Publisher<HeapHome>| it.written.shown("shop").unwrap().verdict;
+    let shown = |it: &Publisher<HeapHome>| it.writer.table_entry("shop").unwrap().verdict;
     assert_eq!(shown(&publisher), TableVerdict::Unknown);
-    publisher.show_deferred_groups();
+    publisher.write_deferred_groups();
     assert_eq!(shown(&publisher), TableVerdict::Down);
 }

@@ -1,0 +1,190 @@
+//! Writes measured entries to the verdict table, applying overrides and retrying failed writes.
+
+use core::fmt;
+use std::sync::Arc;
+
+use watchfire_core::overrides::Decision;
+use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
+use watchfire_wire::{NodeId, Unmeasured};
+
+use super::pop_state::PopConditions;
+use super::overrides::{ActiveOverrides, EntryUpdate};
+use super::retry_queue::WriteRetryQueue;
+use crate::effect::Trouble;
+
+/// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
+/// entries for which the table has no room.
+pub(crate) struct TableWriter<H: Home> {
+    table: Writer<H>,
+    overrides: ActiveOverrides,
+    conditions: PopConditions,
+    retry_queue: WriteRetryQueue,
+    /// The number of table writes that have failed.
+    pub(crate) failed: u64,
+    problems: Vec<Trouble>,
+}
+
+impl<H: Home> fmt::Debug for TableWriter<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TableWriter")
+            .field("overrides", &self.overrides)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<H: Home> TableWriter<H> {
+    pub(crate) fn new(table: Writer<H>) -> Self {
+        Self {
+            table,
+            overrides: ActiveOverrides::default(),
+            conditions: PopConditions::default(),
+            retry_queue: WriteRetryQueue::default(),
+            failed: 0,
+            problems: Vec::new(),
+        }
+    }
+
+    /// Writes `measured` as the entry of the origin `name`, after applying any override or freeze.
+    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, measured: Entry) {
+        if self.overrides.is_unaffected(name) {
+            self.write_entry(name, &measured);
+        } else if let EntryUpdate::Entry(entry) =
+            self.overrides
+                .apply_to_entry(name, measured, self.table.get(name.as_bytes()))
+        {
+            self.write_entry(name, &entry);
+        }
+    }
+
+    /// Returns the entry that the table currently has for the origin `name`.
+    pub(crate) fn table_entry(&self, name: &str) -> Option<Entry> {
+        self.table.get(name.as_bytes())
+    }
+
+    /// Returns whether the origin `name` has a measured Up or Down verdict, possibly from a
+    /// previous run.
+    pub(crate) fn has_measured_verdict(&self, name: &str) -> bool {
+        self.entry_with_verdict(name).is_some()
+    }
+
+    /// Returns the measured Up or Down entry of the origin `name`, with the carried flag set.
+    pub(crate) fn entry_to_carry(&self, name: &str) -> Option<Entry> {
+        let shown = self.entry_with_verdict(name)?;
+        let degraded = match shown.flags.contains(Flags::DEGRADED) {
+            true => Flags::DEGRADED,
+            false => Flags::NONE,
+        };
+        Some(Entry {
+            flags: Flags::CARRIED | degraded,
+            ..shown
+        })
+    }
+
+    /// Returns the measured entry of the origin `name` if it is Up or Down. A rule's initial
+    /// verdict does not count as measured.
+    pub(crate) fn entry_with_verdict(&self, name: &str) -> Option<Entry> {
+        self.measured_entry(name).filter(|entry| {
+            entry.verdict != TableVerdict::Unknown && entry.reason != Unmeasured::NotYet.cause()
+        })
+    }
+
+    /// Returns the entry that the origin `name` would have without overrides or a freeze, if known.
+    pub(crate) fn measured_entry(&self, name: &str) -> Option<Entry> {
+        let current = self.table.get(name.as_bytes());
+        self.overrides.measured_entry(name, current)
+    }
+
+    /// Returns the measured entry of the origin `name` if it is carried over from a previous run or
+    /// check definition.
+    pub(crate) fn carried_entry(&self, name: &str) -> Option<Entry> {
+        let measured = self.measured_entry(name)?;
+        measured.flags.contains(Flags::CARRIED).then_some(measured)
+    }
+
+    /// Removes the origin `name` from the table and from the retry queue.
+    pub(crate) fn remove_origin(&mut self, name: &str) {
+        self.overrides.forget_origin(name);
+        self.retry_queue.remove(name);
+        self.table.remove(name.as_bytes());
+    }
+
+    /// Removes every entry whose name fails `is_configured`, such as those left by a previous run.
+    pub(crate) fn remove_unconfigured(&mut self, is_configured: impl Fn(&str) -> bool) {
+        let mut names = self.table.names();
+        names.retain(|name| {
+            let configured = std::str::from_utf8(name).map(&is_configured);
+            configured != Ok(true)
+        });
+        for name in names {
+            self.table.remove(&name);
+        }
+    }
+
+    /// Returns the active overrides and freeze.
+    pub(crate) const fn overrides(&self) -> &ActiveOverrides {
+        &self.overrides
+    }
+
+    /// Sets or clears the override of the origin `name`, without rewriting its entry.
+    pub(crate) fn set_override(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>) {
+        self.overrides.set_override(name, what);
+    }
+
+    /// Records that the core has delivered all active overrides.
+    pub(crate) const fn mark_overrides_loaded(&mut self) {
+        self.overrides.mark_loaded();
+    }
+
+    /// Publishes in the table that the brake has been engaged since `since_ms`, or is released if
+    /// that is `None`.
+    pub(crate) fn set_braked_since(&mut self, since_ms: Option<u64>) {
+        self.conditions.braked_ms = since_ms;
+        self.table.set_pop_state(self.conditions.to_pop_state());
+    }
+
+    /// Starts the freeze, or ends it if `what` is `None`, and updates the POP state in the table.
+    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Decision>>) {
+        self.conditions.frozen_ms = what.as_ref().map(|decision| decision.at_ms);
+        self.table.set_pop_state(self.conditions.to_pop_state());
+        self.overrides.set_freeze(what);
+    }
+
+    /// Updates the table's [heartbeat](Writer::heartbeat), retries failed writes and collects the
+    /// table's notice, if any.
+    pub(crate) fn write_heartbeat(&mut self, now_ns: u64) {
+        self.table.heartbeat(now_ns);
+        let table = &mut self.table;
+        self.retry_queue
+            .retry_writes(now_ns, |name, entry| table.set(name, entry).is_ok());
+        if let Some(notice) = self.table.take_notice() {
+            self.problems.push(Trouble::Table(notice));
+        }
+    }
+
+    /// Stores the `name` of the member `id` in the table, so that readers can print the name
+    /// instead of the ID.
+    pub(crate) fn name_node(&mut self, id: NodeId, name: &str) {
+        if let Err(error) = self.table.name_node(id, name) {
+            let node = name.to_owned();
+            self.problems.push(Trouble::Name { node, error });
+        }
+    }
+
+    /// Removes and returns the table problems that have occurred since the last call.
+    pub(crate) fn take_problems(&mut self) -> impl Iterator<Item = Trouble> + '_ {
+        self.problems.drain(..)
+    }
+
+    fn write_entry(&mut self, name: &Arc<str>, entry: &Entry) {
+        match self.table.set(name.as_bytes(), entry) {
+            Ok(()) => self.retry_queue.remove(name),
+            Err(error) => {
+                self.failed += 1;
+                let origin = Arc::clone(name);
+                if self.retry_queue.insert(Arc::clone(name), *entry) {
+                    self.problems.push(Trouble::Write { origin, error });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Counts origins by verdict.
+
+use watchfire_table::{Home, TableVerdict};
+use watchfire_wire::NodeId;
+
+use super::overrides::forced_verdict;
+use super::table_writer::TableWriter;
+use crate::origins::catalogue::Catalogue;
+use crate::origins::combine::{OriginChecks, CombinedVerdict};
+use crate::origins::check_record::CheckRecord;
+
+/// The number of configured origins with each verdict.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VerdictCounts {
+    /// The number of origins that are Up.
+    pub up: usize,
+    /// The number of origins that are Down.
+    pub down: usize,
+    /// The number of origins whose verdict is Unknown.
+    pub unknown: usize,
+    /// The number of origins that an operator is draining.
+    pub draining: usize,
+    /// The number of origins whose verdict comes from an override. They are also counted under that
+    /// verdict.
+    pub forced: usize,
+    /// The number of origins that an override shows as Up although their checks are Down.
+    pub forced_over_down: usize,
+}
+
+impl VerdictCounts {
+    /// Counts the origins in `catalogue` by verdict, taking the overrides and the freeze in
+    /// `writer` into account.
+    pub(crate) fn count_origins<H: Home>(catalogue: &Catalogue, writer: &TableWriter<H>, me: NodeId) -> Self {
+        let counted = |name: &str| verdict_without_override(catalogue, writer, me, name);
+        let mut counts = Self::default();
+        for record in catalogue.check_records() {
+            if record.published.is_some_and(|what| !what.is_undecided()) {
+                *counts.counter_mut(record.verdict().into()) += record.single_check_origins().len();
+            } else {
+                for name in record.single_check_origins() {
+                    *counts.counter_mut(counted(name)) += 1;
+                }
+            }
+        }
+        for (name, _) in catalogue.multi_check_origins() {
+            *counts.counter_mut(counted(name)) += 1;
+        }
+        if writer.overrides().active_freeze().is_some() {
+            // During a freeze, count the table's entries, which ignore new measurements.
+            counts = Self::default();
+            for name in catalogue.origin_names() {
+                let current = writer.table_entry(name);
+                let shown = current.map_or(TableVerdict::Unknown, |entry| entry.verdict);
+                *counts.counter_mut(shown) += 1;
+            }
+            let forced = writer.overrides().iter_overrides();
+            counts.forced = forced.filter(|(name, _)| catalogue.contains_origin(name)).count();
+            return counts;
+        }
+        for (name, decision) in writer.overrides().iter_overrides() {
+            if !catalogue.contains_origin(name) {
+                continue;
+            }
+            let (counted, shown) = (counted(name), forced_verdict(decision.op));
+            *counts.counter_mut(counted) -= 1;
+            *counts.counter_mut(shown) += 1;
+            counts.forced += 1;
+            let hides = counted == TableVerdict::Down && shown == TableVerdict::Up;
+            counts.forced_over_down += usize::from(hides);
+        }
+        counts
+    }
+
+    const fn counter_mut(&mut self, verdict: TableVerdict) -> &mut usize {
+        match verdict {
+            TableVerdict::Up => &mut self.up,
+            TableVerdict::Down => &mut self.down,
+            TableVerdict::Unknown => &mut self.unknown,
+            TableVerdict::Draining => &mut self.draining,
+        }
+    }
+}
+
+/// Returns the verdict of the origin `name`, ignoring overrides: its carried verdict if it has one,
+/// or else the verdict of its checks.
+fn verdict_without_override<H: Home>(
+    catalogue: &Catalogue,
+    writer: &TableWriter<H>,
+    me: NodeId,
+    name: &str,
+) -> TableVerdict {
+    if let Some(carried) = writer.carried_entry(name) {
+        return carried.verdict;
+    }
+    match catalogue.checks_of(name) {
+        Some(OriginChecks::One(check)) => {
+            let record = catalogue.check_record(*check);
+            record.map(CheckRecord::verdict).unwrap_or_default().into()
+        }
+        Some(OriginChecks::Several(several)) => match catalogue.combined_verdict(name, several, me) {
+            CombinedVerdict::Is(_, what) => what.verdict.into(),
+            CombinedVerdict::NotYet => TableVerdict::Unknown,
+        },
+        None => TableVerdict::Unknown,
+    }
+}
