@@ -28,7 +28,7 @@ use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::per_address::is_template;
-use crate::probing::failover::opinion;
+use crate::probing::failover::opinion_report;
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
@@ -66,7 +66,7 @@ impl<H: Home> Host<H> {
         self.node.handle(now, input);
         self.settle(now);
         if self.probes.next_timeout() <= now {
-            for report in self.probes.expire(now, &mut self.out) {
+            for report in self.probes.expire_sweeps(now, &mut self.out) {
                 self.take(now, report);
             }
         }
@@ -74,7 +74,7 @@ impl<H: Home> Host<H> {
 
     /// Takes a report of a probe thread.
     pub fn report(&mut self, now: Time, report: engine::Report) {
-        if let Some(report) = self.probes.hear(now, report, &mut self.out) {
+        if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {
             self.take(now, report);
         }
     }
@@ -84,7 +84,7 @@ impl<H: Home> Host<H> {
         if let engine::ReportKind::Certificate { not_after_s } = report.kind
             && self.node.is_probing(report.check)
         {
-            self.probes.certificate_shown(report.check, not_after_s);
+            self.probes.record_certificate_expiry(report.check, not_after_s);
         }
         if let Some(report) = translate(report) {
             self.handle(now, Input::Report(report));
@@ -222,16 +222,16 @@ impl<H: Home> Host<H> {
                 spec,
                 tenant,
             };
-            if let Some(report) = self.probes.tell(now, retarget, &mut self.out) {
+            if let Some(report) = self.probes.handle_command(now, retarget, &mut self.out) {
                 self.take(now, report);
             }
         }
         for ask in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                self.take(now, opinion(check, ask, outcome, Phases::default()));
+                self.take(now, opinion_report(check, ask, outcome, Phases::default()));
             } else if let Some(command) = self.ask(check, ask) {
-                self.probes.tell(now, command, &mut self.out);
+                self.probes.handle_command(now, command, &mut self.out);
             }
         }
     }
@@ -253,7 +253,7 @@ impl<H: Home> Host<H> {
     /// Where the POP's checks ask for more than may be sent, each has a longer interval
     /// from now on, and the core knows it.
     pub fn share_out(&mut self, now: Time, crowds: Arc<Crowds>) {
-        if !self.probes.share_out(crowds) {
+        if !self.probes.set_destination_limits(crowds) {
             return;
         }
         let changed = self.catalogue().all_checks().filter_map(|(id, spec)| {
@@ -292,7 +292,7 @@ impl<H: Home> Host<H> {
         is_congested: bool,
     ) -> Option<OverloadChange> {
         let meter = &mut self.probes.overload;
-        let change = meter.observe(now, delay, is_congested);
+        let change = meter.record_sample(now, delay, is_congested);
         (self.node).set_probe_load(meter.stretch(), meter.delayed_at());
         change
     }
@@ -379,7 +379,7 @@ impl<H: Home> Host<H> {
             }
             match self.effect_of(now, output, wall_ms) {
                 // Only a change of addresses can change a verdict by itself.
-                Some(Effect::Probe(what)) => drop(self.probes.tell(now, what, &mut self.out)),
+                Some(Effect::Probe(what)) => drop(self.probes.handle_command(now, what, &mut self.out)),
                 Some(effect) => self.out.push_back(effect),
                 None => {}
             }
@@ -485,7 +485,7 @@ impl<H: Home> Host<H> {
 
     /// From one probe of a check to the next.
     fn interval(&self, check: CheckId, spec: &CheckSpec) -> Duration {
-        self.probes.interval(spec, || self.tenant(check))
+        self.probes.probe_interval(spec, || self.tenant(check))
     }
 
     fn tenant(&self, check: CheckId) -> Tenant {

@@ -26,13 +26,13 @@ impl<H: Home> Host<H> {
 
     /// Sets the quotas for triggered probes. A tenant that is not listed has none.
     pub fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
-        self.probes.trigger_quotas.set(quotas);
+        self.probes.trigger_quotas.replace_quotas(quotas);
     }
 
     /// Returns the command for a triggered probe, unless it would exceed the tenant's quota.
     pub(super) fn expedite(&mut self, now: Time, check: CheckId) -> Option<Effect> {
         let (tenant, members) = (self.tenant(check), self.node.living());
-        let is_allowed = self.probes.trigger_quotas.take(now, tenant, members);
+        let is_allowed = self.probes.trigger_quotas.try_acquire(now, tenant, members);
         is_allowed.then_some(Effect::Probe(ProbeEffect::Expedite(check)))
     }
 }

@@ -67,12 +67,12 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
     };
     host.report(now, certificate(spec.id()));
     host.report(now, certificate(CheckId([9; 16])));
-    assert_eq!(host.probes().certificates(9), (vec![(7, spec.id())], 1));
+    assert_eq!(host.probes().earliest_certificate_expiries(9), (vec![(7, spec.id())], 1));
     let none = OriginChange::between(Some(&origins), &Origins::default());
     host.configure(now, &none);
     while host.poll_effect().is_some() {}
     assert_eq!(
-        host.probes().certificates(9),
+        host.probes().earliest_certificate_expiries(9),
         (vec![], 0),
         "it is probed no more"
     );

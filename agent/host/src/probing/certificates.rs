@@ -1,39 +1,40 @@
-//! When the certificates of the checks that are probed here end, as the last
-//! full TLS handshake showed.
+//! Tracks the certificate expiry time of each check that this agent probes, as seen in the check's
+//! last full TLS handshake.
 
 use std::collections::HashMap;
 
 use watchfire_wire::CheckId;
 
-/// One entry a check that is probed here, at most: bounded by those.
+/// The certificate expiry time of each check, in seconds since 1970. The size is bounded by the
+/// number of checks that this agent probes.
 #[derive(Debug, Default)]
-pub(crate) struct Certificates(HashMap<CheckId, u64>);
+pub(crate) struct CertificateExpiries(HashMap<CheckId, u64>);
 
-impl Certificates {
-    /// A certificate that ends then, seconds since 1970.
-    pub(crate) fn shown(&mut self, check: CheckId, not_after_s: u64) {
+impl CertificateExpiries {
+    /// Records that the certificate of `check` expires at `not_after_s`, in seconds since 1970.
+    pub(crate) fn insert(&mut self, check: CheckId, not_after_s: u64) {
         self.0.insert(check, not_after_s);
     }
 
-    /// The check is probed here no more.
-    pub(crate) fn forget(&mut self, check: CheckId) {
+    /// Drops the expiry time of `check`, which this agent no longer probes.
+    pub(crate) fn remove(&mut self, check: CheckId) {
         self.0.remove(&check);
     }
 
-    pub(crate) fn of(&self, check: CheckId) -> Option<u64> {
+    pub(crate) fn get(&self, check: CheckId) -> Option<u64> {
         self.0.get(&check).copied()
     }
 
-    /// At most so many, those that end first in order.
-    pub(crate) fn soonest(&self, most: usize) -> Vec<(u64, CheckId)> {
+    /// Returns up to `limit` of the earliest expiry times in ascending order, each with its check.
+    pub(crate) fn earliest_expiries(&self, limit: usize) -> Vec<(u64, CheckId)> {
         let all = self.0.iter();
         let mut all: Vec<_> = all.map(|(check, end_s)| (*end_s, *check)).collect();
-        if most == 0 {
+        if limit == 0 {
             return Vec::new();
         }
-        if all.len() > most {
-            all.select_nth_unstable(most - 1);
-            all.truncate(most);
+        if all.len() > limit {
+            all.select_nth_unstable(limit - 1);
+            all.truncate(limit);
         }
         all.sort_unstable();
         all
@@ -49,18 +50,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_end_first_come_first_and_no_more_than_asked_for() {
+    fn the_earliest_expiries_are_returned_in_order_up_to_the_limit() {
         let check = |n: u8| CheckId([n; 16]);
-        let mut all = Certificates::default();
+        let mut all = CertificateExpiries::default();
         for (n, end_s) in [(1, 50), (2, 10), (3, 40), (4, 30)] {
-            all.shown(check(n), end_s);
+            all.insert(check(n), end_s);
         }
-        all.shown(check(1), 20);
-        assert_eq!(all.soonest(2), [(10, check(2)), (20, check(1))]);
-        assert_eq!(all.soonest(9).len(), 4);
-        assert_eq!(all.soonest(0), []);
-        all.forget(check(2));
-        assert_eq!((all.of(check(2)), all.of(check(1))), (None, Some(20)));
+        all.insert(check(1), 20);
+        assert_eq!(all.earliest_expiries(2), [(10, check(2)), (20, check(1))]);
+        assert_eq!(all.earliest_expiries(9).len(), 4);
+        assert_eq!(all.earliest_expiries(0), []);
+        all.remove(check(2));
+        assert_eq!((all.get(check(2)), all.get(check(1))), (None, Some(20)));
         assert_eq!(all.count(), 3);
     }
 }

@@ -4,5 +4,6 @@ mod certificates;
 pub(crate) mod failover;
 pub(crate) mod overload;
 pub(crate) mod probes;
-mod spread;
+mod deprecated;
+mod multi_address;
 pub(crate) mod trigger_quota;

@@ -8,17 +8,19 @@ use watchfire_wire::Time;
 
 use crate::limits::{OVERLOAD_AFTER, OVERLOAD_ENDS_AFTER, OVERLOAD_PERCENT, STRETCH_WINDOW};
 
-/// The start or the end of a lasting overload.
+/// The start or the end of a sustained overload of the probe threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverloadChange {
-    /// The intervals have been stretched for [`OVERLOAD_AFTER`].
+    /// Probe intervals have been stretched for [`OVERLOAD_AFTER`]. Contains the current stretch
+    /// factor.
     Started(Stretch),
     /// The probe threads have been on schedule for [`OVERLOAD_ENDS_AFTER`].
     Ended,
 }
 
-/// Derives the stretch from samples of the schedule's total delay.
+/// Estimates the factor by which overload stretches probe intervals, from samples of the probe
+/// schedule's cumulative delay.
 #[derive(Debug, Default)]
 pub(crate) struct OverloadMeter {
     /// The samples within [`STRETCH_WINDOW`], and the last one before it.
@@ -26,7 +28,7 @@ pub(crate) struct OverloadMeter {
     stretch: Stretch,
     delayed_at: Option<Time>,
     is_overloaded: bool,
-    /// Since when the stretch has contradicted `is_overloaded`.
+    /// The time since which the measured stretch has contradicted `is_overloaded`, if it does.
     contrary_since: Option<Time>,
 }
 
@@ -40,8 +42,9 @@ impl OverloadMeter {
         self.delayed_at
     }
 
-    /// Records a sample. See [`Host::observe_probe_load`](crate::Host::observe_probe_load).
-    pub(crate) fn observe(
+    /// Records a sample of the probe schedule's cumulative `delay`, and returns the start or end of
+    /// an overload. See [`Host::observe_probe_load`](crate::Host::observe_probe_load).
+    pub(crate) fn record_sample(
         &mut self,
         now: Time,
         delay: Duration,
@@ -57,10 +60,10 @@ impl OverloadMeter {
         }
         let (then, delay_then) = self.samples[0];
         self.stretch = Stretch::from_delay(delay.saturating_sub(delay_then), now.since(then));
-        self.detect_change(now)
+        self.detect_overload_change(now)
     }
 
-    fn detect_change(&mut self, now: Time) -> Option<OverloadChange> {
+    fn detect_overload_change(&mut self, now: Time) -> Option<OverloadChange> {
         let is_stretched = self.stretch.percent() >= OVERLOAD_PERCENT;
         if is_stretched == self.is_overloaded {
             self.contrary_since = None;
@@ -84,15 +87,16 @@ impl OverloadMeter {
 mod tests {
     use super::*;
 
-    /// Plays phases of (seconds, percent of the time that the schedule loses).
-    fn play(phases: &[(u32, u64)]) -> (OverloadMeter, Vec<OverloadChange>) {
+    /// Feeds a new meter with `phases`, each a duration in seconds and the percentage of that time
+    /// by which the schedule falls behind.
+    fn simulate_load_phases(phases: &[(u32, u64)]) -> (OverloadMeter, Vec<OverloadChange>) {
         let (mut meter, mut changes) = (OverloadMeter::default(), Vec::new());
         let (mut now, mut delay) = (Time::ZERO, Duration::ZERO);
         for &(seconds, percent) in phases {
             for _ in 0..seconds * 10 {
                 now += Duration::from_millis(100);
                 delay += Duration::from_millis(percent);
-                changes.extend(meter.observe(now, delay, false));
+                changes.extend(meter.record_sample(now, delay, false));
             }
         }
         (meter, changes)
@@ -100,11 +104,11 @@ mod tests {
 
     #[test]
     fn an_overload_with_pauses_is_reported_once() {
-        let (meter, changes) = play(&[(10, 0), (20, 50), (10, 0), (20, 75)]);
+        let (meter, changes) = simulate_load_phases(&[(10, 0), (20, 50), (10, 0), (20, 75)]);
         let twice = Stretch::from_delay(Duration::from_secs(1), Duration::from_secs(2));
         assert_eq!(changes, [OverloadChange::Started(twice)]);
         assert_eq!(meter.stretch().apply(STRETCH_WINDOW), STRETCH_WINDOW * 4);
-        let (meter, changes) = play(&[(20, 50), (60, 0)]);
+        let (meter, changes) = simulate_load_phases(&[(20, 50), (60, 0)]);
         assert_eq!(changes[1..], [OverloadChange::Ended]);
         assert_eq!(meter.stretch(), Stretch::NONE);
         assert_eq!(meter.delayed_at(), Some(Time::from_millis(20_000)));
@@ -112,6 +116,6 @@ mod tests {
 
     #[test]
     fn a_short_burst_is_not_reported() {
-        assert_eq!(play(&[(10, 0), (1, 90), (60, 0)]).1, []);
+        assert_eq!(simulate_load_phases(&[(10, 0), (1, 90), (60, 0)]).1, []);
     }
 }

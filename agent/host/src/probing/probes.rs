@@ -1,5 +1,4 @@
-//! The probe threads, as the host has them: what they are told and what they report, with a
-//! check of several addresses as one, and how often each check is probed.
+//! Translates commands and reports between the POP core and the probe threads.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,128 +11,138 @@ use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};
 
-use super::certificates::Certificates;
+use super::certificates::CertificateExpiries;
 use super::failover::Failovers;
 use super::overload::OverloadMeter;
-use super::spread::Spreads;
+use super::multi_address::MultiAddressChecks;
 use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::destination_load::rate_limited_interval;
 
-/// See the module.
+/// The adapter between the POP core and the probe threads. It presents a check with several
+/// addresses to the core as one check, handles address failover, and computes each check's probe
+/// interval.
 #[derive(Debug, Default)]
 pub struct Probes {
     failovers: Failovers,
-    spreads: Spreads,
-    certificates: Certificates,
+    multi_address: MultiAddressChecks,
+    certificates: CertificateExpiries,
     crowds: Arc<Crowds>,
     pub(crate) overload: OverloadMeter,
     pub(crate) trigger_quotas: TriggerQuotas,
 }
 
 impl Probes {
-    /// The check that a report of the probe threads is about.
+    /// Returns the configured check that `report` is about. For a report about one address of a
+    /// multi-address check, this is the parent check.
     #[must_use]
-    pub fn reported(&self, report: &Report) -> CheckId {
-        self.spreads.whole_of(report.check)
+    pub fn check_of_report(&self, report: &Report) -> CheckId {
+        self.multi_address.parent_check(report.check)
     }
 
-    /// When the certificate ends that the last full TLS handshake of this check
-    /// showed, seconds since 1970; nothing if it is not probed here.
+    /// Returns when the certificate from the last full TLS handshake of `check` expires, in seconds
+    /// since 1970. Returns `None` if this agent does not probe the check or has seen no
+    /// certificate.
     #[must_use]
-    pub fn certificate_of(&self, check: CheckId) -> Option<u64> {
-        self.certificates.of(check)
+    pub fn certificate_expiry(&self, check: CheckId) -> Option<u64> {
+        self.certificates.get(check)
     }
 
-    /// The checks that are probed here whose certificates end first, at most so
-    /// many, with the second since 1970; and how many there are in all.
+    /// Returns the `limit` earliest certificate expiry times (in seconds since 1970) among the
+    /// checks that this agent probes, each with its check. Also returns the total number of known
+    /// certificates.
     #[must_use]
-    pub fn certificates(&self, most: usize) -> (Vec<(u64, CheckId)>, usize) {
-        (self.certificates.soonest(most), self.certificates.count())
+    pub fn earliest_certificate_expiries(&self, limit: usize) -> (Vec<(u64, CheckId)>, usize) {
+        (self.certificates.earliest_expiries(limit), self.certificates.count())
     }
 
-    /// Returns the check at the addresses that this agent probes, if it has failed over.
+    /// Returns the definition of `check` with the addresses that are actually probed, if the check
+    /// has failed over to alternate addresses.
     #[must_use]
     pub fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
-        self.failovers.substitute(check)
+        self.failovers.substitute_spec(check)
     }
 
-    /// Returns the factor by which overload currently stretches all intervals.
+    /// Returns the factor by which overload currently stretches all probe intervals.
     #[must_use]
     pub const fn stretch(&self) -> Stretch {
         self.overload.stretch()
     }
 
-    /// Sets the addresses to try if those of `check` fail.
+    /// Sets the addresses to try if the preferred addresses of `check` fail.
     pub(crate) fn set_alternates(&mut self, check: CheckId, alternates: Arc<[SocketAddr]>) {
         self.failovers.set_alternates(check, alternates);
     }
 
-    /// Handles a report of the probe threads, and returns the report for the core.
-    pub(crate) fn hear(
+    /// Handles a report from the probe threads, and returns the report to pass to the core, if any.
+    /// Appends any resulting probe commands to `out`.
+    pub(crate) fn handle_report(
         &mut self,
         now: Time,
         report: Report,
         out: &mut VecDeque<Effect>,
     ) -> Option<Report> {
-        let report = self.spreads.hear(now, report)?;
-        let report = self.failovers.report(now, report);
-        self.flush(now, out).or(report)
+        let report = self.multi_address.handle_report(now, report)?;
+        let report = self.failovers.handle_report(now, report);
+        self.flush_commands(now, out).or(report)
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
         self.failovers.next_timeout()
     }
 
-    /// Handles expired deadlines, and returns the reports for the core.
-    pub(crate) fn expire(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Vec<Report> {
-        let mut reports = self.failovers.expire(now);
-        reports.extend(self.flush(now, out));
+    /// Ends the failover sweeps whose deadline has passed, and returns the resulting reports for
+    /// the core.
+    pub(crate) fn expire_sweeps(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Vec<Report> {
+        let mut reports = self.failovers.expire_sweeps(now);
+        reports.extend(self.flush_commands(now, out));
         reports
     }
 
-    /// Passes the queued commands on, one per address. Returns a report if a change of addresses
-    /// has changed a verdict.
-    fn flush(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Option<Report> {
+    /// Moves the queued probe commands to `out`, as one command per address. Returns a report for
+    /// the core if a change of addresses has changed a verdict.
+    fn flush_commands(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Option<Report> {
         let mut last = None;
         while let Some(command) = self.failovers.out.pop_front() {
             let push = |command| out.push_back(Effect::Probe(command));
-            if let Some(report) = self.spreads.tell(command, push) {
-                last = self.failovers.report(now, report).or(last);
+            if let Some(report) = self.multi_address.handle_command(command, push) {
+                last = self.failovers.handle_report(now, report).or(last);
             }
         }
         last
     }
 
-    /// The certificate of a check that is probed here ends then, seconds since 1970.
-    pub(crate) fn certificate_shown(&mut self, check: CheckId, not_after_s: u64) {
-        self.certificates.shown(check, not_after_s);
+    /// Records that the certificate of `check` expires at `not_after_s`, in seconds since 1970.
+    pub(crate) fn record_certificate_expiry(&mut self, check: CheckId, not_after_s: u64) {
+        self.certificates.insert(check, not_after_s);
     }
 
-    /// Tells the probe threads, by `out`. What that changes by itself of a check of several
-    /// addresses is given back.
-    pub(crate) fn tell(
+    /// Translates the core's `command` into commands for the probe threads, and appends them to
+    /// `out`. Returns a report for the core if the command itself changes the verdict of a
+    /// multi-address check.
+    pub(crate) fn handle_command(
         &mut self,
         now: Time,
-        what: ProbeEffect,
+        command: ProbeEffect,
         out: &mut VecDeque<Effect>,
     ) -> Option<Report> {
-        if let ProbeEffect::Stop(check) = what {
-            self.certificates.forget(check);
+        if let ProbeEffect::Stop(check) = command {
+            self.certificates.remove(check);
         }
-        self.failovers.command(now, what);
-        self.flush(now, out)
+        self.failovers.handle_command(now, command);
+        self.flush_commands(now, out)
     }
 
-    /// Where the POP's checks ask for more than may be sent, each has a longer interval
-    /// from now on. Says whether that is news.
-    pub(crate) fn share_out(&mut self, crowds: Arc<Crowds>) -> bool {
+    /// Replaces the minimum probe intervals that enforce the rate limits per destination. Returns
+    /// whether they changed.
+    pub(crate) fn set_destination_limits(&mut self, crowds: Arc<Crowds>) -> bool {
         let before = std::mem::replace(&mut self.crowds, crowds);
         before != self.crowds
     }
 
-    /// From one probe of a tenant's check to the next.
-    pub(crate) fn interval(&self, spec: &CheckSpec, tenant: impl FnOnce() -> Tenant) -> Duration {
+    /// Returns the probe interval of `spec` under the rate limits per destination. Calls `tenant`
+    /// only if some destination is over its limit.
+    pub(crate) fn probe_interval(&self, spec: &CheckSpec, tenant: impl FnOnce() -> Tenant) -> Duration {
         if self.crowds.is_empty() {
             return spec.interval;
         }

@@ -9,33 +9,35 @@ use watchfire_wire::Time;
 
 use crate::limits::TRIGGER_QUOTA_BURST;
 
-/// The part of a tenant's quota that applies to triggered probes.
+/// The limits on the extra probes that failure reports may trigger for one tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct TriggerQuota {
-    /// The probes per second that the tenant's regular probes leave of its quota, in the whole POP.
+    /// The part of the tenant's POP-wide probe rate quota that regular probes leave unused, in
+    /// probes per second. `None` means no limit.
     pub spare_per_s: Option<f64>,
-    /// The tenant's minimum interval.
+    /// The tenant's minimum probe interval, if it has one.
     pub interval_min: Option<Duration>,
 }
 
-/// The quotas of all tenants that have one.
+/// Rate limiters for the triggered probes of each tenant that has a quota.
 #[derive(Debug, Default)]
 pub(crate) struct TriggerQuotas {
     quotas: BTreeMap<Tenant, TriggerQuota>,
-    /// When each tenant's allowance is whole again (generic cell rate algorithm).
-    whole_at: BTreeMap<Tenant, Time>,
+    /// The time at which each tenant's allowance is fully refilled (generic cell rate algorithm).
+    refilled_at: BTreeMap<Tenant, Time>,
 }
 
 impl TriggerQuotas {
-    pub(crate) fn set(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
-        self.whole_at
+    pub(crate) fn replace_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
+        self.refilled_at
             .retain(|tenant, _| quotas.contains_key(tenant));
         self.quotas = quotas;
     }
 
-    /// Takes the allowance for one probe from this agent's share, which is one in `members`.
-    pub(crate) fn take(&mut self, now: Time, tenant: Tenant, members: usize) -> bool {
+    /// Charges one triggered probe to `tenant`, and returns whether the quota allows it. The quota
+    /// is divided equally among `members` agents.
+    pub(crate) fn try_acquire(&mut self, now: Time, tenant: Tenant, members: usize) -> bool {
         let Some(quota) = self.quotas.get(&tenant) else {
             return true;
         };
@@ -46,21 +48,23 @@ impl TriggerQuotas {
         else {
             return false;
         };
-        // The hold-off of each check already enforces a shorter minimum.
+        // The hold-off of each check already enforces a minimum interval of up to
+        // `REPORT_TRIGGER_HOLDOFF`.
         let (gap, burst) = match quota.interval_min {
             Some(least) if least > REPORT_TRIGGER_HOLDOFF => (gap.max(least), Duration::ZERO),
             _ => (gap, TRIGGER_QUOTA_BURST),
         };
-        let whole_at = self.whole_at.entry(tenant).or_insert(now);
-        if whole_at.since(now) + gap > burst.max(gap) {
+        let refilled_at = self.refilled_at.entry(tenant).or_insert(now);
+        if refilled_at.since(now) + gap > burst.max(gap) {
             return false;
         }
-        *whole_at = now.max(*whole_at) + gap;
+        *refilled_at = now.max(*refilled_at) + gap;
         true
     }
 }
 
-/// A share that allows fewer probes than one in this time counts as none.
+/// The longest supported interval between triggered probes. If an agent's share of the quota allows
+/// fewer probes, none is triggered.
 const GAP_MAX: Duration = Duration::from_secs(3_600);
 
 #[cfg(test)]
@@ -68,31 +72,31 @@ mod tests {
     use super::*;
 
     /// Returns how many of 100 requests per second one of ten members grants in 100 s.
-    fn granted(spare_per_s: Option<f64>, interval_min: Option<Duration>) -> usize {
+    fn count_granted_probes(spare_per_s: Option<f64>, interval_min: Option<Duration>) -> usize {
         let (mut quotas, tenant) = (TriggerQuotas::default(), Tenant::of("acme"));
         let quota = TriggerQuota {
             spare_per_s,
             interval_min,
         };
-        quotas.set([(tenant, quota)].into());
+        quotas.replace_quotas([(tenant, quota)].into());
         let times = (0..10_000).map(|n| Time::from_millis(n * 10));
-        let granted = times.filter(|&now| quotas.take(now, tenant, 10)).count();
-        assert!(quotas.take(Time::ZERO, Tenant::of("other"), 10));
+        let granted = times.filter(|&now| quotas.try_acquire(now, tenant, 10)).count();
+        assert!(quotas.try_acquire(Time::ZERO, Tenant::of("other"), 10));
         granted
     }
 
     #[test]
     fn triggered_probes_use_only_what_regular_probes_leave() {
-        assert_eq!(granted(None, None), 10_000);
-        assert_eq!(granted(Some(10.0), None), 109);
-        assert_eq!(granted(Some(0.5), None), 5);
-        assert_eq!(granted(Some(0.0), None), 0);
-        assert_eq!(granted(Some(-1e-9), None), 0);
+        assert_eq!(count_granted_probes(None, None), 10_000);
+        assert_eq!(count_granted_probes(Some(10.0), None), 109);
+        assert_eq!(count_granted_probes(Some(0.5), None), 5);
+        assert_eq!(count_granted_probes(Some(0.0), None), 0);
+        assert_eq!(count_granted_probes(Some(-1e-9), None), 0);
     }
 
     #[test]
     fn a_long_minimum_interval_separates_triggered_probes() {
-        assert_eq!(granted(None, Some(Duration::from_millis(200))), 10_000);
-        assert_eq!(granted(None, Some(Duration::from_secs(10))), 10);
+        assert_eq!(count_granted_probes(None, Some(Duration::from_millis(200))), 10_000);
+        assert_eq!(count_granted_probes(None, Some(Duration::from_secs(10))), 10);
     }
 }

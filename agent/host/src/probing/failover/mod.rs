@@ -19,46 +19,51 @@ use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
-use self::sweep::{Purpose, SweepResult, Sweeps, at, is_transient};
+use self::sweep::{Purpose, SweepResult, Sweeps, spec_at_addresses, is_transient};
 use crate::dns::check_addresses::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
 
-/// Concurrent sweeps beyond which no failover starts. A Down then waits for the check's next probe.
+/// The number of concurrent sweeps at which no further failover starts. A withheld Down verdict
+/// then waits for the check's next probe.
 const SWEEPS: usize = 512;
 
-/// The failover state of all checks.
+/// The state of address failover for all checks with a host name.
 #[derive(Debug, Default)]
 pub(crate) struct Failovers {
     alternates: HashMap<CheckId, Arc<[SocketAddr]>>,
-    /// The checks probed here that have a name and need only one working address.
+    /// The checks that this agent probes, that have a host name, and that need only one working
+    /// address.
     running: HashMap<CheckId, Failover>,
     sweeps: Sweeps,
-    /// Commands for the probe threads.
+    /// The commands that are queued for the probe threads.
     pub(crate) out: VecDeque<ProbeEffect>,
 }
 
 #[derive(Debug)]
 struct Failover {
-    /// The check at its preferred addresses.
+    /// The check's definition with its preferred addresses.
     preferred: Arc<CheckSpec>,
-    /// The check at the addresses that replace the preferred ones.
+    /// The check's definition with the addresses that replace the preferred ones, after a failover.
     substitute: Option<Arc<CheckSpec>>,
     tenant: Tenant,
     generation: u32,
     /// The verdict that the core last received.
     verdict: Verdict,
-    /// The probe thread's Down, while it is withheld.
+    /// The probe thread's Down report, while it is withheld from the core until a sweep has
+    /// finished.
     withheld: Option<Report>,
     sweep: Option<u64>,
-    /// Consecutive sweeps that a local problem left inconclusive.
+    /// The number of consecutive sweeps that a local problem left inconclusive.
     inconclusive: u32,
-    /// Addresses that this host cannot reach, which the rotation skips.
+    /// The addresses that this server cannot reach, which are skipped when probes rotate through
+    /// the addresses.
     unreachable: Vec<SocketAddr>,
     next_rotation: Time,
 }
 
 impl Failovers {
-    /// Sets the alternates of `check`.
+    /// Sets the addresses to try if the preferred addresses of `check` fail. An empty list removes
+    /// them.
     pub(crate) fn set_alternates(&mut self, check: CheckId, alternates: Arc<[SocketAddr]>) {
         if alternates.is_empty() {
             self.alternates.remove(&check);
@@ -67,13 +72,15 @@ impl Failovers {
         }
     }
 
-    /// Returns the check at its active addresses, if they are not the preferred ones.
-    pub(crate) fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
+    /// Returns the definition of `check` with its active addresses, if those are not the preferred
+    /// ones.
+    pub(crate) fn substitute_spec(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
         self.running.get(&check)?.substitute.as_ref()
     }
 
-    /// Handles a command of the core.
-    pub(crate) fn command(&mut self, now: Time, command: ProbeEffect) {
+    /// Updates the failover state for a probe `command` from the core, and queues the resulting
+    /// commands for the probe threads.
+    pub(crate) fn handle_command(&mut self, now: Time, command: ProbeEffect) {
         match &command {
             ProbeEffect::Start {
                 check,
@@ -95,12 +102,12 @@ impl Failovers {
                     unreachable: Vec::new(),
                     next_rotation: now,
                 };
-                self.stop(*check);
+                self.stop_check(*check);
                 self.running.insert(*check, failover);
             }
-            ProbeEffect::Stop(check) => self.stop(*check),
+            ProbeEffect::Stop(check) => self.stop_check(*check),
             ProbeEffect::Retarget { check, spec, .. } if self.running.contains_key(check) => {
-                return self.retarget(*check, spec);
+                return self.apply_new_addresses(*check, spec);
             }
             ProbeEffect::Ask {
                 check,
@@ -108,7 +115,7 @@ impl Failovers {
                 tenant,
                 ask,
             } if self.alternates.contains_key(check) => {
-                let (all, purpose) = (self.addresses(*check, spec), Purpose::Opinion(*ask));
+                let (all, purpose) = (self.candidate_addresses(*check, spec), Purpose::Opinion(*ask));
                 let subject = (*check, spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
                 return;
@@ -118,46 +125,47 @@ impl Failovers {
         self.out.push_back(command);
     }
 
-    fn stop(&mut self, check: CheckId) {
+    fn stop_check(&mut self, check: CheckId) {
         if let Some(sweep) = self.running.remove(&check).and_then(|it| it.sweep) {
             self.sweeps.cancel(sweep);
         }
     }
 
-    /// Applies new addresses. A substitute stays active while the name still has its addresses.
-    fn retarget(&mut self, check: CheckId, spec: &Arc<CheckSpec>) {
-        let all = self.addresses(check, spec);
+    /// Makes the addresses in `spec` the preferred ones of `check`. Substitute addresses stay
+    /// active as long as the host name still resolves to them.
+    fn apply_new_addresses(&mut self, check: CheckId, spec: &Arc<CheckSpec>) {
+        let all = self.candidate_addresses(check, spec);
         let has_alternates = self.alternates.contains_key(&check);
         let Some(it) = self.running.get_mut(&check) else {
             return;
         };
-        let before = Arc::clone(it.active());
-        let is_valid = |spec: &Arc<CheckSpec>| targets(spec).iter().all(|it| all.contains(it));
+        let before = Arc::clone(it.active_spec());
+        let is_valid = |spec: &Arc<CheckSpec>| target_addresses(spec).iter().all(|it| all.contains(it));
         it.substitute
             .take_if(|spec| !has_alternates || !is_valid(spec));
         it.preferred = Arc::clone(spec);
         it.unreachable.clear();
-        if it.active().has_moved(&before) {
-            self.out.push_back(it.retarget(check));
+        if it.active_spec().has_moved(&before) {
+            self.out.push_back(it.retarget_command(check));
         }
         if it.verdict == Verdict::Down && has_alternates {
             self.out.push_back(ProbeEffect::Attend(check));
         }
     }
 
-    /// Handles a report of the probe threads, and returns the report for the core.
-    pub(crate) fn report(&mut self, now: Time, report: Report) -> Option<Report> {
+    /// Handles a report from the probe threads, and returns the report to pass to the core, if any.
+    pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
             ask,
             outcome,
             phases,
             ..
         } = report.kind
-            && Sweeps::owns(ask)
+            && Sweeps::is_sweep_probe(ask)
         {
             let result = self
                 .sweeps
-                .record(now, ask, (outcome, phases), &mut self.out)?;
+                .record_outcome(now, ask, (outcome, phases), &mut self.out)?;
             return self.finish_sweep(now, &result);
         }
         let it = self.running.get_mut(&report.check);
@@ -165,21 +173,21 @@ impl Failovers {
             return Some(report);
         };
         match report.kind {
-            ReportKind::Measured { .. } => self.measured(now, report),
+            ReportKind::Measured { .. } => self.handle_measurement(now, report),
             ReportKind::Unmeasured { reason, .. } if !is_transient(reason) => {
                 let Some(substitute) = &it.substitute else {
                     return Some(report);
                 };
-                it.unreachable.extend(targets(substitute));
+                it.unreachable.extend(target_addresses(substitute));
                 it.next_rotation = now;
-                self.rotate(now, report.check);
+                self.rotate_addresses(now, report.check);
                 None
             }
             _ => Some(report),
         }
     }
 
-    fn measured(&mut self, now: Time, report: Report) -> Option<Report> {
+    fn handle_measurement(&mut self, now: Time, report: Report) -> Option<Report> {
         let ReportKind::Measured {
             verdict,
             reason,
@@ -195,7 +203,8 @@ impl Failovers {
         let is_new_down = verdict == Verdict::Down && it.verdict != Verdict::Down;
         if is_new_down && has_alternates && contrary == 0 {
             it.withheld = Some(report);
-            // The core expects an outcome in time, so it gets the failure without the verdict.
+            // The core expects a timely outcome, so report the failed probe with the previous
+            // verdict.
             let kind = ReportKind::Measured {
                 verdict: it.verdict,
                 reason,
@@ -213,14 +222,14 @@ impl Failovers {
             self.sweeps.cancel(sweep);
         }
         if is_new_down && contrary > 0 && was_withheld {
-            // An active address has passed, so the withheld Down is void.
-            it.restart(now, check, &mut self.out);
+            // An active address has passed, so discard the withheld Down verdict.
+            it.restart_probing(now, check, &mut self.out);
             return None;
         }
         it.verdict = verdict;
         let is_single = it.preferred.addresses.several().is_none();
         if has_alternates && verdict == Verdict::Down && contrary == 0 {
-            self.rotate(now, check);
+            self.rotate_addresses(now, check);
         } else if has_alternates && verdict != Verdict::Down && has_failed && is_single {
             self.start_sweep(now, check);
         }
@@ -231,11 +240,12 @@ impl Failovers {
         let Some(it) = self.running.get(&check).filter(|it| it.sweep.is_none()) else {
             return;
         };
-        let active = targets(it.active());
-        let mut others = self.addresses(check, &it.preferred);
+        let active = target_addresses(it.active_spec());
+        let mut others = self.candidate_addresses(check, &it.preferred);
         others.retain(|address| !active.contains(address));
         if others.is_empty() {
-            // A substitute can cover all addresses; confirming them ends in a verdict as well.
+            // A substitute can cover all addresses. Sweep them again, so that a verdict still
+            // results.
             others.extend(active);
         }
         if self.sweeps.len() >= SWEEPS {
@@ -251,23 +261,24 @@ impl Failovers {
     fn finish_sweep(&mut self, now: Time, result: &SweepResult) -> Option<Report> {
         let check = result.check;
         if let Purpose::Opinion(ask) = result.purpose {
-            return Some(opinion(check, ask, result.outcome, result.phases));
+            return Some(opinion_report(check, ask, result.outcome, result.phases));
         }
-        let all = self.addresses(check, &self.running.get(&check)?.preferred);
+        let all = self.candidate_addresses(check, &self.running.get(&check)?.preferred);
         let it = self.running.get_mut(&check)?;
         it.sweep = None;
         let withheld = it.withheld.take();
         match result.outcome {
             Outcome::Pass if all.contains(&result.address) => {
-                let mut active = targets(&it.preferred).to_vec();
+                let mut active = target_addresses(&it.preferred).to_vec();
                 active.retain(|address| *address != result.address);
                 active.insert(0, result.address);
                 active.truncate(PROBED_ADDRESSES);
-                it.set_active(&active);
-                it.restart(now, check, &mut self.out);
+                it.set_active_addresses(&active);
+                it.restart_probing(now, check, &mut self.out);
                 None
             }
-            // The address has left the name meanwhile; the next outcome starts another sweep.
+            // The host name no longer resolves to this address. The next outcome starts another
+            // sweep.
             Outcome::Pass => {
                 self.out.push_back(ProbeEffect::Attend(check));
                 None
@@ -289,29 +300,30 @@ impl Failovers {
         }
     }
 
-    /// Moves the regular probes to the next addresses, and requests their outcome.
-    fn rotate(&mut self, now: Time, check: CheckId) {
+    /// Moves the regular probes of `check` to its next addresses if a rotation is due, and requests
+    /// a report of the next outcome.
+    fn rotate_addresses(&mut self, now: Time, check: CheckId) {
         let Some(it) = self.running.get(&check) else {
             return;
         };
-        let mut all = self.addresses(check, &it.preferred);
+        let mut all = self.candidate_addresses(check, &it.preferred);
         let Some(it) = self.running.get_mut(&check) else {
             return;
         };
         if now >= it.next_rotation {
-            let preferred = targets(&it.preferred).to_vec();
-            let last = targets(it.active()).last();
+            let preferred = target_addresses(&it.preferred).to_vec();
+            let last = target_addresses(it.active_spec()).last();
             let done = all.iter().position(|address| Some(address) == last);
             all.drain(..done.map_or(0, |index| index + 1));
             all.retain(|address| !it.unreachable.contains(address));
             all.truncate(PROBED_ADDRESSES);
-            it.set_active(if all.is_empty() { &preferred } else { &all });
+            it.set_active_addresses(if all.is_empty() { &preferred } else { &all });
             if it.preferred.addresses.several().is_some() {
                 // Each address reports separately, and all need time for one probe.
                 let interval = it.preferred.down_interval.unwrap_or(it.preferred.interval);
                 it.next_rotation = now + interval.max(it.preferred.interval) + it.preferred.timeout;
             }
-            self.out.push_back(it.retarget(check));
+            self.out.push_back(it.retarget_command(check));
         }
         self.out.push_back(ProbeEffect::Attend(check));
     }
@@ -321,47 +333,48 @@ impl Failovers {
     }
 
     /// Ends the sweeps whose deadline has passed, and returns the reports for the core.
-    pub(crate) fn expire(&mut self, now: Time) -> Vec<Report> {
+    pub(crate) fn expire_sweeps(&mut self, now: Time) -> Vec<Report> {
         let mut reports = Vec::new();
-        while let Some(result) = self.sweeps.expire(now) {
+        while let Some(result) = self.sweeps.take_expired(now) {
             reports.extend(self.finish_sweep(now, &result));
         }
         reports
     }
 
     /// Returns the addresses of `spec`, followed by the alternates of `check`.
-    fn addresses(&self, check: CheckId, spec: &CheckSpec) -> Vec<SocketAddr> {
+    fn candidate_addresses(&self, check: CheckId, spec: &CheckSpec) -> Vec<SocketAddr> {
         let alternates = self.alternates.get(&check).map_or(&[][..], |it| it);
-        [targets(spec), alternates].concat()
+        [target_addresses(spec), alternates].concat()
     }
 }
 
 impl Failover {
-    fn active(&self) -> &Arc<CheckSpec> {
+    fn active_spec(&self) -> &Arc<CheckSpec> {
         self.substitute.as_ref().unwrap_or(&self.preferred)
     }
 
-    /// Makes `addresses` active; a check of one address takes the first.
-    fn set_active(&mut self, addresses: &[SocketAddr]) {
-        let spec = at(&self.preferred, addresses);
+    /// Makes `addresses` the ones that are probed regularly. A single-address check uses only the
+    /// first.
+    fn set_active_addresses(&mut self, addresses: &[SocketAddr]) {
+        let spec = spec_at_addresses(&self.preferred, addresses);
         self.substitute = spec.has_moved(&self.preferred).then_some(spec);
     }
 
-    fn retarget(&self, check: CheckId) -> ProbeEffect {
+    fn retarget_command(&self, check: CheckId) -> ProbeEffect {
         ProbeEffect::Retarget {
             check,
-            spec: Arc::clone(self.active()),
+            spec: Arc::clone(self.active_spec()),
             tenant: self.tenant,
         }
     }
 
     /// Restarts probing at the active addresses, without the failures counted so far.
-    fn restart(&mut self, now: Time, check: CheckId, out: &mut VecDeque<ProbeEffect>) {
+    fn restart_probing(&mut self, now: Time, check: CheckId, out: &mut VecDeque<ProbeEffect>) {
         self.inconclusive = 0;
         out.push_back(ProbeEffect::Stop(check));
         out.push_back(ProbeEffect::Start {
             check,
-            spec: Arc::clone(self.active()),
+            spec: Arc::clone(self.active_spec()),
             tenant: self.tenant,
             generation: self.generation,
             inherited: (self.verdict != Verdict::Unknown).then_some(Inherited {
@@ -374,8 +387,8 @@ impl Failover {
     }
 }
 
-/// Returns the report that answers the core's request `ask`.
-pub(crate) const fn opinion(
+/// Builds the report that answers the core's one-off probe request `ask` with `outcome`.
+pub(crate) const fn opinion_report(
     check: CheckId,
     ask: u64,
     outcome: Outcome,
@@ -399,7 +412,7 @@ pub(crate) const fn opinion(
     }
 }
 
-fn targets(spec: &CheckSpec) -> &[SocketAddr] {
+fn target_addresses(spec: &CheckSpec) -> &[SocketAddr] {
     let several = spec.addresses.several();
     several.map_or(std::slice::from_ref(&spec.target), |all| all)
 }

@@ -1,4 +1,5 @@
-//! One-off probes of several addresses of a check, until one passes or all have failed.
+//! Runs sweeps. A sweep probes several addresses of a check once each, until one passes or all have
+//! failed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -10,34 +11,36 @@ use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::effect::ProbeEffect;
 
-/// Marks the probe ids of sweeps. The core's ids have the top bit set or are small.
+/// The bit that marks the request ID of a sweep's probe. The core's request IDs either have the top
+/// bit set or are small.
 const SWEEP: u64 = 1 << 62;
 
-/// The low bits of a probe id, which hold the index of the address.
+/// The number of low bits of a sweep's request ID that hold the index of the address.
 const INDEX_BITS: u32 = 10;
 
-/// Addresses of one sweep that are probed concurrently.
+/// The maximum number of addresses that one sweep probes concurrently.
 const CONCURRENCY: usize = 32;
 
 /// A sweep is inconclusive if no result arrives for twice the check's timeout plus this time.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Why a sweep runs.
+/// The reason why a check's addresses are being swept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To find a working address for a check that fails.
+    /// Find a working address for a failing check.
     Failover,
-    /// To answer the core's request with this id.
+    /// Answer the core's one-off probe request with this ID.
     Opinion(u64),
 }
 
-/// The result of a sweep.
+/// The result of probing several addresses of a check once each.
 #[derive(Debug)]
 pub(super) struct SweepResult {
     pub(super) check: CheckId,
     pub(super) purpose: Purpose,
-    /// A pass if one address passed. Otherwise a transient local problem, because that address
-    /// might have passed; otherwise a failure; otherwise why no address is reachable.
+    /// The most significant outcome among the addresses. In descending order, that is a pass, a
+    /// transient local problem (the address might have passed), a failure, and an unreachable
+    /// address.
     pub(super) outcome: Outcome,
     pub(super) phases: Phases,
     /// The address that produced `outcome`.
@@ -55,7 +58,7 @@ struct Sweep {
     result: SweepResult,
 }
 
-/// The running sweeps.
+/// The sweeps (one-off probes of a check's addresses) in progress, and their deadlines.
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
     running: BTreeMap<u64, Sweep>,
@@ -63,8 +66,8 @@ pub(super) struct Sweeps {
     next_id: u64,
 }
 
-/// Returns whether a probe at the same address may be measured a moment later. The other causes
-/// mean that no client on this host can reach the address.
+/// Returns whether a probe that was not measured for `reason` may succeed if it is retried shortly.
+/// The other reasons mean that no client on this server can reach the address.
 pub(super) const fn is_transient(reason: Unmeasured) -> bool {
     !matches!(
         reason,
@@ -76,8 +79,8 @@ pub(super) const fn is_transient(reason: Unmeasured) -> bool {
     )
 }
 
-/// Returns `spec` at `addresses`.
-pub(super) fn at(spec: &CheckSpec, addresses: &[SocketAddr]) -> Arc<CheckSpec> {
+/// Returns a copy of the check `spec` that targets `addresses`.
+pub(super) fn spec_at_addresses(spec: &CheckSpec, addresses: &[SocketAddr]) -> Arc<CheckSpec> {
     let moved = spec.at_all(addresses).build();
     Arc::new(moved.expect("each address was validated when the name was resolved"))
 }
@@ -87,8 +90,8 @@ impl Sweeps {
         self.running.len()
     }
 
-    /// Returns whether `ask` is the id of a sweep's probe.
-    pub(super) const fn owns(ask: u64) -> bool {
+    /// Returns whether the request ID `ask` belongs to a probe of a sweep.
+    pub(super) const fn is_sweep_probe(ask: u64) -> bool {
         ask >> 62 == SWEEP >> 62
     }
 
@@ -117,14 +120,14 @@ impl Sweeps {
             },
             addresses,
         };
-        self.advance(now, self.next_id, sweep, out);
+        self.start_next_probes(now, self.next_id, sweep, out);
         self.next_id
     }
 
-    fn advance(&mut self, now: Time, id: u64, mut sweep: Sweep, out: &mut VecDeque<ProbeEffect>) {
+    fn start_next_probes(&mut self, now: Time, id: u64, mut sweep: Sweep, out: &mut VecDeque<ProbeEffect>) {
         let end = sweep.addresses.len().min(sweep.finished + CONCURRENCY);
         for index in sweep.started..end {
-            let whole = at(&sweep.spec, &sweep.addresses[index..=index]);
+            let whole = spec_at_addresses(&sweep.spec, &sweep.addresses[index..=index]);
             let part = whole.parts().next().map(Arc::new);
             let check = part.as_ref().map_or(sweep.result.check, |part| part.id());
             out.push_back(ProbeEffect::Ask {
@@ -140,8 +143,9 @@ impl Sweeps {
         self.running.insert(id, sweep);
     }
 
-    /// Applies the outcome of the probe `ask`. Returns the result if that ends the sweep.
-    pub(super) fn record(
+    /// Records the outcome of the probe with the request ID `ask`. Returns the sweep's result if
+    /// that outcome ends the sweep.
+    pub(super) fn record_outcome(
         &mut self,
         now: Time,
         ask: u64,
@@ -149,7 +153,7 @@ impl Sweeps {
         out: &mut VecDeque<ProbeEffect>,
     ) -> Option<SweepResult> {
         let (id, index) = ((ask & !SWEEP) >> INDEX_BITS, ask % (1 << INDEX_BITS));
-        let mut sweep = self.take(id)?;
+        let mut sweep = self.remove_sweep(id)?;
         let weight = |outcome| match outcome {
             Outcome::Pass => 3,
             Outcome::NotMeasured(reason) if is_transient(reason) => 2,
@@ -164,29 +168,29 @@ impl Sweeps {
         if outcome == Outcome::Pass || sweep.finished == sweep.addresses.len() {
             return Some(sweep.result);
         }
-        self.advance(now, id, sweep, out);
+        self.start_next_probes(now, id, sweep, out);
         None
     }
 
     /// Ends the sweep `id`. The outcomes of its running probes will be ignored.
     pub(super) fn cancel(&mut self, id: u64) {
-        self.take(id);
+        self.remove_sweep(id);
     }
 
     pub(super) fn next_timeout(&self) -> Time {
         self.deadlines.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// Ends one sweep whose deadline has passed.
-    pub(super) fn expire(&mut self, now: Time) -> Option<SweepResult> {
+    /// Removes one sweep whose deadline has passed, and returns its result as not measured.
+    pub(super) fn take_expired(&mut self, now: Time) -> Option<SweepResult> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         Some(SweepResult {
             outcome: Outcome::NotMeasured(Unmeasured::Late),
-            ..self.take(id)?.result
+            ..self.remove_sweep(id)?.result
         })
     }
 
-    fn take(&mut self, id: u64) -> Option<Sweep> {
+    fn remove_sweep(&mut self, id: u64) -> Option<Sweep> {
         let sweep = self.running.remove(&id)?;
         self.deadlines.remove(&(sweep.deadline, id));
         Some(sweep)

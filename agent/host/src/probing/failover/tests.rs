@@ -1,4 +1,5 @@
-//! Failover between a scripted core and probe threads that apply the production health rule.
+//! Tests address failover between a scripted core and simulated probe threads that apply the
+//! production health rule.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::probing::probes::Probes;
 
 const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 
-struct Bed {
+struct Fixture {
     probes: Probes,
     out: VecDeque<Effect>,
     now: Time,
@@ -20,27 +21,28 @@ struct Bed {
     /// The outcome at each address, by its last octet. Other addresses refuse connections.
     origins: BTreeMap<u8, Outcome>,
     running: BTreeMap<CheckId, (SocketAddr, Health)>,
-    /// One-off probes are never answered.
+    /// Whether one-off probes are dropped without a result.
     loses_asks: bool,
     probed: usize,
     reports: Vec<ReportKind>,
 }
 
-fn address(n: u8) -> SocketAddr {
+fn origin_address(n: u8) -> SocketAddr {
     ([192, 0, 2, n], 80).into()
 }
 
-impl Bed {
-    /// Starts a check that is Up, with the addresses `1..=count`, of which `active` are active.
+impl Fixture {
+    /// Starts a check that is Up. Its host name has the addresses `1..=count`, of which the first
+    /// `active` are probed regularly.
     fn new(addresses: Addresses, active: usize, count: u8) -> Self {
-        let all: Vec<_> = (1..=count).map(address).collect();
+        let all: Vec<_> = (1..=count).map(origin_address).collect();
         let draft = CheckDraft {
             name: HostName::parse("a.example").ok(),
             addresses,
-            ..CheckDraft::tcp(address(1))
+            ..CheckDraft::tcp(origin_address(1))
         };
         let spec = Arc::new(draft.at_all(&all[..active]).build().unwrap());
-        let mut bed = Self {
+        let mut fixture = Self {
             probes: Probes::default(),
             out: VecDeque::new(),
             now: Time::ZERO,
@@ -51,8 +53,8 @@ impl Bed {
             probed: 0,
             reports: Vec::new(),
         };
-        bed.probes.set_alternates(spec.id(), all[active..].into());
-        bed.command(ProbeEffect::Start {
+        fixture.probes.set_alternates(spec.id(), all[active..].into());
+        fixture.send_command(ProbeEffect::Start {
             check: spec.id(),
             spec,
             tenant: Tenant::NOBODY,
@@ -64,31 +66,31 @@ impl Bed {
             }),
             first: First::PHASE,
         });
-        bed
+        fixture
     }
 
-    fn first(count: u8) -> Self {
+    fn with_one_active_address(count: u8) -> Self {
         Self::new(Addresses::First, 1, count)
     }
 
-    fn command(&mut self, command: ProbeEffect) {
-        self.probes.tell(self.now, command, &mut self.out);
-        self.carry_out();
+    fn send_command(&mut self, command: ProbeEffect) {
+        self.probes.handle_command(self.now, command, &mut self.out);
+        self.execute_commands();
     }
 
-    fn probe(&mut self, target: SocketAddr) -> Outcome {
+    fn simulate_probe(&mut self, target: SocketAddr) -> Outcome {
         self.probed += 1;
-        let found = self.origins.iter().find(|(n, _)| address(**n) == target);
+        let found = self.origins.iter().find(|(n, _)| origin_address(**n) == target);
         found.map_or(REFUSED, |(_, outcome)| *outcome)
     }
 
-    fn hear(&mut self, report: Report) {
-        let report = self.probes.hear(self.now, report, &mut self.out);
+    fn deliver_report(&mut self, report: Report) {
+        let report = self.probes.handle_report(self.now, report, &mut self.out);
         assert!(report.is_none_or(|it| it.check == self.spec.id()));
         self.reports.extend(report.map(|it| it.kind));
     }
 
-    fn carry_out(&mut self) {
+    fn execute_commands(&mut self) {
         while let Some(Effect::Probe(command)) = self.out.pop_front() {
             match command {
                 ProbeEffect::Start {
@@ -108,8 +110,8 @@ impl Bed {
                 ProbeEffect::Ask {
                     check, spec, ask, ..
                 } if !self.loses_asks => {
-                    let outcome = self.probe(spec.target);
-                    self.hear(opinion(check, ask, outcome, Phases::default()));
+                    let outcome = self.simulate_probe(spec.target);
+                    self.deliver_report(opinion_report(check, ask, outcome, Phases::default()));
                 }
                 _ => {}
             }
@@ -117,17 +119,17 @@ impl Bed {
     }
 
     /// Runs `intervals` rounds of regular probes, and returns the verdicts that the core received.
-    fn run(&mut self, intervals: usize) -> Vec<Verdict> {
+    fn run_intervals(&mut self, intervals: usize) -> Vec<Verdict> {
         self.reports.clear();
         for _ in 0..intervals {
             self.now += Duration::from_secs(1);
             for check in self.running.keys().copied().collect::<Vec<_>>() {
-                self.probe_regularly(check);
-                self.carry_out();
+                self.run_scheduled_probe(check);
+                self.execute_commands();
             }
-            let expired = self.probes.expire(self.now, &mut self.out);
+            let expired = self.probes.expire_sweeps(self.now, &mut self.out);
             self.reports.extend(expired.iter().map(|it| it.kind));
-            self.carry_out();
+            self.execute_commands();
         }
         let verdicts = self.reports.iter().filter_map(|kind| match kind {
             ReportKind::Measured { verdict, .. } => Some(*verdict),
@@ -138,11 +140,11 @@ impl Bed {
         verdicts
     }
 
-    fn probe_regularly(&mut self, check: CheckId) {
+    fn run_scheduled_probe(&mut self, check: CheckId) {
         let Some((target, mut health)) = self.running.get(&check).cloned() else {
             return;
         };
-        let kind = match self.probe(target) {
+        let kind = match self.simulate_probe(target) {
             Outcome::NotMeasured(reason) => ReportKind::Unmeasured {
                 reason,
                 in_a_row: 1,
@@ -158,7 +160,7 @@ impl Bed {
             }
         };
         self.running.insert(check, (target, health));
-        self.hear(Report {
+        self.deliver_report(Report {
             check,
             generation: 1,
             kind,
@@ -166,7 +168,7 @@ impl Bed {
         });
     }
 
-    fn is_unmeasured(&self) -> bool {
+    fn has_unmeasured_report(&self) -> bool {
         let mut reports = self.reports.iter();
         reports.any(|kind| matches!(kind, ReportKind::Unmeasured { .. }))
     }
@@ -175,63 +177,63 @@ impl Bed {
 #[test]
 fn one_working_address_keeps_the_check_up_at_one_probe_per_interval() {
     for alive in [1, 2, 100] {
-        let mut bed = Bed::first(100);
-        bed.origins.insert(alive, Outcome::Pass);
-        assert_eq!(bed.run(10), [Verdict::Up]);
-        bed.probed = 0;
-        assert_eq!((bed.run(10), bed.probed), (vec![Verdict::Up], 10));
-        let substitute = bed.probes.substitute(bed.spec.id()).unwrap_or(&bed.spec);
-        assert_eq!(substitute.target, address(alive));
+        let mut fixture = Fixture::with_one_active_address(100);
+        fixture.origins.insert(alive, Outcome::Pass);
+        assert_eq!(fixture.run_intervals(10), [Verdict::Up]);
+        fixture.probed = 0;
+        assert_eq!((fixture.run_intervals(10), fixture.probed), (vec![Verdict::Up], 10));
+        let substitute = fixture.probes.substitute(fixture.spec.id()).unwrap_or(&fixture.spec);
+        assert_eq!(substitute.target, origin_address(alive));
     }
 }
 
 #[test]
 fn down_needs_all_addresses_to_fail_and_any_address_recovers_it() {
     for recovered in 1..=4 {
-        let mut bed = Bed::first(5);
+        let mut fixture = Fixture::with_one_active_address(5);
         let no_route = Outcome::NotMeasured(Unmeasured::NetUnreachable);
-        bed.origins.insert(5, no_route);
-        assert_eq!(bed.run(3), [Verdict::Up, Verdict::Down]);
-        bed.probed = 0;
-        assert_eq!((bed.run(12), bed.probed), (vec![Verdict::Down], 12));
-        assert!(!bed.is_unmeasured());
-        bed.origins.insert(recovered, Outcome::Pass);
-        assert_eq!(bed.run(6), [Verdict::Down, Verdict::Up]);
+        fixture.origins.insert(5, no_route);
+        assert_eq!(fixture.run_intervals(3), [Verdict::Up, Verdict::Down]);
+        fixture.probed = 0;
+        assert_eq!((fixture.run_intervals(12), fixture.probed), (vec![Verdict::Down], 12));
+        assert!(!fixture.has_unmeasured_report());
+        fixture.origins.insert(recovered, Outcome::Pass);
+        assert_eq!(fixture.run_intervals(6), [Verdict::Down, Verdict::Up]);
     }
 }
 
 #[test]
 fn any_counts_addresses_beyond_the_active_ones() {
     for (active, count) in [(PROBED_ADDRESSES, 40), (1, 2)] {
-        let mut bed = Bed::new(Addresses::Any(Arc::from([])), active, count);
-        bed.origins.insert(count, Outcome::Pass);
-        assert_eq!(bed.run(20), [Verdict::Up]);
-        bed.origins.clear();
-        assert_eq!(bed.run(5), [Verdict::Up, Verdict::Down]);
-        bed.origins.insert(count / 2 + 1, Outcome::Pass);
-        assert_eq!(bed.run(10), [Verdict::Down, Verdict::Up]);
-        assert!(bed.running.len() <= PROBED_ADDRESSES);
+        let mut fixture = Fixture::new(Addresses::Any(Arc::from([])), active, count);
+        fixture.origins.insert(count, Outcome::Pass);
+        assert_eq!(fixture.run_intervals(20), [Verdict::Up]);
+        fixture.origins.clear();
+        assert_eq!(fixture.run_intervals(5), [Verdict::Up, Verdict::Down]);
+        fixture.origins.insert(count / 2 + 1, Outcome::Pass);
+        assert_eq!(fixture.run_intervals(10), [Verdict::Down, Verdict::Up]);
+        assert!(fixture.running.len() <= PROBED_ADDRESSES);
     }
 }
 
 #[test]
 fn an_address_that_could_not_be_tried_prevents_down() {
-    let mut bed = Bed::first(3);
+    let mut fixture = Fixture::with_one_active_address(3);
     let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
-    bed.origins.insert(3, full);
-    assert_eq!(bed.run(10), [Verdict::Up]);
-    assert!(bed.is_unmeasured());
-    bed.origins.clear();
-    assert_eq!(bed.run(1), [Verdict::Down]);
+    fixture.origins.insert(3, full);
+    assert_eq!(fixture.run_intervals(10), [Verdict::Up]);
+    assert!(fixture.has_unmeasured_report());
+    fixture.origins.clear();
+    assert_eq!(fixture.run_intervals(1), [Verdict::Down]);
 
-    let mut bed = Bed::first(3);
-    bed.loses_asks = true;
-    assert_eq!(bed.run(10), [Verdict::Up]);
-    assert!(bed.is_unmeasured());
-    bed.loses_asks = false;
-    assert_eq!(bed.run(4), [Verdict::Down]);
-    bed.command(ProbeEffect::Stop(bed.spec.id()));
-    assert_eq!(bed.probes.next_timeout(), Time::NEVER);
+    let mut fixture = Fixture::with_one_active_address(3);
+    fixture.loses_asks = true;
+    assert_eq!(fixture.run_intervals(10), [Verdict::Up]);
+    assert!(fixture.has_unmeasured_report());
+    fixture.loses_asks = false;
+    assert_eq!(fixture.run_intervals(4), [Verdict::Down]);
+    fixture.send_command(ProbeEffect::Stop(fixture.spec.id()));
+    assert_eq!(fixture.probes.next_timeout(), Time::NEVER);
 }
 
 #[test]
@@ -242,16 +244,16 @@ fn a_second_opinion_covers_all_addresses() {
         (REFUSED, Vote::Fail),
         (late, Vote::Silent),
     ] {
-        let mut bed = Bed::first(40);
-        bed.origins.insert(40, last);
-        bed.command(ProbeEffect::Ask {
-            check: bed.spec.id(),
-            spec: Arc::clone(&bed.spec),
+        let mut fixture = Fixture::with_one_active_address(40);
+        fixture.origins.insert(40, last);
+        fixture.send_command(ProbeEffect::Ask {
+            check: fixture.spec.id(),
+            spec: Arc::clone(&fixture.spec),
             tenant: Tenant::NOBODY,
             ask: 9,
         });
-        let [ReportKind::Opinion { ask: 9, answer, .. }] = bed.reports[..] else {
-            panic!("{:?}", bed.reports);
+        let [ReportKind::Opinion { ask: 9, answer, .. }] = fixture.reports[..] else {
+            panic!("{:?}", fixture.reports);
         };
         assert_eq!(answer, expected);
     }

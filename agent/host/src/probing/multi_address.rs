@@ -1,11 +1,12 @@
-//! Checks of a name that are probed at each of its addresses. To the core such a check is
-//! one, with one owner and one verdict; to the probe threads each address is a check of
-//! its own. This stands between the two, and makes of what is found at the addresses what
-//! the check says ([`combine_verdicts`]).
+//! Handles checks that are probed at several addresses of a host name.
 //!
-//! An address that joins begins with the verdict that the check has, as a name that moves
-//! keeps its own, and with the outcomes of one that left for it: however quickly a name's
-//! addresses come and go, so many outcomes in a row decide.
+//! The core sees one check, with one owner and one verdict. The probe threads see a separate check
+//! per address. This module translates between the two, and combines the results of the addresses
+//! with [`combine_verdicts`].
+//!
+//! A new address starts with the check's current verdict, and inherits the outcome count of an
+//! address that it replaces. The configured number of consecutive outcomes therefore changes the
+//! verdict even if the addresses change constantly.
 
 #[cfg(test)]
 mod tests;
@@ -22,67 +23,71 @@ use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Unmeasured, Ve
 use crate::effect::ProbeEffect;
 use crate::origins::combine::{Combine, CombinedVerdict, combine_verdicts};
 
-/// Questions whose answers are not all in. At the limit the oldest is forgotten, and its
-/// asker hears nothing, which is an answer too.
-const ASKED: usize = 256;
+/// The maximum number of one-off probe requests that wait for results. At the limit, the oldest
+/// request is dropped and gets no reply, which the requester tolerates.
+const PENDING_REQUESTS_MAX: usize = 256;
 
-/// An address that could not be measured so often in a row is neither for nor against.
-const SILENT_AFTER: u32 = 3;
+/// The number of consecutive unmeasured probes after which an address no longer affects the check's
+/// verdict.
+const NEUTRAL_AFTER: u32 = 3;
 
-/// The checks of several addresses that are probed here.
+/// The multi-address checks that this agent probes.
 #[derive(Debug, Default)]
-pub(crate) struct Spreads {
-    checks: HashMap<CheckId, Spread>,
-    /// Whose address a check of the probe threads is.
-    whole: HashMap<CheckId, CheckId>,
-    asked: VecDeque<Asked>,
+pub(crate) struct MultiAddressChecks {
+    checks: HashMap<CheckId, MultiAddressCheck>,
+    /// The parent check of each per-address check that the probe threads run.
+    parents: HashMap<CheckId, CheckId>,
+    pending: VecDeque<PendingRequest>,
 }
 
 #[derive(Debug)]
-struct Spread {
+struct MultiAddressCheck {
     combine: Combine,
     generation: u32,
-    parts: Vec<Part>,
+    parts: Vec<AddressState>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct AddressState {
     id: CheckId,
-    /// What was last heard of it; at first what the check was known to be.
+    /// The last reported verdict of the address. Initially, this is the verdict of the parent
+    /// check.
     held: Option<Published>,
     contrary: u8,
-    /// While there is no verdict: outcomes in a row, and whether they were passes.
+    /// While the address has no verdict, the number of consecutive equal outcomes and whether they
+    /// were passes.
     undecided: (u8, bool),
     unmeasured: Option<(Unmeasured, u32)>,
     not_after_s: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     check: CheckId,
     ask: u64,
     combine: Combine,
     parts: Vec<(CheckId, Option<(Outcome, Phases)>)>,
 }
 
-/// How addresses that join a check begin.
-struct Joining {
-    /// What the check is known to be.
+/// The parameters with which probing starts at the new addresses of a check.
+struct StartParams {
+    /// The current verdict of the parent check, which new addresses inherit.
     known: Option<Published>,
     first: First,
-    /// It starts: those that are probed already are named anew.
-    anew: bool,
+    /// Whether the whole check is starting, so that addresses that are already probed must restart
+    /// with the new generation.
+    restart_all: bool,
 }
 
-impl Spreads {
-    /// Hands on what the core wants of the probe threads, for each address where there are
-    /// several. What that changes of a check's verdict by itself is given back.
-    pub(crate) fn tell(
+impl MultiAddressChecks {
+    /// Passes `command` to `out`, as one command per address if its check has several. Returns a
+    /// report if the command itself changes the check's verdict.
+    pub(crate) fn handle_command(
         &mut self,
-        what: ProbeEffect,
+        command: ProbeEffect,
         mut out: impl FnMut(ProbeEffect),
     ) -> Option<Report> {
-        match what {
+        match command {
             ProbeEffect::Start {
                 check,
                 spec,
@@ -93,19 +98,19 @@ impl Spreads {
             } if spec.addresses.several().is_some() => {
                 let before = self.checks.remove(&check);
                 let parts = before.map_or_else(Vec::new, |before| before.parts);
-                let spread = Spread {
-                    combine: combine_of(&spec),
+                let state = MultiAddressCheck {
+                    combine: combine_rule(&spec),
                     generation,
                     parts,
                 };
-                self.checks.insert(check, spread);
-                let known = inherited.map(|it| published(it.verdict, Reason::Passed.cause(), 0, 0));
-                let joining = Joining {
+                self.checks.insert(check, state);
+                let known = inherited.map(|it| new_published(it.verdict, Reason::Passed.cause(), 0, 0));
+                let params = StartParams {
                     known,
                     first,
-                    anew: true,
+                    restart_all: true,
                 };
-                self.settle(check, &spec, tenant, joining, &mut out);
+                self.sync_addresses(check, &spec, tenant, params, &mut out);
                 None
             }
             ProbeEffect::Retarget {
@@ -113,37 +118,37 @@ impl Spreads {
                 spec,
                 tenant,
             } if spec.addresses.several().is_some() => {
-                let says = |all: &Self| Some(all.checks.get(&check)?.says()?.1);
-                let before = says(self);
+                let combined = |all: &Self| Some(all.checks.get(&check)?.combined_verdict()?.1);
+                let before = combined(self);
                 let known = before.filter(|what| what.verdict != Verdict::Unknown);
-                let joining = Joining {
+                let params = StartParams {
                     known,
                     first: First::PHASE,
-                    anew: false,
+                    restart_all: false,
                 };
-                self.settle(check, &spec, tenant, joining, &mut out);
-                // An address that left may have been the one that decided.
+                self.sync_addresses(check, &spec, tenant, params, &mut out);
+                // A removed address may have been the one that determined the verdict.
                 let verdict = |what: Option<Published>| what.map(|what| what.verdict);
-                let turned = verdict(before) != verdict(says(self));
-                turned.then(|| self.report(check, None)).flatten()
+                let has_changed = verdict(before) != verdict(combined(self));
+                has_changed.then(|| self.combined_report(check, None)).flatten()
             }
             ProbeEffect::Stop(check) if self.checks.contains_key(&check) => {
-                let spread = self.checks.remove(&check)?;
-                for part in spread.parts {
-                    self.whole.remove(&part.id);
+                let state = self.checks.remove(&check)?;
+                for part in state.parts {
+                    self.parents.remove(&part.id);
                     out(ProbeEffect::Stop(part.id));
                 }
                 None
             }
-            ProbeEffect::Attend(check) => self.tell_parts(check, ProbeEffect::Attend, out),
-            ProbeEffect::Expedite(check) => self.tell_parts(check, ProbeEffect::Expedite, out),
+            ProbeEffect::Attend(check) => self.send_per_address(check, ProbeEffect::Attend, out),
+            ProbeEffect::Expedite(check) => self.send_per_address(check, ProbeEffect::Expedite, out),
             ProbeEffect::Ask {
                 check,
                 spec,
                 tenant,
                 ask,
             } if spec.addresses.several().is_some() => {
-                self.ask(check, &spec, tenant, ask, &mut out);
+                self.start_one_off_probes(check, &spec, tenant, ask, &mut out);
                 None
             }
             other => {
@@ -154,21 +159,22 @@ impl Spreads {
     }
 
     /// Issues `command` for each address of `check`, or for `check` itself if it has only one.
-    fn tell_parts(
+    fn send_per_address(
         &self,
         check: CheckId,
         command: fn(CheckId) -> ProbeEffect,
         mut out: impl FnMut(ProbeEffect),
     ) -> Option<Report> {
         match self.checks.get(&check) {
-            Some(spread) => spread.parts.iter().for_each(|part| out(command(part.id))),
+            Some(state) => state.parts.iter().for_each(|part| out(command(part.id))),
             None => out(command(check)),
         }
         None
     }
 
-    /// Asks at each address, and remembers who wants to know.
-    fn ask(
+    /// Requests a one-off probe of each address of `check`, and records the request `ask` as
+    /// pending.
+    fn start_one_off_probes(
         &mut self,
         check: CheckId,
         spec: &CheckSpec,
@@ -176,8 +182,8 @@ impl Spreads {
         ask: u64,
         out: &mut impl FnMut(ProbeEffect),
     ) {
-        if self.asked.len() >= ASKED {
-            self.asked.pop_front();
+        if self.pending.len() >= PENDING_REQUESTS_MAX {
+            self.pending.pop_front();
         }
         let mut parts = Vec::new();
         for spec in spec.parts() {
@@ -191,8 +197,8 @@ impl Spreads {
                 ask,
             });
         }
-        let combine = combine_of(spec);
-        self.asked.push_back(Asked {
+        let combine = combine_rule(spec);
+        self.pending.push_back(PendingRequest {
             check,
             ask,
             combine,
@@ -200,58 +206,61 @@ impl Spreads {
         });
     }
 
-    /// Probes a check at the addresses that it has now, and no longer at others.
-    fn settle(
+    /// Starts probing `check` at the new addresses in `spec`, and stops probing it at addresses
+    /// that `spec` no longer has.
+    fn sync_addresses(
         &mut self,
         check: CheckId,
         spec: &CheckSpec,
         tenant: Tenant,
-        joining: Joining,
+        params: StartParams,
         out: &mut impl FnMut(ProbeEffect),
     ) {
-        let Some(spread) = self.checks.get_mut(&check) else {
+        let Some(state) = self.checks.get_mut(&check) else {
             return;
         };
         let wanted: Vec<_> = spec.parts().map(|spec| (spec.id(), spec)).collect();
-        let (parts, left): (Vec<_>, Vec<_>) = core::mem::take(&mut spread.parts)
+        let (parts, removed): (Vec<_>, Vec<_>) = core::mem::take(&mut state.parts)
             .into_iter()
             .partition(|part| wanted.iter().any(|(id, _)| *id == part.id));
-        spread.parts = parts;
-        for part in &left {
-            self.whole.remove(&part.id);
+        state.parts = parts;
+        for part in &removed {
+            self.parents.remove(&part.id);
             out(ProbeEffect::Stop(part.id));
         }
-        let mut left = left.into_iter().peekable();
+        let mut removed = removed.into_iter().peekable();
         for (id, spec) in wanted {
-            let is_there = spread.parts.iter().any(|part| part.id == id);
-            if is_there && !joining.anew {
+            let is_running = state.parts.iter().any(|part| part.id == id);
+            if is_running && !params.restart_all {
                 continue;
             }
-            let joins = Part::in_place_of(left.next_if(|_| !is_there), id, joining.known);
-            let inherited = joins.inherited();
-            if !is_there {
-                self.whole.insert(id, check);
-                spread.parts.push(joins);
+            let added = AddressState::for_new_address(removed.next_if(|_| !is_running), id, params.known);
+            let inherited = added.inherited_state();
+            if !is_running {
+                self.parents.insert(id, check);
+                state.parts.push(added);
             }
             out(ProbeEffect::Start {
                 check: id,
                 spec: Arc::new(spec),
                 tenant,
-                generation: spread.generation,
+                generation: state.generation,
                 inherited,
-                first: joining.first,
+                first: params.first,
             });
         }
     }
 
-    /// The check that the probe threads know by this id, or an address of.
-    pub(crate) fn whole_of(&self, probed: CheckId) -> CheckId {
-        self.whole.get(&probed).copied().unwrap_or(probed)
+    /// Returns the parent check of the per-address check `probed`, or `probed` itself if it has no
+    /// parent.
+    pub(crate) fn parent_check(&self, probed: CheckId) -> CheckId {
+        self.parents.get(&probed).copied().unwrap_or(probed)
     }
 
-    /// Takes a report of the probe threads. Gives what the core is to hear: the same, or
-    /// what it makes of the check whose address it is about.
-    pub(crate) fn hear(&mut self, now: Time, report: Report) -> Option<Report> {
+    /// Handles a report from the probe threads, and returns the report for the core, if any. A
+    /// report about one address becomes a report about its parent check; other reports pass
+    /// through.
+    pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
             ask,
             outcome,
@@ -259,14 +268,14 @@ impl Spreads {
             ..
         } = report.kind
         {
-            return self.answered(report, ask, (outcome, phases));
+            return self.handle_one_off_result(report, ask, (outcome, phases));
         }
-        let Some(&check) = self.whole.get(&report.check) else {
+        let Some(&check) = self.parents.get(&report.check) else {
             return Some(report);
         };
-        let spread = self.checks.get_mut(&check)?;
-        let of_this_start = report.generation == spread.generation;
-        let parts = &mut spread.parts;
+        let state = self.checks.get_mut(&check)?;
+        let is_current = report.generation == state.generation;
+        let parts = &mut state.parts;
         let part = parts.iter_mut().find(|part| part.id == report.check)?;
         match report.kind {
             ReportKind::Certificate { not_after_s } => {
@@ -280,7 +289,7 @@ impl Spreads {
                     ..report
                 });
             }
-            _ if !of_this_start => return None,
+            _ if !is_current => return None,
             ReportKind::Measured {
                 verdict,
                 reason,
@@ -293,7 +302,7 @@ impl Spreads {
                 };
                 let same = part.held.filter(|held| held.verdict == verdict);
                 let since_ms = same.map_or_else(|| now.as_millis(), |held| held.since_ms);
-                part.held = Some(published(verdict, reason.cause(), since_ms, latency_us));
+                part.held = Some(new_published(verdict, reason.cause(), since_ms, latency_us));
                 part.contrary = contrary;
                 let passing = matches!(reason, Reason::Passed | Reason::Degraded);
                 let (outcomes, were) = part.undecided;
@@ -309,26 +318,27 @@ impl Spreads {
             }
             ReportKind::Opinion { .. } => return None,
         }
-        self.report(check, Some(report))
+        self.combined_report(check, Some(report))
     }
 
-    /// What a check says now; `of` is what was heard last.
-    fn report(&self, check: CheckId, of: Option<Report>) -> Option<Report> {
-        let spread = self.checks.get(&check)?;
-        let says = spread.says();
+    /// Builds the report of the combined state of `check`. `latest` is the per-address report that
+    /// caused it, if any.
+    fn combined_report(&self, check: CheckId, latest: Option<Report>) -> Option<Report> {
+        let state = self.checks.get(&check)?;
+        let combined = state.combined_verdict();
         let report = |degraded, kind| {
             Some(Report {
                 check,
-                generation: spread.generation,
+                generation: state.generation,
                 kind,
                 degraded,
             })
         };
-        let Some((place, what)) = says else {
-            // Somebody is at it, and has no verdict yet.
+        let Some((index, what)) = combined else {
+            // The check has no verdict yet, but the core must learn that it is being probed.
             let ReportKind::Measured {
                 reason, latency_us, ..
-            } = of?.kind
+            } = latest?.kind
             else {
                 return None;
             };
@@ -341,20 +351,20 @@ impl Spreads {
             return report(false, kind);
         };
         if what.verdict == Verdict::Unknown {
-            let (reason, in_a_row) = spread.parts[place].unmeasured?;
+            let (reason, in_a_row) = state.parts[index].unmeasured?;
             return report(false, ReportKind::Unmeasured { reason, in_a_row });
         }
-        let agree = spread.parts.iter().filter(|part| {
+        let agree = state.parts.iter().filter(|part| {
             let held = part.held.map(|held| held.verdict);
             held == Some(what.verdict)
         });
         let mut reason = what.reason.reason().unwrap_or(Reason::Passed);
         if what.verdict == Verdict::Down
             && reason == Reason::Passed
-            && let Some(ReportKind::Measured { reason: last, .. }) = of.map(|it| it.kind)
+            && let Some(ReportKind::Measured { reason: last, .. }) = latest.map(|it| it.kind)
         {
-            // Nobody knows why it was Down before: what was seen last is told, as of a check
-            // of one address.
+            // An inherited Down has no reason. Report the latest one, as a single-address check
+            // would.
             reason = last;
         }
         let degraded = reason == Reason::Degraded;
@@ -367,36 +377,37 @@ impl Spreads {
         report(degraded, kind)
     }
 
-    /// One address's answer to a question. Gives the check's, once all are in.
-    fn answered(&mut self, report: Report, ask: u64, found: (Outcome, Phases)) -> Option<Report> {
-        let is_it = |asked: &Asked| {
-            asked.ask == ask && asked.parts.iter().any(|(id, _)| *id == report.check)
+    /// Records one address's result for the one-off probe request `ask`. Returns the combined
+    /// report once all addresses have a result.
+    fn handle_one_off_result(&mut self, report: Report, ask: u64, found: (Outcome, Phases)) -> Option<Report> {
+        let is_match = |request: &PendingRequest| {
+            request.ask == ask && request.parts.iter().any(|(id, _)| *id == report.check)
         };
-        let Some(place) = self.asked.iter().position(is_it) else {
+        let Some(index) = self.pending.iter().position(is_match) else {
             return Some(report);
         };
-        let asked = &mut self.asked[place];
-        for (id, said) in &mut asked.parts {
+        let request = &mut self.pending[index];
+        for (id, result) in &mut request.parts {
             if *id == report.check {
-                *said = Some(found);
+                *result = Some(found);
             }
         }
-        if asked.parts.iter().any(|(_, said)| said.is_none()) {
+        if request.parts.iter().any(|(_, result)| result.is_none()) {
             return None;
         }
-        let asked = self.asked.remove(place)?;
-        let held: Vec<_> = asked
+        let request = self.pending.remove(index)?;
+        let held: Vec<_> = request
             .parts
             .iter()
-            .filter_map(|(_, said)| *said)
+            .filter_map(|(_, result)| *result)
             .map(|(outcome, phases)| {
                 let verdict = match outcome {
                     Outcome::Pass => Verdict::Up,
                     Outcome::Fail(_) => Verdict::Down,
                     Outcome::NotMeasured(_) => Verdict::Unknown,
                 };
-                // Of many that pass the slowest is told of.
-                Some(published(
+                // The duration is the sort key, so the slowest of the required passes is reported.
+                Some(new_published(
                     verdict,
                     outcome.cause(),
                     phases.total_us.into(),
@@ -404,23 +415,23 @@ impl Spreads {
                 ))
             })
             .collect();
-        let CombinedVerdict::Is(place, _) = combine_verdicts(asked.combine, &held) else {
+        let CombinedVerdict::Is(index, _) = combine_verdicts(request.combine, &held) else {
             return None;
         };
-        let (outcome, phases) = asked.parts[place].1?;
-        let measured = |said: &Option<(Outcome, Phases)>| {
-            said.is_some_and(|(outcome, _)| !matches!(outcome, Outcome::NotMeasured(_)))
+        let (outcome, phases) = request.parts[index].1?;
+        let measured = |result: &Option<(Outcome, Phases)>| {
+            result.is_some_and(|(outcome, _)| !matches!(outcome, Outcome::NotMeasured(_)))
         };
-        let saw_all = asked.parts.iter().all(|(_, said)| measured(said));
+        let saw_all = request.parts.iter().all(|(_, result)| measured(result));
         let answer = match outcome {
-            // Who cannot reach the address that another found dead refutes nobody.
-            Outcome::Pass if asked.combine == Combine::All && !saw_all => Vote::Silent,
+            // An unmeasured address may be the one that failed for the owner, so do not vote Pass.
+            Outcome::Pass if request.combine == Combine::All && !saw_all => Vote::Silent,
             Outcome::Pass => Vote::Pass,
             Outcome::Fail(_) => Vote::Fail,
             Outcome::NotMeasured(_) => Vote::Silent,
         };
         Some(Report {
-            check: asked.check,
+            check: request.check,
             kind: ReportKind::Opinion {
                 ask,
                 answer,
@@ -432,24 +443,25 @@ impl Spreads {
     }
 }
 
-impl Part {
-    /// An address that joins a check of which this is known, for one that left.
-    fn in_place_of(left: Option<Part>, id: CheckId, known: Option<Published>) -> Self {
+impl AddressState {
+    /// Creates the state of the new address `id`, which starts with the check's verdict `known` and
+    /// inherits the outcome counts of the `removed` address.
+    fn for_new_address(removed: Option<AddressState>, id: CheckId, known: Option<Published>) -> Self {
         let verdict = |held: Option<Published>| held.map_or(Verdict::Unknown, |it| it.verdict);
-        // Of one that said otherwise than the check nothing is kept.
-        let left = left.filter(|left| verdict(left.held) == verdict(known));
+        // Inherit nothing from an address whose verdict differed from the check's.
+        let removed = removed.filter(|removed| verdict(removed.held) == verdict(known));
         Self {
             id,
             held: known,
-            contrary: left.as_ref().map_or(0, |left| left.contrary),
-            undecided: left.as_ref().map_or((0, false), |left| left.undecided),
+            contrary: removed.as_ref().map_or(0, |removed| removed.contrary),
+            undecided: removed.as_ref().map_or((0, false), |removed| removed.undecided),
             unmeasured: None,
             not_after_s: None,
         }
     }
 
-    /// What its prober begins with.
-    fn inherited(&self) -> Option<Inherited> {
+    /// Returns the health state with which the probe thread starts probing this address.
+    fn inherited_state(&self) -> Option<Inherited> {
         let (outcomes, passing) = self.undecided;
         match self.held {
             Some(held) if held.verdict != Verdict::Unknown => Some(Inherited {
@@ -467,34 +479,35 @@ impl Part {
     }
 }
 
-impl Spread {
-    /// What all addresses say, and the one that decides; nothing if one is waited for.
-    fn says(&self) -> Option<(usize, Published)> {
+impl MultiAddressCheck {
+    /// Combines the verdicts of all addresses. Returns the index and verdict of the deciding
+    /// address, or `None` while the result waits for an address.
+    fn combined_verdict(&self) -> Option<(usize, Published)> {
         let held: Vec<_> = self
             .parts
             .iter()
             .map(|part| match part.unmeasured {
-                Some((reason, in_a_row)) if in_a_row >= SILENT_AFTER || part.held.is_none() => {
-                    Some(published(Verdict::Unknown, reason.cause(), 0, 0))
+                Some((reason, in_a_row)) if in_a_row >= NEUTRAL_AFTER || part.held.is_none() => {
+                    Some(new_published(Verdict::Unknown, reason.cause(), 0, 0))
                 }
                 _ => part.held,
             })
             .collect();
         match combine_verdicts(self.combine, &held) {
-            CombinedVerdict::Is(place, what) => Some((place, what)),
+            CombinedVerdict::Is(index, what) => Some((index, what)),
             CombinedVerdict::NotYet => None,
         }
     }
 }
 
-fn combine_of(spec: &CheckSpec) -> Combine {
+fn combine_rule(spec: &CheckSpec) -> Combine {
     match spec.addresses {
         Addresses::Any(_) => Combine::Any,
         _ => Combine::All,
     }
 }
 
-fn published(verdict: Verdict, reason: Cause, since_ms: u64, latency_us: u32) -> Published {
+fn new_published(verdict: Verdict, reason: Cause, since_ms: u64, latency_us: u32) -> Published {
     Published {
         verdict,
         reason,
