@@ -1,9 +1,12 @@
-//! The CPU time that the loop around a host may take, and what waits when it has taken more.
+//! Limits the CPU time of the gossip loop by throttling bulk transfers.
 //!
-//! Datagrams keep a member alive, and reports and commands are this server's own business: they
-//! are paid for and never wait. Bulk streams give way, for they are how the work of others comes,
-//! and all that they bring has to be merged, decided on and written. They are slowed and never
-//! stopped, or a flood of junk could keep verdicts from travelling.
+//! Datagrams keep the member alive, and probe reports and commands are this server's own work, so
+//! they are charged to the budget but never delayed. Bulk streams have lower priority, because they
+//! carry the updates of other members, which must all be merged, evaluated and written to the
+//! table. Streams are slowed but never stopped; otherwise a flood of junk packets could block the
+//! replication of verdicts.
+
+mod deprecated;
 
 use core::time::Duration;
 
@@ -11,61 +14,67 @@ use watchfire_wire::Time;
 
 use crate::limits::{BULK_PACE, CPU_BURST, CPU_DEBT, CPU_PERCENT};
 
-/// A token bucket of CPU time. All of the loop's work is paid from it; only bulk streams wait.
+/// A token bucket for the gossip loop's CPU time. All of the loop's work is charged to it, but only
+/// bulk streams are throttled when it is empty.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuBudget {
-    /// What was used and has not been earned back. Up to [`CPU_BURST`] nothing waits.
-    owed: Duration,
-    /// When it was last charged, and what had been used by then.
-    charged: (Time, Duration),
-    next_bulk_turn: Time,
-    paced_turns: u64,
+    /// The CPU time that has been used and not yet earned back. Streams are throttled while this
+    /// exceeds [`CPU_BURST`].
+    debt: Duration,
+    /// The time of the last charge, and the thread's total CPU time at that moment.
+    last_charge: (Time, Duration),
+    next_bulk_service: Time,
+    throttled_count: u64,
 }
 
 impl CpuBudget {
-    /// A full bucket, of a thread that has used so much since its start.
+    /// Creates a full budget. `used` is the total CPU time that the thread has consumed so far.
     #[must_use]
     pub const fn new(now: Time, used: Duration) -> Self {
         Self {
-            owed: Duration::ZERO,
-            charged: (now, used),
-            next_bulk_turn: Time::ZERO,
-            paced_turns: 0,
+            debt: Duration::ZERO,
+            last_charge: (now, used),
+            next_bulk_service: Time::ZERO,
+            throttled_count: 0,
         }
     }
 
-    /// The thread has used so much since its start.
-    pub fn charge(&mut self, now: Time, used: Duration) {
-        let (then, used_then) = core::mem::replace(&mut self.charged, (now, used));
+    /// Charges the CPU time consumed since the previous call. `used` is the thread's total CPU time
+    /// since it started.
+    pub fn charge_cpu_time(&mut self, now: Time, used: Duration) {
+        let (then, used_then) = core::mem::replace(&mut self.last_charge, (now, used));
         let earned = now.since(then) * CPU_PERCENT / 100;
-        let owed = (self.owed + used.saturating_sub(used_then)).saturating_sub(earned);
-        self.owed = owed.min(CPU_BURST + CPU_DEBT);
+        let debt = (self.debt + used.saturating_sub(used_then)).saturating_sub(earned);
+        self.debt = debt.min(CPU_BURST + CPU_DEBT);
     }
 
-    /// From when on streams may be seen to.
+    /// Returns the earliest time at which bulk streams may be serviced. This is [`Time::ZERO`]
+    /// while the loop is within its budget.
     #[must_use]
-    pub fn bulk_at(&self) -> Time {
-        if self.is_spent() {
-            self.next_bulk_turn
+    pub fn next_bulk_time(&self) -> Time {
+        if self.is_over_budget() {
+            self.next_bulk_service
         } else {
             Time::ZERO
         }
     }
 
-    /// Streams are being seen to.
-    pub fn note_bulk_turn(&mut self, now: Time) {
-        self.next_bulk_turn = now + BULK_PACE;
-        self.paced_turns += u64::from(self.is_spent());
+    /// Records that bulk streams are serviced at `now`. While the loop is over budget, the next
+    /// service is due [`BULK_PACE`] later.
+    pub fn record_bulk_service(&mut self, now: Time) {
+        self.next_bulk_service = now + BULK_PACE;
+        self.throttled_count += u64::from(self.is_over_budget());
     }
 
-    /// Turns after which streams had to wait.
+    /// Returns how many times bulk streams were serviced while the loop was over budget, and
+    /// therefore had to wait afterwards.
     #[must_use]
-    pub const fn paced_turns(&self) -> u64 {
-        self.paced_turns
+    pub const fn throttled_count(&self) -> u64 {
+        self.throttled_count
     }
 
-    fn is_spent(&self) -> bool {
-        self.owed > CPU_BURST
+    fn is_over_budget(&self) -> bool {
+        self.debt > CPU_BURST
     }
 }
 
@@ -74,14 +83,14 @@ mod tests {
     use super::*;
     use crate::limits::{TABLE_HEARTBEAT, TIME_PER_TURN};
 
-    /// A loop whose streams never run dry.
-    struct Loop {
+    /// A simulated gossip loop whose bulk streams always have work.
+    struct SimulatedLoop {
         budget: CpuBudget,
         now: Time,
         used: Duration,
     }
 
-    impl Loop {
+    impl SimulatedLoop {
         fn new() -> Self {
             Self {
                 budget: CpuBudget::new(Time::ZERO, Duration::ZERO),
@@ -90,22 +99,23 @@ mod tests {
             }
         }
 
-        /// The percent of so many seconds that streams get; junk takes the rest, or nothing does.
-        fn bulk_percent(&mut self, seconds: u64, is_flooded: bool) -> u128 {
+        /// Runs the loop for `seconds`, and returns the percentage of that time spent on streams.
+        /// If `is_flooded` is set, junk packets consume all the remaining time.
+        fn measure_bulk_percent(&mut self, seconds: u64, is_flooded: bool) -> u128 {
             let (length, mut bulk) = (Duration::from_secs(seconds), Duration::ZERO);
             let end = self.now + length;
             while self.now < end {
-                let may = self.budget.bulk_at() <= self.now;
-                if may {
-                    self.budget.note_bulk_turn(self.now);
+                let is_allowed = self.budget.next_bulk_time() <= self.now;
+                if is_allowed {
+                    self.budget.record_bulk_service(self.now);
                     bulk += TIME_PER_TURN;
                 }
-                if may || is_flooded {
+                if is_allowed || is_flooded {
                     self.used += TIME_PER_TURN;
                 }
                 self.now += TIME_PER_TURN;
-                if self.now.since(self.budget.charged.0) >= TABLE_HEARTBEAT {
-                    self.budget.charge(self.now, self.used);
+                if self.now.since(self.budget.last_charge.0) >= TABLE_HEARTBEAT {
+                    self.budget.charge_cpu_time(self.now, self.used);
                 }
             }
             bulk.as_micros() * 100 / length.as_micros()
@@ -113,28 +123,28 @@ mod tests {
     }
 
     #[test]
-    fn after_a_burst_streams_take_their_share_and_no_more() {
-        let mut it = Loop::new();
-        assert_eq!(it.bulk_percent(1, false), 100);
-        assert_eq!(it.budget.paced_turns(), 0);
-        assert_eq!(it.bulk_percent(100, false), u128::from(CPU_PERCENT));
-        assert!(it.budget.paced_turns() > 0);
+    fn after_a_burst_streams_are_limited_to_the_cpu_budget() {
+        let mut it = SimulatedLoop::new();
+        assert_eq!(it.measure_bulk_percent(1, false), 100);
+        assert_eq!(it.budget.throttled_count(), 0);
+        assert_eq!(it.measure_bulk_percent(100, false), u128::from(CPU_PERCENT));
+        assert!(it.budget.throttled_count() > 0);
     }
 
     #[test]
-    fn a_flood_slows_streams_and_leaves_nothing_behind() {
-        let mut it = Loop::new();
-        it.bulk_percent(2, true);
-        assert_eq!(it.bulk_percent(600, true), 4);
-        it.budget.charge(it.now + Duration::from_secs(5), it.used);
-        assert_eq!(it.budget.bulk_at(), Time::ZERO);
+    fn a_flood_slows_streams_and_its_debt_is_repaid_in_five_seconds() {
+        let mut it = SimulatedLoop::new();
+        it.measure_bulk_percent(2, true);
+        assert_eq!(it.measure_bulk_percent(600, true), 4);
+        it.budget.charge_cpu_time(it.now + Duration::from_secs(5), it.used);
+        assert_eq!(it.budget.next_bulk_time(), Time::ZERO);
     }
 
     #[test]
-    fn a_long_calm_saves_one_burst() {
-        let mut it = Loop::new();
+    fn a_long_idle_period_saves_only_one_burst() {
+        let mut it = SimulatedLoop::new();
         it.now = Time::from_millis(3_600_000);
-        it.budget.charge(it.now, it.used);
-        assert!(it.bulk_percent(10, false) <= 10 + u128::from(CPU_PERCENT));
+        it.budget.charge_cpu_time(it.now, it.used);
+        assert!(it.measure_bulk_percent(10, false) <= 10 + u128::from(CPU_PERCENT));
     }
 }

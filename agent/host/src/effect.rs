@@ -1,4 +1,6 @@
-//! What a host wants done, in order.
+//! The actions that a [`Host`](crate::Host) requests from its caller.
+
+pub(crate) mod deprecated;
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -12,157 +14,170 @@ use watchfire_probe_core::engine::Inherited;
 use watchfire_table::{Notice, TableError};
 use watchfire_wire::{Actor, CheckId, First, Verdict};
 
-/// What a host wants done, in order.
+/// An action that the caller of a [`Host`](crate::Host) must perform. Effects must be performed in
+/// the order in which they are returned.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send this datagram. Losing it is allowed.
+    /// Send a UDP datagram. Delivery is best effort.
     Datagram {
-        /// Where to.
+        /// The destination address.
         to: SocketAddr,
-        /// A sealed frame.
+        /// The sealed gossip frame to send.
         bytes: Vec<u8>,
     },
-    /// Connect by TCP and send this frame first. If that fails at once, tell
-    /// the host that the stream is closed.
+    /// Open a TCP connection for a bulk transfer, and send `hello` on it first. If the connection
+    /// fails immediately, notify the host that the stream is closed.
     BulkConnect {
-        /// The name of the stream from now on.
+        /// The ID by which later inputs and effects refer to the stream.
         conn: ConnId,
-        /// Where to.
+        /// The address of the member to connect to.
         to: SocketAddr,
-        /// A sealed frame.
+        /// The sealed frame to send first.
         hello: Vec<u8>,
     },
-    /// Send this frame on a stream.
+    /// Send a frame on a bulk TCP stream.
     BulkSend {
-        /// Which.
+        /// The stream to send the frame on.
         conn: ConnId,
-        /// A sealed frame.
+        /// The sealed frame to send.
         bytes: Vec<u8>,
     },
-    /// Close a stream once all that was sent is out.
+    /// Close a bulk TCP stream once all its queued frames have been sent.
     BulkClose {
-        /// Which.
+        /// The stream to close.
         conn: ConnId,
     },
-    /// Tell the probe threads.
+    /// Send a command to the probe threads.
     Probe(ProbeEffect),
-    /// Every member has looked at a check, or is not waited for any longer.
+    /// A POP-wide query has finished, because every member has either replied or timed out.
     Queried {
-        /// Which query.
+        /// The ID that [`Host::start_pop_query`](crate::Host::start_pop_query) returned.
         query: u64,
-        /// What each said.
+        /// The probe result from each member.
+        #[doc(alias = "responses")]
         said: Said,
     },
-    /// What the table says of a check's names has changed: it was written
-    /// already. For logs and tests.
+    /// The POP's verdict on a check has changed. The table has already been updated, so this effect
+    /// serves only logs and tests.
     Published {
-        /// Which.
+        /// The check whose verdict changed.
         check: CheckId,
-        /// What the POP holds of it.
+        /// The new verdict, or `None` if the POP no longer has one.
+        #[doc(alias = "verdict")]
         what: Option<Published>,
     },
-    /// The verdict of an origin has changed in a way that [`Published`](Self::Published) does not
-    /// show: it has several checks, its definition changed, or nobody can measure it any longer.
-    Turned(JointTransition),
-    /// Write this epoch to disk before it matters.
+    /// The verdict of an origin has changed without a matching [`Published`](Self::Published)
+    /// effect. This happens if the origin has several checks, if its definition changed, or if no
+    /// member can measure it any longer.
+    #[doc(alias = "Transition")]
+    Turned(OriginTransition),
+    /// Persist this epoch to disk before performing any later effect.
     PersistEpoch(u64),
-    /// Write these decisions of operators to disk, whole, before any operator
-    /// who waits is answered, and hand them to the next start.
+    /// Persist this complete set of overrides before replying to any waiting operator, and restore
+    /// it at the next start.
+    #[doc(alias = "PersistOverrides")]
     KeepOverrides(Arc<KeptOverrides>),
-    /// The goodbye is out; the shell may end.
+    /// The agent has announced that it is leaving the POP, so the process may exit.
     Left,
-    /// Another live process bears this name; the shell ends with this error.
+    /// Another running agent has the same node name, so this process must exit with an error.
     Conflict {
-        /// Where the other one is.
+        /// The gossip address of the other agent.
         addr: SocketAddr,
-        /// Who it is.
+        /// The identity of the other agent instance.
         actor: Actor,
     },
-    /// Something that a log, a metric or a test may care about.
+    /// An event from the core, for use in logs, metrics and tests.
     Event(Event),
-    /// Something that a person should look into.
-    Trouble(Trouble),
+    /// A problem with the verdict table that an operator should investigate.
+    #[doc(alias = "TableProblem")]
+    Trouble(TableProblem),
 }
 
-/// A change of what several checks say of an origin together.
+/// A change of an origin's verdict that cannot be derived from an [`Effect::Published`], such as a
+/// change in the combined verdict of several checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JointTransition {
-    /// Of which.
+pub struct OriginTransition {
+    /// The name of the origin.
     pub origin: Arc<str>,
-    /// The check that decides it.
+    /// The check that determines the origin's new verdict.
     pub check: CheckId,
-    /// What it was.
+    /// The origin's previous verdict.
     pub from: Verdict,
-    /// What that check says, which is the origin's verdict.
+    /// The verdict of the deciding check, which is the origin's new verdict.
+    #[doc(alias = "verdict")]
     pub what: Published,
 }
 
-/// What the probe threads are to do.
+/// A command for the probe threads.
 #[derive(Clone, Debug)]
 pub enum ProbeEffect {
-    /// Probe this check from now on.
+    /// Start probing a check on its regular schedule.
     Start {
-        /// Which.
+        /// The check to probe.
         check: CheckId,
-        /// What it is.
+        /// The check's definition.
         spec: Arc<CheckSpec>,
-        /// Whose it is.
+        /// The tenant to which the probes are charged.
         tenant: Tenant,
-        /// Names this start in reports.
+        /// A number that the probe threads copy into each report, so that reports from an earlier
+        /// start of the check can be discarded.
         generation: u32,
-        /// What the predecessor knew.
+        /// The health state to start from, such as the previous owner's verdict.
         inherited: Option<Inherited>,
-        /// When to probe first.
+        /// The timing of the first probe.
         first: First,
     },
-    /// Go on with it at another address of its name.
+    /// Continue probing a check at a different address of its host name.
     Retarget {
-        /// Which.
+        /// The check whose address changed.
         check: CheckId,
-        /// What it is, with that address.
+        /// The check's definition, with the new address.
         spec: Arc<CheckSpec>,
-        /// Whose it is.
+        /// The tenant to which the probes are charged.
         tenant: Tenant,
     },
-    /// Stop probing it.
+    /// Stop probing the check.
     Stop(CheckId),
-    /// Report the next measured outcome of it even if nothing changed.
+    /// Report the check's next measured outcome, even if it changes nothing.
+    #[doc(alias = "ReportNext")]
     Attend(CheckId),
-    /// Start its next probe now, and report the outcome.
+    /// Start the check's next probe immediately, and report the outcome.
     Expedite(CheckId),
-    /// Whether what is in doubt is probed at its fast interval.
+    /// Enable or disable the fast interval for checks whose verdict is in doubt.
+    #[doc(alias = "FastInterval")]
     Hurry(bool),
-    /// Probe it once, now, beside any schedule.
+    /// Probe a check once, immediately, independently of its schedule.
+    #[doc(alias = "ProbeOnce")]
     Ask {
-        /// Which.
+        /// The check to probe.
         check: CheckId,
-        /// What it is.
+        /// The check's definition.
         spec: Arc<CheckSpec>,
-        /// Whose it is.
+        /// The tenant to which the probe is charged.
         tenant: Tenant,
-        /// Names the question.
+        /// The request ID, which the probe threads copy into the report.
+        #[doc(alias = "request_id")]
         ask: u64,
     },
 }
 
-/// Something that a person should look into.
+/// A problem with the verdict table that an operator should investigate.
 #[derive(Debug)]
-pub enum Trouble {
-    /// The table refused what was to be said of an origin. What it said before
-    /// stands.
+pub enum TableProblem {
+    /// Writing an origin's entry failed. The origin's previous entry remains in the table.
     Write {
-        /// Of which.
+        /// The name of the origin whose entry was not written.
         origin: Arc<str>,
-        /// Why.
+        /// The cause of the failure.
         error: TableError,
     },
-    /// The table cannot name a node: its id is shown.
+    /// Storing a member's name in the table failed, so readers show the member's ID instead.
     Name {
-        /// Which.
+        /// The member name that was not stored.
         node: String,
-        /// Why.
+        /// The cause of the failure.
         error: TableError,
     },
-    /// Something befell the table's file.
+    /// The table's writer reported a notice about the table file.
     Table(Notice),
 }

@@ -1,6 +1,7 @@
-//! The host: inputs go to the core, and what the core wants is turned into
-//! effects, except for the table, which is written at once.
+//! Passes inputs to the POP core, and turns the core's outputs into effects. Updates of the verdict
+//! table are not effects; the host writes them immediately.
 
+mod deprecated;
 mod reports;
 #[cfg(test)]
 mod tests;
@@ -33,12 +34,13 @@ use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
 
-/// One agent without its sockets and threads.
+/// The sans-IO state machine of one agent. It connects the POP core to the configured origins, the
+/// probe threads and the verdict table.
 #[derive(Debug)]
 pub struct Host<H: Home> {
     node: Box<Node>,
     publisher: Publisher<H>,
-    /// What the node was last told of its probe threads.
+    /// The health of the probe threads, as last reported to the core.
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
@@ -46,7 +48,8 @@ pub struct Host<H: Home> {
 }
 
 impl<H: Home> Host<H> {
-    /// A host of this node, configured by this name, that writes this table.
+    /// Creates a host that runs the core `node` and writes to `table`. `name` is the member's
+    /// configured name.
     #[must_use]
     pub fn new(node: Node, name: &str, table: Writer<H>) -> Self {
         let mut host = Self {
@@ -57,45 +60,48 @@ impl<H: Home> Host<H> {
             demands: NameDemands::default(),
             out: VecDeque::new(),
         };
-        host.settle(Time::ZERO);
+        host.process_core_outputs(Time::ZERO);
         host
     }
 
-    /// Takes what happened; see [`Node::handle`].
+    /// Passes `input` to the core ([`Node::handle`]), handles expired failover deadlines and queues
+    /// the resulting effects.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
         self.node.handle(now, input);
-        self.settle(now);
+        self.process_core_outputs(now);
         if self.probes.next_timeout() <= now {
             for report in self.probes.expire_sweeps(now, &mut self.out) {
-                self.take(now, report);
+                self.forward_report_to_core(now, report);
             }
         }
     }
 
-    /// Takes a report of a probe thread.
-    pub fn report(&mut self, now: Time, report: engine::Report) {
+    /// Handles a report from a probe thread, and queues the resulting effects.
+    pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
         if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {
-            self.take(now, report);
+            self.forward_report_to_core(now, report);
         }
     }
 
-    /// Takes what the core is to know of a check.
-    fn take(&mut self, now: Time, report: engine::Report) {
+    /// Passes a report about a whole check to the core. A certificate report is recorded locally
+    /// instead.
+    fn forward_report_to_core(&mut self, now: Time, report: engine::Report) {
         if let engine::ReportKind::Certificate { not_after_s } = report.kind
             && self.node.is_probing(report.check)
         {
             self.probes.record_certificate_expiry(report.check, not_after_s);
         }
-        if let Some(report) = translate(report) {
+        if let Some(report) = to_core_report(report) {
             self.handle(now, Input::Report(report));
         }
     }
 
-    /// Every living member looks at a check once; see [`Node::query`].
+    /// Starts a POP-wide query, in which every living member probes `check` once. Returns the
+    /// query's ID, and delivers the result later as [`Effect::Queried`].
     ///
     /// # Errors
-    /// Too many are being looked at.
-    pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
+    /// Fails if too many queries are already running.
+    pub fn start_pop_query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
         let spec = self.catalogue().check_settings(check);
         let timeout = spec.map_or(DEFAULT_TIMEOUT, |spec| spec.timeout);
         let query = self.node.query(now, check, timeout)?;
@@ -103,36 +109,38 @@ impl<H: Home> Host<H> {
         Ok(query)
     }
 
-    /// Takes a changed set of origins: first the table, then the core, which
-    /// knows of no check that is denied, and takes no part in one for which this
-    /// server lacks something.
-    pub fn configure(&mut self, now: Time, change: &OriginChange) {
+    /// Applies a change of the configured origins, first to the table and then to the core.
+    ///
+    /// Denied checks are never passed to the core. A check that this server lacks the means to
+    /// probe is passed on, but this agent only shows the verdicts of other members for it.
+    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
         self.apply_change(now, change);
     }
 
-    /// Applies `change` like [`configure`](Self::configure). Returns the checks that it removed,
-    /// including those of address entries.
+    /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
+    /// that were removed, including those of address entries.
     pub fn apply_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
         let expanded = self.publisher.expand_templates(change);
         let change = expanded.as_ref().unwrap_or(change);
-        self.apply_expanded(now, change);
+        self.apply_expanded_change(now, change);
         change.checks_removed.clone()
     }
 
-    /// Applies a change whose templates are expanded. The core never receives a template.
-    fn apply_expanded(&mut self, now: Time, change: &OriginChange) {
+    /// Applies a change whose templates have already been expanded. The core never receives a
+    /// template.
+    fn apply_expanded_change(&mut self, now: Time, change: &OriginChange) {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
-        let follows = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::accepts_peer_verdicts);
+        let accepts_verdicts = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::accepts_peer_verdicts);
         let is_check = |id: &CheckId| catalogue.check_settings(*id).is_some_and(|it| !is_template(it));
-        let taken = |id: &CheckId| is_check(id) && follows(id);
+        let is_in_core = |id: &CheckId| is_check(id) && accepts_verdicts(id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
-        // Whoever becomes able to begins anew.
+        // A check that is no longer refused is removed and added again, to reset its state.
         let leaving = leaving.chain(&change.accepted);
-        let remove: Vec<_> = leaving.filter(|id| taken(id)).copied().collect();
+        let remove: Vec<_> = leaving.filter(|id| is_in_core(id)).copied().collect();
         self.publisher.apply_origin_change(change, wall_ms);
-        self.track_names(now, change);
+        self.update_name_tracking(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
             .chain(&change.accepted)
@@ -149,7 +157,7 @@ impl<H: Home> Host<H> {
                 let carried = self.publisher.oldest_carried_verdict(*id);
                 let reference = change.references.contains(id);
                 let meta = CheckMeta {
-                    interval: self.interval(*id, spec),
+                    interval: self.probe_interval(*id, spec),
                     ..catalogue::build_check_meta(spec, carried, reference, able)
                 };
                 refusal.is_none_or(Refusal::accepts_peer_verdicts).then_some((*id, meta))
@@ -168,8 +176,9 @@ impl<H: Home> Host<H> {
         for (check, _) in &change.refused {
             // The core has registered the check again, and publishes only if it has a slot.
             if self.node.winner(*check).is_none() {
-                let effect = self.publish(*check, None, wall_ms);
-                // A template only retains a verdict that was reported before.
+                let effect = self.publish_verdict(*check, None, wall_ms);
+                // A template can only retain a verdict that was already reported, so it emits no
+                // effect.
                 let spec = self.catalogue().check_settings(*check);
                 if !spec.is_some_and(is_template) {
                     self.out.push_back(effect);
@@ -184,13 +193,14 @@ impl<H: Home> Host<H> {
             .chain(refused)
             .collect::<BTreeSet<_>>()
         {
-            self.retarget(now, check);
+            self.retarget_probes(now, check);
         }
-        self.tell_troubles();
+        self.emit_publisher_effects();
     }
 
-    /// Updates the set of checks that have a name, and their alternate addresses.
-    fn track_names(&mut self, now: Time, change: &OriginChange) {
+    /// Updates, for `change`, the checks whose host names are tracked for resolution and the
+    /// alternate addresses of each check.
+    fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
         for (check, spec) in &change.checks_added {
             // Every member resolves the name of a template, regardless of demand.
             if spec.name.is_some() && !is_template(spec) {
@@ -206,8 +216,9 @@ impl<H: Home> Host<H> {
         }
     }
 
-    /// Passes the new addresses of `check` to the probe threads.
-    fn retarget(&mut self, now: Time, check: CheckId) {
+    /// Passes the new addresses of `check` to the probe threads, and resumes the one-off probes
+    /// that waited for its host name.
+    fn retarget_probes(&mut self, now: Time, check: CheckId) {
         let Some(spec) = self.catalogue().unpack(check) else {
             return;
         };
@@ -216,33 +227,34 @@ impl<H: Home> Host<H> {
             return;
         }
         if spec.has_address() && self.node.is_probing(check) {
-            let tenant = self.tenant(check);
+            let tenant = self.tenant_of(check);
             let retarget = ProbeEffect::Retarget {
                 check,
                 spec,
                 tenant,
             };
             if let Some(report) = self.probes.handle_command(now, retarget, &mut self.out) {
-                self.take(now, report);
+                self.forward_report_to_core(now, report);
             }
         }
         for ask in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                self.take(now, opinion_report(check, ask, outcome, Phases::default()));
-            } else if let Some(command) = self.ask(check, ask) {
+                self.forward_report_to_core(now, opinion_report(check, ask, outcome, Phases::default()));
+            } else if let Some(command) = self.one_off_probe_command(check, ask) {
                 self.probes.handle_command(now, command, &mut self.out);
             }
         }
     }
 
-    /// Returns the checks whose demand for their name has changed since the last call. Call it
+    /// Returns the checks whose need for DNS resolution has changed since the last call. Call this
     /// after each batch of inputs, and a few times per second.
     pub fn poll_name_demand(&mut self, now: Time) -> Vec<(CheckId, NameDemand)> {
         self.demands.poll_changes(now, &self.node)
     }
 
-    /// Requests the names of the origin `name`, so that they can be shown to an operator.
+    /// Requests that the host names of the origin `name` be resolved, so that their addresses can
+    /// be shown to an operator.
     pub fn request_names(&mut self, now: Time, name: &str) {
         let checks = self.publisher.catalogue().checks_of(name);
         for check in checks.into_iter().flat_map(|checks| checks.ids()) {
@@ -250,15 +262,15 @@ impl<H: Home> Host<H> {
         }
     }
 
-    /// Where the POP's checks ask for more than may be sent, each has a longer interval
-    /// from now on, and the core knows it.
-    pub fn share_out(&mut self, now: Time, crowds: Arc<Crowds>) {
+    /// Sets the minimum probe intervals that enforce the POP-wide rate limits per destination, and
+    /// notifies the core of each check whose interval changes.
+    pub fn set_destination_limits(&mut self, now: Time, crowds: Arc<Crowds>) {
         if !self.probes.set_destination_limits(crowds) {
             return;
         }
         let changed = self.catalogue().all_checks().filter_map(|(id, spec)| {
             let meta = self.node.meta(id)?;
-            let interval = self.interval(id, &spec);
+            let interval = self.probe_interval(id, &spec);
             (interval != meta.interval).then_some((id, CheckMeta { interval, ..meta }))
         });
         let add: Vec<_> = changed.collect();
@@ -272,19 +284,21 @@ impl<H: Home> Host<H> {
         );
     }
 
-    /// Takes whether the probe threads as a whole can measure. Gives whether
-    /// that is news.
-    pub fn prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
-        let is_news = std::mem::replace(&mut self.prober_healthy, healthy) != healthy;
-        if is_news {
+    /// Sets whether the probe threads as a whole are able to measure origins. Returns `true` if the
+    /// value changed.
+    pub fn set_prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
+        let has_changed = std::mem::replace(&mut self.prober_healthy, healthy) != healthy;
+        if has_changed {
             self.handle(now, Input::ProberHealthy(healthy));
         }
-        is_news
+        has_changed
     }
 
-    /// Records the load of the probe threads; call it with every heartbeat. `delay` is their
-    /// [`schedule_delay`](engine::Engine::schedule_delay), and `is_congested` is `true` while
-    /// their commands or reports queue up.
+    /// Records the load of the probe threads, and returns the start or end of an overload. Call
+    /// this with every heartbeat.
+    ///
+    /// `delay` is the threads' [`schedule_delay`](engine::Engine::schedule_delay), and
+    /// `is_congested` is `true` while their commands or reports queue up.
     pub fn observe_probe_load(
         &mut self,
         now: Time,
@@ -297,78 +311,81 @@ impl<H: Home> Host<H> {
         change
     }
 
-    /// An operator decides; see [`Node::decide`].
+    /// Submits an operator's override, freeze or eviction to the core, and applies the result to
+    /// the table.
     ///
     /// # Errors
-    /// What cannot be decided; then nothing changed.
-    pub fn decide(
+    /// Fails if the core rejects `request`, in which case nothing changes.
+    pub fn submit_override(
         &mut self,
         now: Time,
         request: DecisionRequest,
     ) -> Result<Decided, DecisionError> {
         let decided = self.node.decide(now, request);
-        self.settle(now);
+        self.process_core_outputs(now);
         decided
     }
 
-    /// The override of a name that is in force.
+    /// Returns the active override of the origin `name`, if any.
     #[must_use]
-    pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
         self.publisher.writer.overrides().override_for(name)
     }
 
-    /// The freeze of the POP, if it is frozen.
+    /// Returns the operator's freeze of the POP, if one is active.
     #[must_use]
-    pub const fn frozen(&self) -> Option<&Arc<Decision>> {
+    pub const fn active_freeze(&self) -> Option<&Arc<Decision>> {
         self.publisher.writer.overrides().active_freeze()
     }
 
-    /// Keeps the table alive; call it a few times per the table's
-    /// [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms).
-    pub fn heartbeat(&mut self, now_ns: u64) {
+    /// Writes the table's heartbeat and any deferred group verdicts. Call this several times per
+    /// [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms), so that readers consider
+    /// the table fresh.
+    pub fn write_heartbeat(&mut self, now_ns: u64) {
         self.publisher.write_deferred_groups();
         self.publisher.writer.write_heartbeat(now_ns);
-        self.tell_troubles();
+        self.emit_publisher_effects();
     }
 
-    /// What to do next, in order; nothing if all is done. Poll until then after
-    /// every call that takes `&mut self`.
+    /// Returns the next effect to perform, or `None` if there is none. After every call that takes
+    /// `&mut self`, poll until this returns `None`.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.out.pop_front()
     }
 
-    /// When to come back with [`Input::Tick`] if nothing else happens before.
+    /// Returns the time at which [`handle`](Self::handle) must be called with [`Input::Tick`],
+    /// unless another input arrives first.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.node.next_timeout().min(self.probes.next_timeout())
     }
 
-    /// The core, to look at.
+    /// Returns the POP core, which holds the membership, ownership and replication state.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The probe threads' side, to look at.
+    /// Returns the adapter that holds the state of this agent's probes.
     #[must_use]
     pub const fn probes(&self) -> &Probes {
         &self.probes
     }
 
-    /// What the table says, to look at.
+    /// Returns the publisher, which writes the verdict table.
     #[must_use]
     pub const fn publisher(&self) -> &Publisher<H> {
         &self.publisher
     }
 
-    /// What is configured.
+    /// Returns the configured origins and checks.
     #[must_use]
     pub const fn catalogue(&self) -> &Catalogue {
         self.publisher.catalogue()
     }
 
-    /// Turns what the core wants into effects.
-    fn settle(&mut self, now: Time) {
+    /// Drains the core's outputs, applies them to the table and queues the resulting effects.
+    fn process_core_outputs(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
         for done in 0_usize.. {
             let Some(output) = self.node.poll_output() else {
@@ -377,20 +394,20 @@ impl<H: Home> Host<H> {
             if done.is_multiple_of(BATCH) {
                 self.publisher.prefetch_entries(self.node.outputs().take(BATCH));
             }
-            match self.effect_of(now, output, wall_ms) {
-                // Only a change of addresses can change a verdict by itself.
+            match self.translate_output(now, output, wall_ms) {
+                // Only `Retarget` can produce a report, and the core never emits that command.
                 Some(Effect::Probe(what)) => drop(self.probes.handle_command(now, what, &mut self.out)),
                 Some(effect) => self.out.push_back(effect),
                 None => {}
             }
         }
-        self.tell_troubles();
+        self.emit_publisher_effects();
     }
 
-    /// What a shell has to do about an output; nothing for a check that is not
-    /// configured any more.
-    fn effect_of(&mut self, now: Time, output: Output, wall_ms: u64) -> Option<Effect> {
-        self.track_demand(now, &output);
+    /// Converts an output of the core into an effect. Returns `None` if the host handles the output
+    /// itself, or if its check is no longer configured.
+    fn translate_output(&mut self, now: Time, output: Output, wall_ms: u64) -> Option<Effect> {
+        self.track_name_demand(now, &output);
         Some(match output {
             Output::Datagram { to, bytes } => Effect::Datagram { to, bytes },
             Output::BulkConnect { conn, to, hello } => Effect::BulkConnect { conn, to, hello },
@@ -404,7 +421,7 @@ impl<H: Home> Host<H> {
             } => Effect::Probe(ProbeEffect::Start {
                 check,
                 spec: self.catalogue().unpack(check)?,
-                tenant: self.tenant(check),
+                tenant: self.tenant_of(check),
                 generation,
                 inherited: match inherit {
                     Some(known) => Some(Inherited {
@@ -412,18 +429,18 @@ impl<H: Home> Host<H> {
                         contrary: known.contrary,
                         passing: false,
                     }),
-                    None => self.publisher.oldest_carried_verdict(check).map(after_carried),
+                    None => self.publisher.oldest_carried_verdict(check).map(inherited_from_carried),
                 },
                 first,
             }),
             Output::Resolve { .. } => return None,
             Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
-            Output::Expedite { check } => self.expedite(now, check)?,
+            Output::Expedite { check } => self.expedite_within_quota(now, check)?,
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
-            Output::Ask { check, ask } => Effect::Probe(self.ask(check, ask)?),
-            Output::Publish { check, what } => self.publish(check, what, wall_ms),
+            Output::Ask { check, ask } => Effect::Probe(self.one_off_probe_command(check, ask)?),
+            Output::Publish { check, what } => self.publish_verdict(check, what, wall_ms),
             Output::Override { name, what } => {
                 self.publisher.apply_override(&name, what, wall_ms);
                 return None;
@@ -438,7 +455,7 @@ impl<H: Home> Host<H> {
             Output::Conflict { addr, actor } => Effect::Conflict { addr, actor },
             Output::Event(event) => {
                 match event {
-                    Event::Joined(actor, _) => self.name_node(actor.node),
+                    Event::Joined(actor, _) => self.register_node_name(actor.node),
                     Event::Braked { .. } => self.publisher.writer.set_braked_since(Some(wall_ms)),
                     Event::Released(_) => self.publisher.writer.set_braked_since(None),
                     _ => {}
@@ -448,16 +465,18 @@ impl<H: Home> Host<H> {
         })
     }
 
-    /// Writes the POP's verdict on `check` to the table, or the retained one if there is none.
-    fn publish(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
+    /// Writes the POP's verdict on `check` to the table, or the retained verdict if the POP has
+    /// none. Returns the effect that announces it.
+    fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
         let decided = what.filter(|what| !what.is_undecided());
         let what = decided.or_else(|| self.publisher.retained_verdict(check)).or(what);
         self.publisher.publish_verdict(check, what, wall_ms);
         Effect::Published { check, what }
     }
 
-    /// Requests the names that `output` needs.
-    fn track_demand(&mut self, now: Time, output: &Output) {
+    /// Requests the resolution of any host name that `output` needs, and rescans this member's
+    /// ranks if `output` may have changed them.
+    fn track_name_demand(&mut self, now: Time, output: &Output) {
         match output {
             Output::Resolve { check } | Output::Start { check, .. } | Output::Ask { check, .. } => {
                 self.demands.request_name(now, *check);
@@ -470,39 +489,41 @@ impl<H: Home> Host<H> {
         }
     }
 
-    /// Returns the command for a one-off probe, or `None` if it waits for the check's name.
-    fn ask(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
+    /// Returns the command for a one-off probe of `check`. Returns `None` if the check is unknown,
+    /// or if the probe is deferred until its host name is resolved.
+    fn one_off_probe_command(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
         let spec = self.catalogue().unpack(check)?;
         // The probe thread reports a check without an address as not measured.
         let waits = !spec.has_address() && self.demands.defer_probe(check, ask);
         (!waits).then(|| ProbeEffect::Ask {
             check,
             spec,
-            tenant: self.tenant(check),
+            tenant: self.tenant_of(check),
             ask,
         })
     }
 
-    /// From one probe of a check to the next.
-    fn interval(&self, check: CheckId, spec: &CheckSpec) -> Duration {
-        self.probes.probe_interval(spec, || self.tenant(check))
+    /// Returns the probe interval of `check`, after applying the rate limits per destination.
+    fn probe_interval(&self, check: CheckId, spec: &CheckSpec) -> Duration {
+        self.probes.probe_interval(spec, || self.tenant_of(check))
     }
 
-    fn tenant(&self, check: CheckId) -> Tenant {
+    fn tenant_of(&self, check: CheckId) -> Tenant {
         let name = self.catalogue().tenant(check);
         name.map_or(Tenant::NOBODY, |name| Tenant::of(name))
     }
 
-    /// Lets readers of the table print a member's name.
-    fn name_node(&mut self, id: NodeId) {
+    /// Stores the name of the member `id` in the table, so that readers can print it.
+    fn register_node_name(&mut self, id: NodeId) {
         if let Some(member) = self.node.member(id) {
-            self.publisher.writer.name_node(id, &member.profile.name);
+            self.publisher.writer.register_node_name(id, &member.profile.name);
         }
     }
 
-    fn tell_troubles(&mut self) {
+    fn emit_publisher_effects(&mut self) {
         for mut transition in self.publisher.take_transitions() {
-            // The owner delivers the event. If nobody measures, the last owner may be gone.
+            // The owner delivers the transition's event. If the origin became Unknown and its last
+            // owner is gone, this agent delivers the event instead.
             let owner = self.node.member(transition.what.owner);
             let is_living = owner.is_some_and(|it| self.node.swim().is_living(it.actor));
             if transition.what.verdict == Verdict::Unknown && !is_living {
@@ -510,20 +531,22 @@ impl<H: Home> Host<H> {
             }
             self.out.push_back(Effect::Turned(transition));
         }
-        let troubles = self.publisher.writer.take_problems().map(Effect::Trouble);
-        self.out.extend(troubles);
+        let problems = self.publisher.writer.take_problems().map(Effect::Trouble);
+        self.out.extend(problems);
     }
 
-    /// The time of day as the POP has it.
+    /// Returns the best estimate of POP time at `now`, in milliseconds since 1970.
     fn wall_ms(&self, now: Time) -> u64 {
         self.node.overrides().clock().guess_ms(now)
     }
 }
 
-/// What a check begins with whose origin shows a verdict from before. Nothing is assumed in that
-/// one's place; but what was Up has not fallen and need not rise, so one pass is enough. A second
-/// for each would double what origins see of a reload or a restart, and what members tell each other.
-fn after_carried(carried: Carried) -> Inherited {
+/// Returns the initial health state of a check whose origin shows the previous verdict `carried`.
+///
+/// The check starts as Unknown. If the carried verdict is Up, a single pass confirms it, because
+/// the origin never failed. Requiring more passes would double the probes and the gossip that a
+/// reload or a restart causes.
+fn inherited_from_carried(carried: Carried) -> Inherited {
     let passing = carried.verdict == Verdict::Up;
     Inherited {
         verdict: Verdict::Unknown,
@@ -532,8 +555,9 @@ fn after_carried(carried: Carried) -> Inherited {
     }
 }
 
-/// A probe thread's report in the core's words; nothing if the core is not told.
-fn translate(report: engine::Report) -> Option<Report> {
+/// Converts a probe thread's report into the core's report type. Returns `None` for a report that
+/// the core does not need.
+fn to_core_report(report: engine::Report) -> Option<Report> {
     let kind = match report.kind {
         engine::ReportKind::Measured {
             verdict,
@@ -571,7 +595,7 @@ fn translate(report: engine::Report) -> Option<Report> {
             },
         },
         engine::ReportKind::Opinion { ask, answer, .. } => ReportKind::Opinion { ask, answer },
-        // Nothing that a verdict depends on.
+        // Certificate expiry times do not affect verdicts.
         engine::ReportKind::Certificate { .. } => return None,
     };
     Some(Report {

@@ -28,7 +28,7 @@
 //! let mut origins = Origins::default();
 //! origins.names.insert("shop".into(), shop.id().into());
 //! origins.checks.insert(shop.id(), Arc::clone(&shop));
-//! host.configure(now, &OriginChange::between(None, &origins));
+//! host.configure_origins(now, &OriginChange::between(None, &origins));
 //!
 //! let probed = loop {
 //!     match host.poll_effect() {
@@ -61,7 +61,9 @@ pub use dns::demand::NameDemand;
 #[allow(deprecated)]
 pub use dns::deprecated::book;
 pub use dns::resolve;
-pub use effect::{Effect, JointTransition, ProbeEffect, Trouble};
+#[allow(deprecated)]
+pub use effect::deprecated::{JointTransition, Trouble};
+pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
 pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};

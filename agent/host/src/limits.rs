@@ -62,8 +62,8 @@ pub const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
 /// Time for which an agent must be on schedule before it logs the end of an overload.
 pub const OVERLOAD_ENDS_AFTER: Duration = Duration::from_secs(30);
 
-// Streams at that pace stay within the share; and what a loop takes at full speed from one
-// heartbeat to the next, at which it is charged, is not forgiven.
+// Throttled streams must stay within the CPU budget. The debt limit must also cover the CPU time
+// that a fully busy loop uses between two heartbeats, which is when that time is charged.
 const _: () =
     assert!(TIME_PER_TURN.as_micros() * 100 < BULK_PACE.as_micros() * CPU_PERCENT as u128);
 const _: () = assert!(TABLE_HEARTBEAT.as_micros() < CPU_DEBT.as_micros());

@@ -1,4 +1,5 @@
-//! Connects failure reports to the names of origins and to the quotas of tenants.
+//! Maps a proxy's failure reports to checks, and applies the tenants' quotas to the probes that the
+//! reports trigger.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +25,16 @@ impl<H: Home> Host<H> {
         self.handle(now, Input::Failures(&checks));
     }
 
-    /// Sets the quotas for triggered probes. A tenant that is not listed has none.
+    /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not
+    /// listed is not limited.
     pub fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
         self.probes.trigger_quotas.replace_quotas(quotas);
     }
 
-    /// Returns the command for a triggered probe, unless it would exceed the tenant's quota.
-    pub(super) fn expedite(&mut self, now: Time, check: CheckId) -> Option<Effect> {
-        let (tenant, members) = (self.tenant(check), self.node.living());
+    /// Returns the command that brings the next probe of `check` forward, or `None` if that would
+    /// exceed the tenant's quota.
+    pub(super) fn expedite_within_quota(&mut self, now: Time, check: CheckId) -> Option<Effect> {
+        let (tenant, members) = (self.tenant_of(check), self.node.living());
         let is_allowed = self.probes.trigger_quotas.try_acquire(now, tenant, members);
         is_allowed.then_some(Effect::Probe(ProbeEffect::Expedite(check)))
     }

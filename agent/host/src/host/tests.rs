@@ -1,4 +1,4 @@
-//! A host without other members.
+//! Tests a host that is the only member of its POP.
 
 use watchfire_core::node::NodeConfig;
 use watchfire_probe_core::CheckDraft;
@@ -7,9 +7,9 @@ use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
 use super::*;
 use crate::origins::change::Origins;
 
-/// An agent that is alone: from its configuration to its table.
+/// Covers the whole path from the configuration to the table.
 #[test]
-fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
+fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
     let node = Node::new(
         NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
         Time::ZERO,
@@ -24,7 +24,7 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
     let mut origins = Origins::default();
     origins.names.insert("shop".into(), spec.id().into());
     origins.checks.insert(spec.id(), Arc::new(spec.clone()));
-    host.configure(Time::ZERO, &OriginChange::between(None, &origins));
+    host.configure_origins(Time::ZERO, &OriginChange::between(None, &origins));
     let mut now = Time::ZERO;
     let generation = loop {
         match host.poll_effect() {
@@ -39,7 +39,7 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
             Some(_) => {}
             None => {
                 now = host.next_timeout().max(now);
-                assert!(now < Time::from_millis(10_000), "it never began");
+                assert!(now < Time::from_millis(10_000), "probing never started");
                 host.handle(now, Input::Tick);
             }
         }
@@ -55,7 +55,7 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
             latency_us: 300,
         },
     };
-    host.report(now, report);
+    host.handle_probe_report(now, report);
     let mut reader = HeapReader::open(&home).unwrap();
     let entry = reader.get(b"shop", 1).entry().expect("it is configured");
     assert_eq!(entry.verdict, TableVerdict::Up);
@@ -65,21 +65,21 @@ fn a_lone_host_probes_what_it_is_given_and_shows_what_was_found() {
         kind: engine::ReportKind::Certificate { not_after_s: 7 },
         ..report
     };
-    host.report(now, certificate(spec.id()));
-    host.report(now, certificate(CheckId([9; 16])));
+    host.handle_probe_report(now, certificate(spec.id()));
+    host.handle_probe_report(now, certificate(CheckId([9; 16])));
     assert_eq!(host.probes().earliest_certificate_expiries(9), (vec![(7, spec.id())], 1));
     let none = OriginChange::between(Some(&origins), &Origins::default());
-    host.configure(now, &none);
+    host.configure_origins(now, &none);
     while host.poll_effect().is_some() {}
     assert_eq!(
         host.probes().earliest_certificate_expiries(9),
         (vec![], 0),
-        "it is probed no more"
+        "the removed check must have no certificate"
     );
 }
 
 #[test]
-fn only_news_of_the_probe_threads_reaches_the_core() {
+fn only_a_change_of_prober_health_reaches_the_core() {
     let node = Node::new(
         NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
         Time::ZERO,
@@ -87,7 +87,7 @@ fn only_news_of_the_probe_threads_reaches_the_core() {
     let options = WriterOptions::new(node.actor(), "me");
     let table = Writer::open_in(HeapHome::new(), &options, 1).unwrap();
     let mut host = Host::new(node, "me", table);
-    assert!(!host.prober_healthy(Time::ZERO, true));
-    assert!(host.prober_healthy(Time::ZERO, false));
-    assert!(!host.prober_healthy(Time::ZERO, false));
+    assert!(!host.set_prober_healthy(Time::ZERO, true));
+    assert!(host.set_prober_healthy(Time::ZERO, false));
+    assert!(!host.set_prober_healthy(Time::ZERO, false));
 }

@@ -20,7 +20,7 @@ use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 
 use super::verdict_counts::VerdictCounts;
 use super::table_writer::TableWriter;
-use crate::effect::JointTransition;
+use crate::effect::OriginTransition;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{OriginChecks, CombinedVerdict};
@@ -34,7 +34,7 @@ pub struct Publisher<H: Home> {
     pub(crate) writer: TableWriter<H>,
     catalogue: Catalogue,
     me: NodeId,
-    transitions: Vec<JointTransition>,
+    transitions: Vec<OriginTransition>,
     /// The address entries and group members that currently inherit the override of their parent
     /// origin.
     inheriting: BTreeSet<Arc<str>>,
@@ -54,7 +54,7 @@ impl<H: Home> Publisher<H> {
             inheriting: BTreeSet::new(),
             deferred: BTreeMap::new(),
         };
-        publisher.writer.name_node(me, name);
+        publisher.writer.register_node_name(me, name);
         publisher
     }
 
@@ -286,7 +286,7 @@ impl<H: Home> Publisher<H> {
 
     /// Removes and returns the queued transitions of origins, which `Effect::Published` does not
     /// report.
-    pub(crate) fn take_transitions(&mut self) -> impl Iterator<Item = JointTransition> + '_ {
+    pub(crate) fn take_transitions(&mut self) -> impl Iterator<Item = OriginTransition> + '_ {
         self.transitions.drain(..)
     }
 
@@ -318,7 +318,7 @@ impl<H: Home> Publisher<H> {
         };
         self.writer.write_measured_entry(name, published_to_entry(what, false));
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
-            self.transitions.push(JointTransition {
+            self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: several.checks[index],
                 from,
@@ -371,7 +371,7 @@ impl<H: Home> Publisher<H> {
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
         if let (Some(what), OriginChecks::One(check)) = (known, checks) {
-            self.transitions.push(JointTransition {
+            self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
@@ -454,7 +454,7 @@ fn detect_transition<H: Home>(
     name: &Arc<str>,
     check: CheckId,
     entry: Entry,
-) -> Option<JointTransition> {
+) -> Option<OriginTransition> {
     let before = writer.measured_entry(name)?;
     let from = measured_verdict(before.verdict);
     let is_measured = entry.reason.reason().is_some();
@@ -464,7 +464,7 @@ fn detect_transition<H: Home>(
     } else {
         before.owner
     };
-    (from != Verdict::Unknown && before.verdict != entry.verdict).then_some(JointTransition {
+    (from != Verdict::Unknown && before.verdict != entry.verdict).then_some(OriginTransition {
         origin: Arc::clone(name),
         check,
         from,

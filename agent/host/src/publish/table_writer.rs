@@ -10,7 +10,7 @@ use watchfire_wire::{NodeId, Unmeasured};
 use super::pop_state::PopConditions;
 use super::overrides::{ActiveOverrides, EntryUpdate};
 use super::retry_queue::WriteRetryQueue;
-use crate::effect::Trouble;
+use crate::effect::TableProblem;
 
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
 /// entries for which the table has no room.
@@ -21,7 +21,7 @@ pub(crate) struct TableWriter<H: Home> {
     retry_queue: WriteRetryQueue,
     /// The number of table writes that have failed.
     pub(crate) failed: u64,
-    problems: Vec<Trouble>,
+    problems: Vec<TableProblem>,
 }
 
 impl<H: Home> fmt::Debug for TableWriter<H> {
@@ -157,21 +157,21 @@ impl<H: Home> TableWriter<H> {
         self.retry_queue
             .retry_writes(now_ns, |name, entry| table.set(name, entry).is_ok());
         if let Some(notice) = self.table.take_notice() {
-            self.problems.push(Trouble::Table(notice));
+            self.problems.push(TableProblem::Table(notice));
         }
     }
 
     /// Stores the `name` of the member `id` in the table, so that readers can print the name
     /// instead of the ID.
-    pub(crate) fn name_node(&mut self, id: NodeId, name: &str) {
+    pub(crate) fn register_node_name(&mut self, id: NodeId, name: &str) {
         if let Err(error) = self.table.name_node(id, name) {
             let node = name.to_owned();
-            self.problems.push(Trouble::Name { node, error });
+            self.problems.push(TableProblem::Name { node, error });
         }
     }
 
     /// Removes and returns the table problems that have occurred since the last call.
-    pub(crate) fn take_problems(&mut self) -> impl Iterator<Item = Trouble> + '_ {
+    pub(crate) fn take_problems(&mut self) -> impl Iterator<Item = TableProblem> + '_ {
         self.problems.drain(..)
     }
 
@@ -182,7 +182,7 @@ impl<H: Home> TableWriter<H> {
                 self.failed += 1;
                 let origin = Arc::clone(name);
                 if self.retry_queue.insert(Arc::clone(name), *entry) {
-                    self.problems.push(Trouble::Write { origin, error });
+                    self.problems.push(TableProblem::Write { origin, error });
                 }
             }
         }

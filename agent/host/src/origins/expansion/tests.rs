@@ -101,7 +101,7 @@ fn every_change_leaves_exactly_the_names_and_checks_in_use() {
             let (origins, names, used) = build_configuration_case(number);
             let change = OriginChange::between(Some(&active), &origins);
             for step in change.split_into_steps(&active, step_size) {
-                host.configure(Time::ZERO, &step);
+                host.configure_origins(Time::ZERO, &step);
             }
             host.handle(Time::ZERO, Input::Tick);
             let catalogue = host.catalogue();

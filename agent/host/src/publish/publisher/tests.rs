@@ -9,7 +9,7 @@ use watchfire_table::{HeapHome, HeapReader, WriterOptions};
 use watchfire_wire::Actor;
 
 use super::*;
-use crate::effect::Trouble;
+use crate::effect::TableProblem;
 use crate::origins::change::Origins;
 use crate::origins::combine::{Combine, CombinedChecks};
 
@@ -401,5 +401,5 @@ fn a_failed_table_write_is_counted_and_reported() {
     fixture.configure_tcp_origins(&[(long.as_str(), 80)]);
     assert_eq!(fixture.publisher.writer.failed, 1);
     let problem = fixture.publisher.writer.take_problems().next();
-    assert!(matches!(problem, Some(Trouble::Write { .. })), "{problem:?}");
+    assert!(matches!(problem, Some(TableProblem::Write { .. })), "{problem:?}");
 }
