@@ -1,8 +1,8 @@
-//! A socket address in 18 bytes, the same for IPv4 and IPv6.
+//! Encodes IPv4 and IPv6 socket addresses in a fixed 18 bytes.
 //!
-//! Pings go out several times a second for ever; an address that needs no tag
-//! and no padding keeps them small. The scope of a link-local address does not
-//! travel: it means nothing on another host.
+//! Members send pings several times per second, and an address without a tag or padding keeps them
+//! small. The scope ID of a link-local address is not encoded, because it is meaningless on another
+//! host.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -10,13 +10,13 @@ use rkyv::rancor::Fallible;
 use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 use rkyv::{Archive, Deserialize, Place, Serialize};
 
-/// An address as it travels: IPv4 mapped into IPv6.
+/// A socket address in its wire format, with IPv4 addresses mapped into IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub struct Addr {
-    /// The IPv6 address, or the IPv4 address mapped (`::ffff:a.b.c.d`).
+    /// The IPv6 address, or the IPv4-mapped IPv6 address (`::ffff:a.b.c.d`).
     pub ip: [u8; 16],
-    /// The port.
+    /// The UDP or TCP port number.
     pub port: u16,
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_families_come_back_as_they_went() {
+    fn ipv4_and_ipv6_addresses_round_trip() {
         for text in ["127.0.0.1:7946", "[2001:db8::1]:1", "0.0.0.0:0", "[::]:9"] {
             let addr: SocketAddr = text.parse().expect("an address");
             assert_eq!(SocketAddr::from(Addr::from(addr)), addr);

@@ -1,4 +1,4 @@
-//! Why a probe ended as it did, whoever's doing that was.
+//! A one-byte code for the reason of any probe outcome, whether or not the origin was measured.
 
 use core::fmt;
 
@@ -6,10 +6,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::verdict::{Reason, Unmeasured};
 
-/// A [`Reason`] or an [`Unmeasured`], in the one byte that messages and the table have for it.
+/// A [`Reason`] or an [`Unmeasured`], encoded as the single byte that messages and the table store.
 ///
-/// It is no enum of the two because a newer member may know more of them: what it says is kept
-/// and handed on as it came.
+/// This is not an enum, because a member that runs a newer version may send codes that this version
+/// does not know. Such codes are stored and forwarded unchanged.
 ///
 /// ```
 /// use watchfire_wire::{Cause, Reason, Unmeasured};
@@ -23,42 +23,45 @@ use crate::verdict::{Reason, Unmeasured};
 pub struct Cause(u8);
 
 impl Cause {
-    /// That of a probe that passed.
+    /// The cause of a probe that passed.
     pub const PASSED: Self = Reason::Passed.cause();
 
-    /// What this byte of a message or of the table says.
+    /// Wraps a `code` from a message or the table. Unknown codes are accepted.
     #[must_use]
     pub const fn from_code(code: u8) -> Self {
         Self(code)
     }
 
-    /// The one that has this [stable name](Self::key).
+    /// Returns the cause whose [stable name](Self::key) is `key`, if there is one.
     #[must_use]
     pub fn from_key(key: &str) -> Option<Self> {
-        let theirs = Reason::ALL.iter().map(|it| it.cause());
-        let ours = Unmeasured::ALL.iter().map(|it| it.cause());
-        theirs.chain(ours).find(|it| it.key() == key)
+        let measured = Reason::ALL.iter().map(|it| it.cause());
+        let unmeasured = Unmeasured::ALL.iter().map(|it| it.cause());
+        measured.chain(unmeasured).find(|it| it.key() == key)
     }
 
-    /// Its byte on the wire and in the table.
+    /// Returns the numeric code of this cause on the wire and in the table.
     #[must_use]
     pub const fn code(self) -> u8 {
         self.0
     }
 
-    /// What the origin did, if that was measured.
+    /// Returns the reason why the probe passed or failed, or `None` if the code is not a known
+    /// [`Reason`].
     #[must_use]
     pub const fn reason(self) -> Option<Reason> {
         Reason::from_code(self.0)
     }
 
-    /// Why nothing was measured, if that is so.
+    /// Returns the reason why the probe measured nothing, or `None` if the code is not a known
+    /// [`Unmeasured`].
     #[must_use]
     pub const fn unmeasured(self) -> Option<Unmeasured> {
         Unmeasured::from_code(self.0)
     }
 
-    /// A stable name for metrics and JSON.
+    /// Returns the stable name of this cause for metrics and JSON, or `unknown_reason` for an
+    /// unknown code.
     #[must_use]
     pub const fn key(self) -> &'static str {
         match (self.reason(), self.unmeasured()) {
@@ -68,7 +71,8 @@ impl Cause {
         }
     }
 
-    /// In words, to follow "because".
+    /// Returns a human-readable description, phrased to follow the word "because".
+    #[doc(alias = "description")]
     #[must_use]
     pub const fn words(self) -> &'static str {
         match (self.reason(), self.unmeasured()) {
@@ -78,7 +82,7 @@ impl Cause {
         }
     }
 
-    /// What a probe came to that ended so: `pass`, `fail` or `not_measured`.
+    /// Returns the outcome of a probe that ended with this cause: `pass`, `fail` or `not_measured`.
     #[must_use]
     pub const fn outcome_key(self) -> &'static str {
         match self.reason() {
@@ -90,14 +94,14 @@ impl Cause {
 }
 
 impl fmt::Debug for Cause {
-    /// The code, which those of newer versions have too.
+    /// Formats the numeric code, which also works for codes from newer versions.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
 impl Reason {
-    /// As messages and the table hold it.
+    /// Converts this reason to the one-byte form that messages and the table store.
     #[must_use]
     pub const fn cause(self) -> Cause {
         Cause(self.code())
@@ -105,7 +109,7 @@ impl Reason {
 }
 
 impl Unmeasured {
-    /// As messages and the table hold it.
+    /// Converts this reason to the one-byte form that messages and the table store.
     #[must_use]
     pub const fn cause(self) -> Cause {
         Cause(self.code())

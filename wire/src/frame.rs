@@ -1,4 +1,4 @@
-//! The sealed frame around every message.
+//! The frame that encrypts and authenticates every gossip message.
 //!
 //! ```text
 //!  0  2  3  4        8                        32           n-16        n
@@ -7,15 +7,16 @@
 //! +--+--+--+--------+------------------------+-----...----+-----------+
 //! ```
 //!
-//! The body is sealed in place by XChaCha20-Poly1305 with the whole header as
-//! associated data. The nonce is 128 random bits for each life of a sender and
-//! the number of the frame: nodes share a key and need no counter that survives a
-//! restart, and whoever receives a frame can tell whether it came before. Key id 0 means that there is no key; the
-//! tag is then a checksum (XXH3, 128 bits), which finds damage and proves
-//! nothing.
+//! *Sealing* encrypts the body in place with XChaCha20-Poly1305, using the whole header as
+//! associated data. The nonce consists of 128 bits that each agent instance chooses at random, and
+//! a frame counter. Nodes can therefore share a key without persisting a counter across restarts,
+//! and a receiver can detect a replayed frame.
 //!
-//! The header is 32 bytes long so that the body is aligned when the frame is;
-//! see [`FrameBuf`]. Nothing here allocates, except for a buffer that grows.
+//! Key ID 0 means that the frame is not encrypted. The tag is then a 128-bit XXH3 checksum, which
+//! detects corruption but does not authenticate the sender.
+//!
+//! The header is 32 bytes long, so the body is aligned whenever the frame is; see [`FrameBuf`].
+//! This module allocates only when a buffer has to grow.
 
 use chacha20poly1305::AeadInPlace;
 use rkyv::util::AlignedVec;
@@ -24,35 +25,35 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::keys::{Key, KeyId};
 use crate::limits::BUFFER_ALIGN;
 
-/// Before the body, bytes.
+/// The size of the header that precedes a frame's body, in bytes.
 pub const HEADER_BYTES: usize = 32;
-/// After the body, bytes.
+/// The size of the authentication tag or checksum that follows a frame's body, in bytes.
 pub const TAG_BYTES: usize = 16;
-/// What a frame adds to its body, bytes.
+/// The total size of a frame's header and tag, in bytes.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 
 const MAGIC: [u8; 2] = *b"WF";
-/// Of a frame's nonce, bytes.
+/// The size of a frame's nonce, in bytes.
 pub const NONCE_BYTES: usize = 24;
 
 const _: () = assert!(HEADER_BYTES == 8 + NONCE_BYTES);
 const _: () = assert!(HEADER_BYTES.is_multiple_of(BUFFER_ALIGN));
 
-/// A buffer whose start is aligned as frames need it.
+/// A byte buffer that is aligned to [`BUFFER_ALIGN`], so that a frame in it can be decoded in
+/// place.
 ///
-/// The same buffer serves for one frame after another: clearing it keeps its
-/// room.
+/// The buffer can be reused for many frames, and keeps its capacity between them.
 #[derive(Clone, Debug, Default)]
 pub struct FrameBuf(pub(crate) AlignedVec<BUFFER_ALIGN>);
 
 impl FrameBuf {
-    /// An empty buffer without room.
+    /// Creates an empty buffer without allocating.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A buffer of so many zeros, to read a frame into.
+    /// Creates a buffer of `len` zero bytes, into which a frame can be read.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
         let mut bytes = AlignedVec::with_capacity(len);
@@ -60,7 +61,8 @@ impl FrameBuf {
         Self(bytes)
     }
 
-    /// A buffer with a copy of these bytes.
+    /// Creates a buffer that contains a copy of `bytes`.
+    #[doc(alias = "from_slice")]
     #[must_use]
     pub fn copied(bytes: &[u8]) -> Self {
         let mut copy = Self::new();
@@ -68,71 +70,75 @@ impl FrameBuf {
         copy
     }
 
-    /// Holds a copy of these bytes from now on.
+    /// Replaces the buffer's contents with a copy of `bytes`.
     pub fn copy_from(&mut self, bytes: &[u8]) {
         self.0.clear();
         self.0.extend_from_slice(bytes);
     }
 
-    /// What it holds.
+    /// Returns the buffer's contents.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.0
     }
 
-    /// What it holds, to be read into or opened in place.
+    /// Returns the buffer's contents mutably, for reading a frame into it or decrypting a frame in
+    /// place.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.0
     }
 
-    /// Makes room for a header and nothing else.
-    pub(crate) fn begin(&mut self) {
+    /// Clears the buffer, and fills it with a zeroed placeholder for the frame header.
+    pub(crate) fn reset_with_header_space(&mut self) {
         self.0.clear();
         self.0.resize(HEADER_BYTES, 0);
     }
 }
 
-/// A body behind the room for its header: no frame before it is sealed.
+/// A plaintext body in a [`FrameBuf`], preceded by space for the header. [`seal`](Self::seal) turns
+/// it into a frame.
 #[derive(Debug)]
 #[must_use = "it is no frame before it is sealed"]
 pub struct Unsealed<'a>(&'a mut FrameBuf);
 
-/// How frames are sealed and opened.
+/// The method that protects a frame: authenticated encryption or only a checksum.
 #[derive(Clone, Copy, Debug)]
 pub enum Seal<'a> {
-    /// By this key.
+    /// Encrypt and authenticate the frame with this key.
     Keyed(KeyId, &'a Key),
-    /// By a checksum: anybody can make one.
+    /// Protect the frame only with a checksum, which anybody can forge.
     Checksum,
 }
 
-/// What a frame's header says, before anything of it is believed.
+/// The fields of a frame's header. They are not authenticated until [`open`] succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The protocol version of the body.
     pub protocol: u8,
-    /// Which key opens it; none if it has a checksum only.
+    /// The ID of the key that decrypts the frame, or `None` if the frame has only a checksum.
     pub key: Option<KeyId>,
 }
 
-/// Why bytes are no frame for us.
+/// An error from parsing or authenticating a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Too short for a header and a tag.
+    /// The data is too short to contain a header and a tag.
     #[error("the frame is too short to contain a header and an authentication tag")]
     Short,
-    /// Another protocol altogether.
+    /// The data does not start with a Watchfire frame header.
+    #[doc(alias = "BadMagic")]
     #[error("the data is not a Watchfire frame")]
     NotOurs,
-    /// Altered, truncated, or sealed by another key of the same id.
+    /// The frame was modified, truncated, or sealed with a different key that has the same ID.
     #[error("the frame failed authentication")]
     Forged,
 }
 
-/// Reads the header of a frame. It is not authentic yet.
+/// Parses the header of `frame` without authenticating it.
+#[doc(alias = "parse_header")]
 ///
 /// # Errors
-/// The bytes are too short or begin otherwise.
+/// Fails if `frame` is too short or does not start with a Watchfire frame header.
 pub fn peek(frame: &[u8]) -> Result<Header, FrameError> {
     if frame.len() < OVERHEAD_BYTES {
         return Err(FrameError::Short);
@@ -147,7 +153,7 @@ pub fn peek(frame: &[u8]) -> Result<Header, FrameError> {
     })
 }
 
-/// The nonce of a frame, if it may be one. It is not authentic yet.
+/// Returns the nonce of `frame` without authenticating it, or `None` if the header is invalid.
 #[must_use]
 pub fn nonce(frame: &[u8]) -> Option<[u8; NONCE_BYTES]> {
     peek(frame).ok()?;
@@ -155,30 +161,33 @@ pub fn nonce(frame: &[u8]) -> Option<[u8; NONCE_BYTES]> {
 }
 
 impl<'a> Unsealed<'a> {
-    /// This body, to be sealed in that buffer.
-    /// [`encode`](crate::message::encode) makes one of a packet.
+    /// Copies `body` into `buffer`, after space for the header. To serialize a packet as the body,
+    /// use [`encode`](crate::message::encode) instead.
     pub fn new(body: &[u8], buffer: &'a mut FrameBuf) -> Self {
-        buffer.begin();
+        buffer.reset_with_header_space();
         buffer.0.extend_from_slice(body);
         Self(buffer)
     }
 
-    /// What was written into that buffer behind the room for a header.
-    pub(crate) const fn written(buffer: &'a mut FrameBuf) -> Self {
+    /// Wraps a `buffer` that already contains space for the header, followed by a body.
+    pub(crate) const fn from_filled_buffer(buffer: &'a mut FrameBuf) -> Self {
         Self(buffer)
     }
 
-    /// The body.
+    /// Returns the plaintext body.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         &self.0.as_slice()[HEADER_BYTES..]
     }
 
-    /// Seals the body where it lies; the whole frame, which the buffer holds too. A nonce
-    /// is used once.
+    /// Writes the header, protects the body in place as `by` specifies, and appends the tag.
+    /// Returns the complete frame, which stays in the buffer.
+    ///
+    /// `nonce` must never be used twice with the same key.
     ///
     /// # Panics
-    /// Never: a body is far below the cipher's 256 GiB.
+    /// Panics if the body exceeds the cipher's limit of 256 GiB, which no gossip message
+    /// approaches.
     pub fn seal(self, protocol: u8, by: Seal<'_>, nonce: &[u8; NONCE_BYTES]) -> &'a [u8] {
         let bytes = &mut self.0.0;
         let (header, body) = bytes.split_at_mut(HEADER_BYTES);
@@ -204,18 +213,21 @@ impl<'a> Unsealed<'a> {
     }
 }
 
-/// Opens a frame in place and gives its body. After an error the bytes mean
-/// nothing.
+/// Verifies `frame` as `by` specifies, decrypts it in place if it is encrypted, and returns its
+/// body. After an error, the contents of `frame` are unspecified.
+#[doc(alias = "decrypt")]
 ///
 /// # Errors
-/// The frame does not authenticate by that key.
+/// Fails if the header is invalid, or if the authentication tag or checksum does not match.
 pub fn open<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], FrameError> {
     peek(frame)?;
     let (rest, tag) = frame.split_at_mut(frame.len() - TAG_BYTES);
     match by {
         Seal::Keyed(_, key) => {
             let (header, body) = rest.split_at_mut(HEADER_BYTES);
-            let nonce: [u8; NONCE_BYTES] = header[8..].try_into().expect("32 less 8 is 24");
+            let nonce: [u8; NONCE_BYTES] = header[8..]
+                .try_into()
+                .expect("the header ends with the nonce");
             key.cipher()
                 .decrypt_in_place_detached((&nonce).into(), header, body, (&*tag).into())
                 .map_err(|_| FrameError::Forged)?;
@@ -234,9 +246,9 @@ pub fn open<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], Frame
 mod tests {
     use super::*;
 
-    const FIVE: KeyId = KeyId::new(5).expect("not 0");
+    const KEY_ID: KeyId = KeyId::new(5).expect("not 0");
 
-    fn framed(body: &[u8], by: Seal<'_>) -> FrameBuf {
+    fn sealed_frame(body: &[u8], by: Seal<'_>) -> FrameBuf {
         let mut frame = FrameBuf::new();
         Unsealed::new(body, &mut frame).seal(1, by, &[9; NONCE_BYTES]);
         frame
@@ -245,23 +257,23 @@ mod tests {
     #[test]
     fn a_frame_opens_by_its_key_and_by_no_other() {
         let (one, two) = (Key::from_bytes(&[1; 32]), Key::from_bytes(&[2; 32]));
-        let frame = framed(b"something", Seal::Keyed(FIVE, &one));
+        let frame = sealed_frame(b"something", Seal::Keyed(KEY_ID, &one));
         assert_eq!(frame.as_slice().len(), 9 + OVERHEAD_BYTES);
         let header = peek(frame.as_slice()).expect("a frame");
-        assert_eq!((header.protocol, header.key), (1, Some(FIVE)));
+        assert_eq!((header.protocol, header.key), (1, Some(KEY_ID)));
         assert!(!frame.as_slice().windows(9).any(|w| w == b"something"));
         for (key, good) in [(&one, true), (&two, false)] {
             let mut copy = FrameBuf::copied(frame.as_slice());
-            let body = open(copy.as_mut_slice(), Seal::Keyed(FIVE, key));
+            let body = open(copy.as_mut_slice(), Seal::Keyed(KEY_ID, key));
             assert_eq!(body.is_ok(), good);
         }
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_found() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let key = Key::from_bytes(&[1; 32]);
-        for by in [Seal::Keyed(FIVE, &key), Seal::Checksum] {
-            let frame = framed(b"abcdefgh", by);
+        for by in [Seal::Keyed(KEY_ID, &key), Seal::Checksum] {
+            let frame = sealed_frame(b"abcdefgh", by);
             let len = frame.as_slice().len();
             for bit in 0..len * 8 {
                 let mut copy = FrameBuf::copied(frame.as_slice());
@@ -277,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_body_is_as_aligned_as_its_frame() {
-        let mut frame = framed(b"x", Seal::Checksum);
+        let mut frame = sealed_frame(b"x", Seal::Checksum);
         let body = open(frame.as_mut_slice(), Seal::Checksum).expect("our own");
         assert_eq!(body.as_ptr().align_offset(BUFFER_ALIGN), 0);
     }

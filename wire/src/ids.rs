@@ -1,4 +1,4 @@
-//! Who and what: nodes, the actors that they are between two restarts, checks.
+//! Identifiers for nodes, agent instances and checks.
 
 use core::cmp::Ordering;
 use core::fmt;
@@ -6,15 +6,16 @@ use core::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A server that runs an agent, named by a hash of its configured name.
+/// The ID of a server that runs an agent, which is a hash of the server's configured node name.
 ///
-/// A name is the operator's and trusted, so a fast hash will do.
+/// Node names come from the operator and are trusted, so a non-cryptographic hash is sufficient.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The id of the node with this configured name.
+    /// Returns the ID of the node whose configured name is `name`.
+    #[doc(alias = "from_name")]
     #[must_use]
     pub fn of_name(name: &str) -> Self {
         Self(xxh3_64(name.as_bytes()))
@@ -39,20 +40,21 @@ impl From<&ArchivedNodeId> for NodeId {
     }
 }
 
-/// One life of a node: from one start of its agent to the next.
+/// The ID of an agent instance, which is one run of an agent from process start to exit.
 ///
-/// Ordered by node, then epoch, then boot id; two lives of one node never
-/// compare equal, even if a lost disk made them take the same epoch.
+/// IDs are ordered by node, then epoch, then boot ID. Two instances on one node never compare
+/// equal, even if a lost state directory made them use the same epoch.
+#[doc(alias = "InstanceId")]
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub struct Actor {
-    /// The node whose life this is.
+    /// The node on which the instance runs.
     pub node: NodeId,
-    /// Grows at every start of the agent.
+    /// A persisted counter that increases every time the agent starts.
     pub epoch: u64,
-    /// 64 random bits of that start.
+    /// The boot ID: 64 random bits that are chosen when the instance starts.
     pub boot: u64,
 }
 
@@ -66,16 +68,17 @@ impl From<&ArchivedActor> for Actor {
     }
 }
 
-/// A check, named by its content.
+/// The ID of a check, which is a hash of the check's definition.
 ///
-/// BLAKE3 of the canonical bytes, cut to 128 bits: tenants write checks, and a
-/// fast hash can be collided on purpose.
+/// The hash is BLAKE3 of the canonical encoding, truncated to 128 bits. It must be cryptographic,
+/// because tenants define checks and could otherwise cause collisions on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub struct CheckId(pub [u8; 16]);
 
 impl CheckId {
-    /// The id of the check with these canonical bytes.
+    /// Returns the ID of the check whose canonical encoding is `bytes`.
+    #[doc(alias = "from_canonical_bytes")]
     #[must_use]
     pub fn of_canonical(bytes: &[u8]) -> Self {
         let digest = blake3::hash(bytes);
@@ -84,7 +87,8 @@ impl CheckId {
         Self(id)
     }
 
-    /// The first 64 bits: already uniform, so good for sharding and phases.
+    /// Returns the first 64 bits of the ID. They are uniformly distributed, and therefore suitable
+    /// for sharding and for choosing probe phases.
     #[must_use]
     pub fn prefix(self) -> u64 {
         u64::from_le_bytes(self.0[..8].try_into().expect("8 of 16 bytes"))
@@ -97,7 +101,8 @@ impl fmt::Debug for CheckId {
     }
 }
 
-/// The order of the bytes, without a call of `memcmp` at each step through a tree.
+/// Compares IDs in lexicographic byte order, using integers to avoid a `memcmp` call at every step
+/// of a tree lookup.
 impl Ord for CheckId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {

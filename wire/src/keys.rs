@@ -1,9 +1,9 @@
-//! The POP's keys: what one is, a ring of several by id, and the key file.
+//! The POP's gossip keys, the key ring, and the parser for the key file.
 //!
-//! A key file is text. Each line is an id (1 to 4294967295), spaces, and 32
-//! bytes in 64 hexadecimal digits; empty lines and lines that begin with `#`
-//! are skipped. The first key seals what goes out, all of them open what comes
-//! in:
+//! A key file is text. Each line has a key ID (1 to 4294967295), whitespace, and a 32-byte key as
+//! 64 hexadecimal digits. Empty lines and lines that begin with `#` are skipped. The first key is
+//! the primary key, which encrypts outgoing frames. Every key in the file can decrypt incoming
+//! frames:
 //!
 //! ```text
 //! # made by: openssl rand -hex 32
@@ -11,8 +11,9 @@
 //! 1 a90b...
 //! ```
 //!
-//! Rotation is three steps, each on every node: add the new key below the old
-//! one, move it to the top, remove the old one. This module reads no file.
+//! Key rotation has three steps, each of which must be done on every node: add the new key below
+//! the old one, move the new key to the top, and remove the old one. This module performs no file
+//! I/O.
 
 use core::fmt;
 use core::num::NonZeroU32;
@@ -21,12 +22,12 @@ use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 
 use crate::limits::{KEY_FILE_BYTES, KEYS};
 
-/// Names a key on the wire, where 0 says that there is none.
+/// The non-zero ID of a gossip key. In a frame header, 0 means that the frame is not encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(NonZeroU32);
 
 impl KeyId {
-    /// The id with this number; 0 names no key.
+    /// Creates a key ID, or returns `None` if `key_id` is 0.
     #[must_use]
     pub const fn new(id: u32) -> Option<Self> {
         match NonZeroU32::new(id) {
@@ -35,7 +36,7 @@ impl KeyId {
         }
     }
 
-    /// Its number.
+    /// Returns the key ID as an integer.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
@@ -48,12 +49,12 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// One shared secret. Its bytes are never shown, and wiped when it goes.
+/// A shared secret gossip key. Its bytes are never printed, and are zeroed when it is dropped.
 #[derive(Clone)]
 pub struct Key(XChaCha20Poly1305);
 
 impl Key {
-    /// The key of these bytes.
+    /// Creates a key from its 32 secret bytes.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; 32]) -> Self {
         Self(XChaCha20Poly1305::new(bytes.into()))
@@ -70,7 +71,8 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Up to [`KEYS`] keys; the first seals, all open.
+/// A set of up to [`KEYS`] gossip keys. The primary key encrypts outgoing frames, and every key can
+/// decrypt incoming frames.
 #[derive(Clone, Debug)]
 pub struct KeyRing {
     primary: (KeyId, Key),
@@ -78,7 +80,8 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
-    /// A ring of one key.
+    /// Creates a key ring whose only key, and therefore primary key, is `key`.
+    #[doc(alias = "new", alias = "with_primary")]
     #[must_use]
     pub const fn of(id: KeyId, key: Key) -> Self {
         Self {
@@ -87,10 +90,11 @@ impl KeyRing {
         }
     }
 
-    /// Reads the text of a key file, in the format of the [module](self).
+    /// Parses the text of a key file, whose format is described in the [module
+    /// documentation](self).
     ///
     /// # Errors
-    /// The first thing that is wrong, with its line.
+    /// Returns the first error in `text`, with its line number if it concerns a single line.
     pub fn parse(text: &str) -> Result<Self, KeyFileError> {
         if text.len() > KEY_FILE_BYTES {
             return Err(KeyFileError::TooLarge { bytes: text.len() });
@@ -117,13 +121,13 @@ impl KeyRing {
         ring.ok_or(KeyFileError::Empty)
     }
 
-    /// The key that seals.
+    /// Returns the primary key, which encrypts outgoing frames, and its ID.
     #[must_use]
     pub const fn primary(&self) -> (KeyId, &Key) {
         (self.primary.0, &self.primary.1)
     }
 
-    /// The key of this id.
+    /// Returns the key with the ID `key_id`, if it is in the ring.
     #[must_use]
     pub fn get(&self, id: KeyId) -> Option<&Key> {
         self.keys()
@@ -131,15 +135,15 @@ impl KeyRing {
             .map(|(_, key)| key)
     }
 
-    /// All ids, the primary's first.
+    /// Returns the IDs of all keys, starting with the primary key.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> {
         self.keys().map(|(id, _)| *id)
     }
 
-    /// Adds a key that opens and does not seal yet.
+    /// Adds `key` for decrypting incoming frames. The primary key does not change.
     ///
     /// # Errors
-    /// The id is taken, or the ring is full. Nothing changed.
+    /// Fails if `key_id` is already in the ring or the ring is full. The ring is then unchanged.
     pub fn add(&mut self, id: KeyId, key: Key) -> Result<(), RingError> {
         if self.get(id).is_some() {
             return Err(RingError::Taken(id));
@@ -151,114 +155,115 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Seals with this key from now on.
+    /// Makes the key `key_id` the primary key. The previous primary key stays in the ring.
+    #[doc(alias = "set_primary")]
     ///
     /// # Errors
-    /// No such key. Nothing changed.
+    /// Fails if `key_id` is not in the ring. The ring is then unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), RingError> {
         if id != self.primary.0 {
-            let key = self.take(id)?;
+            let key = self.remove_secondary(id)?;
             let former = core::mem::replace(&mut self.primary, key);
             self.others.insert(0, former);
         }
         Ok(())
     }
 
-    /// Forgets a key.
+    /// Removes the key `key_id` from the ring.
     ///
     /// # Errors
-    /// No such key, or it is the one that seals. Nothing changed.
+    /// Fails if `key_id` is not in the ring or is the primary key. The ring is then unchanged.
     pub fn remove(&mut self, id: KeyId) -> Result<(), RingError> {
         if id == self.primary.0 {
             return Err(RingError::InUse(id));
         }
-        self.take(id).map(drop)
+        self.remove_secondary(id).map(drop)
     }
 
     fn keys(&self) -> impl Iterator<Item = &(KeyId, Key)> {
         core::iter::once(&self.primary).chain(&self.others)
     }
 
-    /// Takes out a key that does not seal.
-    fn take(&mut self, id: KeyId) -> Result<(KeyId, Key), RingError> {
+    /// Removes and returns the key `key_id`, which must not be the primary key.
+    fn remove_secondary(&mut self, id: KeyId) -> Result<(KeyId, Key), RingError> {
         let at = self.others.iter().position(|(other, _)| *other == id);
         at.map(|at| self.others.remove(at))
             .ok_or(RingError::Missing(id))
     }
 }
 
-/// Why a ring was not changed.
+/// An error from modifying a [`KeyRing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// The id names another key already.
+    /// The ring already has a key with this ID.
     #[error("key id {0} is already in the key ring; give the new key a different id")]
     Taken(KeyId),
-    /// [`KEYS`] keys are in it.
+    /// The ring already holds the maximum of [`KEYS`] keys.
     #[error(
         "the key ring is full ({KEYS} keys); remove a key that no agent uses as its primary key"
     )]
     Full,
-    /// No key of that id.
+    /// The ring has no key with this ID.
     #[error("key {0} is not in the key ring; add the key first")]
     Missing(KeyId),
-    /// The key that seals cannot go.
+    /// The key is the primary key, which cannot be removed.
     #[error(
         "key {0} is this agent's primary key; make another key the primary key before you remove it"
     )]
     InUse(KeyId),
 }
 
-/// Why a key file was refused. No key of it is in use.
+/// An error from parsing a key file. None of the file's keys is used after an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
-    /// More than [`KEY_FILE_BYTES`].
+    /// The file is larger than [`KEY_FILE_BYTES`].
     #[error(
         "the key file is too large ({bytes} bytes; the limit is {KEY_FILE_BYTES}); check that the path names a key file"
     )]
     TooLarge {
-        /// Its size.
+        /// The size of the file, in bytes.
         bytes: usize,
     },
-    /// No line of it holds a key.
+    /// The file contains no key.
     #[error(
         "the key file contains no key; add a line '1 KEY', where KEY is the output of: openssl rand -hex 32"
     )]
     Empty,
-    /// One line is wrong.
+    /// A line of the file is invalid.
     #[error("line {line} of the key file: {fault}")]
     Line {
-        /// Which line, from 1.
+        /// The number of the invalid line, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// The error in that line.
         fault: LineFault,
     },
 }
 
-/// What is wrong with a line of a key file. The line itself is never shown: it
-/// may hold a secret.
+/// An error in one line of a key file. It never includes the line's text, which may contain a
+/// secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineFault {
-    /// Not two words.
+    /// The line does not consist of exactly two fields, an ID and a key.
     #[error("expected an id, a space and a key of 64 hexadecimal digits")]
     NotTwoWords,
-    /// The first word is not an id.
+    /// The first field is not a valid key ID.
     #[error("the key id must be an integer from 1 to 4294967295")]
     BadId,
-    /// The second word has another length.
+    /// The key is not 64 characters long.
     #[error(
         "the key has {digits} characters instead of 64 (generate a key with: openssl rand -hex 32)"
     )]
     BadLength {
-        /// How many.
+        /// The actual length of the key text, in bytes.
         digits: usize,
     },
-    /// The second word has a character that is no hexadecimal digit.
+    /// The key contains a character that is not a hexadecimal digit.
     #[error("character {at} of the key is not a hexadecimal digit")]
     BadDigit {
-        /// Which, from 1.
+        /// The position of the invalid character within the key, starting at 1.
         at: usize,
     },
-    /// The ring would not take it.
+    /// The key cannot be added to the ring, because its ID is a duplicate or the ring is full.
     #[error("{0}")]
     Ring(RingError),
 }
@@ -294,25 +299,25 @@ fn parse_key(hex: &str) -> Result<Key, LineFault> {
 mod tests {
     use super::*;
 
-    const ONE: &str = "0102030405060708090a0b0c0d0e0f101112131415161718191A1B1C1D1E1F20";
+    const KEY_HEX: &str = "0102030405060708090a0b0c0d0e0f101112131415161718191A1B1C1D1E1F20";
 
-    fn id(id: u32) -> KeyId {
+    fn key_id(id: u32) -> KeyId {
         KeyId::new(id).expect("not 0")
     }
 
-    fn fault(text: &str) -> (usize, LineFault) {
+    fn parse_line_error(text: &str) -> (usize, LineFault) {
         match KeyRing::parse(text) {
             Err(KeyFileError::Line { line, fault }) => (line, fault),
-            other => panic!("expected a fault of a line, got {other:?}"),
+            other => panic!("expected a line error, got {other:?}"),
         }
     }
 
     #[test]
-    fn the_first_key_of_the_file_seals() {
-        let text = format!("# ours\n\n  7 {ONE}\n3\t{ONE}\r\n");
+    fn the_first_key_of_the_file_is_the_primary_key() {
+        let text = format!("# ours\n\n  7 {KEY_HEX}\n3\t{KEY_HEX}\r\n");
         let ring = KeyRing::parse(&text).expect("a good file");
-        assert_eq!(ring.primary().0, id(7));
-        assert_eq!(ring.ids().collect::<Vec<_>>(), [id(7), id(3)]);
+        assert_eq!(ring.primary().0, key_id(7));
+        assert_eq!(ring.ids().collect::<Vec<_>>(), [key_id(7), key_id(3)]);
     }
 
     #[test]
@@ -321,20 +326,32 @@ mod tests {
             KeyRing::parse("# nothing\n").unwrap_err(),
             KeyFileError::Empty
         );
-        assert_eq!(fault("1\n"), (1, LineFault::NotTwoWords));
-        assert_eq!(fault(&format!("\n0 {ONE}")), (2, LineFault::BadId));
-        assert_eq!(fault(&format!("x {ONE}")), (1, LineFault::BadId));
-        assert_eq!(fault("1 abc"), (1, LineFault::BadLength { digits: 3 }));
-        let bad = ONE.replacen('3', "g", 1);
+        assert_eq!(parse_line_error("1\n"), (1, LineFault::NotTwoWords));
         assert_eq!(
-            fault(&format!("1 {bad}")),
+            parse_line_error(&format!("\n0 {KEY_HEX}")),
+            (2, LineFault::BadId)
+        );
+        assert_eq!(
+            parse_line_error(&format!("x {KEY_HEX}")),
+            (1, LineFault::BadId)
+        );
+        assert_eq!(
+            parse_line_error("1 abc"),
+            (1, LineFault::BadLength { digits: 3 })
+        );
+        let bad = KEY_HEX.replacen('3', "g", 1);
+        assert_eq!(
+            parse_line_error(&format!("1 {bad}")),
             (1, LineFault::BadDigit { at: 6 })
         );
-        let twice = format!("1 {ONE}\n1 {ONE}");
-        assert_eq!(fault(&twice), (2, LineFault::Ring(RingError::Taken(id(1)))));
+        let twice = format!("1 {KEY_HEX}\n1 {KEY_HEX}");
+        assert_eq!(
+            parse_line_error(&twice),
+            (2, LineFault::Ring(RingError::Taken(key_id(1))))
+        );
         let error = KeyRing::parse(&format!("1 {bad}")).unwrap_err();
         assert!(!error.to_string().contains(&bad[8..]));
-        assert!(!format!("{:?}", KeyRing::parse(&format!("1 {ONE}"))).contains("0102"));
+        assert!(!format!("{:?}", KeyRing::parse(&format!("1 {KEY_HEX}"))).contains("0102"));
         assert!(matches!(
             KeyRing::parse(&"#".repeat(KEY_FILE_BYTES + 1)),
             Err(KeyFileError::TooLarge { .. })
@@ -343,16 +360,18 @@ mod tests {
 
     #[test]
     fn rotation_adds_uses_and_removes() {
-        let mut ring = KeyRing::parse(&format!("1 {ONE}")).expect("a good file");
-        ring.add(id(2), Key::from_bytes(&[2; 32])).expect("room");
-        assert_eq!(ring.primary().0, id(1));
-        assert_eq!(ring.remove(id(1)), Err(RingError::InUse(id(1))));
-        ring.use_key(id(2)).expect("it is there");
-        ring.remove(id(1)).expect("it no longer seals");
-        assert_eq!(ring.remove(id(1)), Err(RingError::Missing(id(1))));
-        assert_eq!(ring.ids().collect::<Vec<_>>(), [id(2)]);
+        let mut ring = KeyRing::parse(&format!("1 {KEY_HEX}")).expect("a good file");
+        ring.add(key_id(2), Key::from_bytes(&[2; 32]))
+            .expect("the ring is not full");
+        assert_eq!(ring.primary().0, key_id(1));
+        assert_eq!(ring.remove(key_id(1)), Err(RingError::InUse(key_id(1))));
+        ring.use_key(key_id(2)).expect("key 2 is in the ring");
+        ring.remove(key_id(1))
+            .expect("key 1 is not the primary key");
+        assert_eq!(ring.remove(key_id(1)), Err(RingError::Missing(key_id(1))));
+        assert_eq!(ring.ids().collect::<Vec<_>>(), [key_id(2)]);
         for number in 10.. {
-            if let Err(error) = ring.add(id(number), Key::from_bytes(&[0; 32])) {
+            if let Err(error) = ring.add(key_id(number), Key::from_bytes(&[0; 32])) {
                 assert_eq!(error, RingError::Full);
                 break;
             }

@@ -24,7 +24,7 @@
 //!     rumors: Vec::new(),
 //! };
 //! let mut buffer = FrameBuf::new();
-//! // A nonce is used once: random bits of this start, and the number of the frame.
+//! // A nonce must never repeat. Agents use random bits per process and a frame counter.
 //! let nonce = [9; frame::NONCE_BYTES];
 //! let sent = encode(&packet, DATAGRAM_BYTES, &mut buffer)?;
 //! let sent = sent.seal(PROTOCOL, Seal::Keyed(id, key), &nonce);
@@ -32,7 +32,7 @@
 //! let mut received = FrameBuf::copied(sent);
 //! let header = frame::peek(received.as_slice())?;
 //! let key = header.key.and_then(|id| Some(Seal::Keyed(id, keys.get(id)?)));
-//! let body = frame::open(received.as_mut_slice(), key.expect("it is in the ring"))?;
+//! let body = frame::open(received.as_mut_slice(), key.expect("the key is in the ring"))?;
 //! let read = access(body)?;
 //! assert_eq!(Actor::from(&read.from), packet.from);
 //! assert!(matches!(&read.body, ArchivedBody::Swim(ArchivedSwim::Nack { seq }) if *seq == 5));

@@ -1,71 +1,75 @@
-//! Time as the cores see it: a number that somebody else read from a clock.
+//! Monotonic time for the sans-IO crates, which receive the current time as an argument instead of
+//! reading a clock.
 
 use core::fmt;
 use core::ops::{Add, AddAssign, Sub};
 use core::time::Duration;
 
-/// Microseconds on a monotonic clock whose zero means nothing.
+/// An instant on a monotonic clock, in microseconds since an arbitrary origin.
 ///
-/// In production this is `CLOCK_MONOTONIC`, in the simulator virtual time.
-/// Arithmetic saturates: a deadline past the end of time is the end of time.
+/// In production the clock is `CLOCK_MONOTONIC`, and in the simulator it is virtual time.
+/// Arithmetic saturates at [`ZERO`](Self::ZERO) and [`NEVER`](Self::NEVER).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// Before everything.
+    /// The earliest representable time.
     pub const ZERO: Self = Self(0);
-    /// After everything; as a deadline, "never".
+    /// The latest representable time. As a deadline, it never expires.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// The time `us` microseconds after the clock's zero.
+    /// Returns the time `us` microseconds after the clock's origin.
     #[must_use]
     pub const fn from_micros(us: u64) -> Self {
         Self(us)
     }
 
-    /// The time `ms` milliseconds after the clock's zero.
+    /// Returns the time `ms` milliseconds after the clock's origin.
     #[must_use]
     pub const fn from_millis(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000))
     }
 
-    /// Microseconds since the clock's zero.
+    /// Returns the number of microseconds since the clock's origin.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// Whole milliseconds since the clock's zero.
+    /// Returns the number of whole milliseconds since the clock's origin.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000
     }
 
-    /// How long after `earlier` this is; zero if it is not after it.
+    /// Returns the duration from `earlier` to this time, or zero if `earlier` is later.
+    #[doc(alias = "saturating_duration_since")]
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// When a check is probed first by whoever begins to probe it.
+/// The timing of the first probe when a member starts probing a check. A check's *phase* is the
+/// fixed offset within its interval at which it is regularly probed.
+#[doc(alias = "FirstProbe")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum First {
-    /// At its phase, or so much ahead of it that whoever probed it before hears
-    /// of this in time to leave its own next probe out.
+    /// Probe at the check's phase, or earlier by `ahead`, so that the previous owner learns of the
+    /// handover in time to skip its own next probe.
     Phase {
-        /// How much.
+        /// How long before the phase the first probe starts.
         ahead: Duration,
     },
-    /// So much after its phase: whoever probed it before does so once more, and
-    /// has the rest of the interval to hear of this.
+    /// Probe this long after the check's phase. The previous owner probes once more, and has the
+    /// rest of the interval to learn of the handover.
     AfterPhase(Duration),
-    /// Then.
+    /// Probe at the given time.
     At(Time),
 }
 
 impl First {
-    /// At the check's phase.
+    /// Schedules the first probe exactly at the check's phase.
     pub const PHASE: Self = Self::Phase {
         ahead: Duration::ZERO,
     };

@@ -1,13 +1,14 @@
-//! What a probe found and what it was judged to mean.
+//! Verdicts, second-opinion votes, and the reason codes that explain the outcome of a probe.
 //!
-//! The numbers are part of the wire protocol and of the table's layout: they
-//! are never reused and never change.
+//! The numeric codes are part of the wire protocol and of the table's layout, so they must never be
+//! changed or reused.
 
 use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What the POP holds of a check, after rise and fall.
+/// The health state of a check, which changes after a configured number of passed (`rise`) or
+/// failed (`fall`) probes.
 #[derive(
     Clone,
     Copy,
@@ -25,17 +26,17 @@ use rkyv::{Archive, Deserialize, Serialize};
 #[rkyv(derive(Clone, Copy, Debug, PartialEq, Eq))]
 #[repr(u8)]
 pub enum Verdict {
-    /// Nobody has measured it, or nobody can.
+    /// No member has determined the check's health yet, or no member can measure it.
     #[default]
     Unknown = 0,
-    /// The origin answers as it should.
+    /// The origin responds as the check expects.
     Up = 1,
-    /// The origin itself failed.
+    /// The origin itself failed the check. A local problem of the agent never causes this verdict.
     Down = 2,
 }
 
 impl Verdict {
-    /// The verdict with this number, if there is one.
+    /// Returns the verdict with the numeric `code`, or `None` if the code is invalid.
     #[must_use]
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -46,13 +47,13 @@ impl Verdict {
         }
     }
 
-    /// The number of this verdict on the wire and in the table.
+    /// Returns the numeric code of this verdict on the wire and in the table.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// One word, as people and tools read it.
+    /// Returns the lower-case name of this verdict, as used in output for people and tools.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -79,19 +80,21 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What one probe says when a second opinion is asked for.
+/// The result of the single probe that a member runs when it is asked for a second opinion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 pub enum Vote {
-    /// The origin answered as expected.
+    /// The probe passed: the origin answered as expected.
     Pass,
-    /// The origin failed here too.
+    /// The probe failed on the voting member too.
     Fail,
-    /// Measured nothing, or does not know the check.
+    /// The member abstains, because its probe measured nothing or it does not know the check.
+    #[doc(alias = "Abstain")]
     Silent,
 }
 
-/// Declares an enum of reasons: number, key for machines, words for people.
+/// Declares an enum of reasons, each with a numeric code, a machine-readable key and a
+/// human-readable description.
 macro_rules! reasons {
     ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $code:literal, $key:literal, $words:literal;)* }) => {
         $(#[$meta])*
@@ -102,10 +105,10 @@ macro_rules! reasons {
         }
 
         impl $name {
-            /// Every reason, in the order of their numbers.
+            /// All reasons, in ascending order of their codes.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// The reason with this number, if there is one.
+            /// Returns the reason with the numeric `code`, or `None` if there is none.
             #[must_use]
             pub const fn from_code(code: u8) -> Option<Self> {
                 match code {
@@ -114,13 +117,13 @@ macro_rules! reasons {
                 }
             }
 
-            /// The number of this reason on the wire and in the table.
+            /// Returns the numeric code of this reason on the wire and in the table.
             #[must_use]
             pub const fn code(self) -> u8 {
                 self as u8
             }
 
-            /// A stable name for metrics and JSON.
+            /// Returns the stable name of this reason, for use in metrics and JSON.
             #[must_use]
             pub const fn key(self) -> &'static str {
                 match self {
@@ -128,7 +131,8 @@ macro_rules! reasons {
                 }
             }
 
-            /// The reason in words, to follow "because".
+            /// Returns a human-readable description, phrased to follow the word "because".
+            #[doc(alias = "description")]
             #[must_use]
             pub const fn words(self) -> &'static str {
                 match self {
@@ -146,8 +150,8 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Why a probe passed or failed. All of these are the origin's doing
-    /// (codes 0 to 127).
+    /// The reason why a probe passed or failed. These reasons (codes 0 to 127) are all attributed
+    /// to the origin.
     Reason {
         Passed = 0, "passed", "the origin answered as expected";
         ConnectRefused = 1, "connect_refused", "the origin refused the connection";
@@ -204,8 +208,8 @@ reasons! {
 }
 
 reasons! {
-    /// Why a probe measured nothing. All of these are our own trouble
-    /// (codes 128 to 255): they are counted and never make an origin Down.
+    /// The reason why a probe could not measure the origin. These reasons (codes 128 to 255) are
+    /// not attributed to the origin, so they are counted but never make it Down.
     Unmeasured {
         OutOfFiles = 128, "out_of_files", "the agent ran out of file descriptors (EMFILE or ENFILE)";
         OutOfPorts = 129, "out_of_ports", "the agent's host ran out of local ports (EADDRNOTAVAIL)";
@@ -235,8 +239,9 @@ reasons! {
 }
 
 impl Reason {
-    /// Something came back that only the origin can have sent: whatever it
-    /// says, the path to it lives.
+    /// Returns whether this outcome involves a response that only the origin can have sent. Such a
+    /// response proves that the network path to the origin works, even if the probe failed.
+    #[doc(alias = "proves_reachability")]
     #[must_use]
     pub const fn is_answer(self) -> bool {
         match self {

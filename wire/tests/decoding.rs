@@ -1,5 +1,5 @@
-//! Whatever bytes arrive: no panic, nothing believed without the key, and no
-//! allocation for what is refused or read.
+//! Tests that arbitrary input never causes a panic, that no frame is accepted without the key, and
+//! that neither reading nor rejecting a frame allocates.
 
 use core::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use watchfire_wire::message::{
 };
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
-fn actor(n: u64) -> Actor {
+fn sample_actor(n: u64) -> Actor {
     Actor {
         node: NodeId(n),
         epoch: n + 1,
@@ -23,9 +23,9 @@ fn actor(n: u64) -> Actor {
     }
 }
 
-fn rumor(name: &str) -> Rumor {
+fn alive_rumor(name: &str) -> Rumor {
     Rumor {
-        about: actor(3),
+        about: sample_actor(3),
         incarnation: 4,
         news: News::Alive(Profile {
             name: name.to_owned(),
@@ -42,9 +42,8 @@ fn rumor(name: &str) -> Rumor {
     }
 }
 
-/// One packet of each shape that matters: flat, with lists, with lists of
-/// lists.
-fn packets() -> Vec<Packet> {
+/// Returns sample packets of each structure: flat, with lists, and with nested lists.
+fn sample_packets() -> Vec<Packet> {
     let check = CheckId([5; 16]);
     let value = Value {
         verdict: Verdict::Up,
@@ -84,7 +83,7 @@ fn packets() -> Vec<Packet> {
             pull: 1,
             claims: (0..20)
                 .map(|n| Claim {
-                    actor: actor(n),
+                    actor: sample_actor(n),
                     seq: n,
                     digest: n,
                 })
@@ -98,7 +97,7 @@ fn packets() -> Vec<Packet> {
             index: 0,
             count: 1,
             deltas: vec![Delta {
-                actor: actor(1),
+                actor: sample_actor(1),
                 lo: 0,
                 hi: 2,
                 trim: 0,
@@ -115,7 +114,7 @@ fn packets() -> Vec<Packet> {
             hops: 1,
             decisions: vec![Decision {
                 counter: 1,
-                by: actor(1),
+                by: sample_actor(1),
                 op: Op::Drain,
                 at_ms: 2,
                 until_ms: 0,
@@ -129,28 +128,29 @@ fn packets() -> Vec<Packet> {
         .into_iter()
         .enumerate()
         .map(|(n, body)| Packet {
-            from: actor(1),
+            from: sample_actor(1),
             body,
-            rumors: vec![rumor("a-name-longer-than-inline"); n % 3],
+            rumors: vec![alive_rumor("a-name-longer-than-inline"); n % 3],
         })
         .collect()
 }
 
-const ONE: KeyId = KeyId::new(1).expect("not 0");
+const KEY_ID: KeyId = KeyId::new(1).expect("not 0");
 
-fn key() -> Key {
+fn sample_key() -> Key {
     Key::from_bytes(&[7; 32])
 }
 
-fn sealed(packet: &Packet, by: Seal<'_>) -> FrameBuf {
+fn encode_and_seal(packet: &Packet, by: Seal<'_>) -> FrameBuf {
     let mut frame = FrameBuf::new();
     let body = encode(packet, DATAGRAM_READ_BYTES, &mut frame).expect("it fits");
     body.seal(1, by, &[1; 24]);
     frame
 }
 
-/// The whole way in, as a node goes it: true if a packet came out.
-fn takes(bytes: &mut [u8], by: Seal<'_>) -> bool {
+/// Opens and decodes the frame in `bytes` as a receiving agent does. Returns whether it contains a
+/// valid packet.
+fn is_valid_frame(bytes: &mut [u8], by: Seal<'_>) -> bool {
     match frame::open(bytes, by) {
         Ok(body) => access(body).is_ok(),
         Err(_) => false,
@@ -158,19 +158,19 @@ fn takes(bytes: &mut [u8], by: Seal<'_>) -> bool {
 }
 
 #[test]
-fn what_was_encoded_is_read_in_place() {
-    let frame_key = key();
-    let by = Seal::Keyed(ONE, &frame_key);
-    let packet = &packets()[1];
-    let mut frame = sealed(packet, by);
+fn an_encoded_packet_is_read_in_place() {
+    let frame_key = sample_key();
+    let by = Seal::Keyed(KEY_ID, &frame_key);
+    let packet = &sample_packets()[1];
+    let mut frame = encode_and_seal(packet, by);
     let body = frame::open(frame.as_mut_slice(), by).expect("our own frame");
     let read = access(body).expect("our own packet");
     assert_eq!(Actor::from(&read.from), packet.from);
     let ArchivedBody::Swim(_) = &read.body else {
-        panic!("another room's body")
+        panic!("expected a membership message")
     };
     let ArchivedNews::Alive(profile) = &read.rumors[0].news else {
-        panic!("other news")
+        panic!("expected an alive rumor")
     };
     assert_eq!(profile.name, "a-name-longer-than-inline");
     let expected: SocketAddr = "127.0.1.2:7946".parse().expect("an address");
@@ -178,9 +178,9 @@ fn what_was_encoded_is_read_in_place() {
 }
 
 #[test]
-fn the_clock_on_an_ack_takes_no_room_of_its_own() {
+fn an_ack_is_the_same_size_as_a_ping() {
     let body = |body| Packet {
-        from: actor(1),
+        from: sample_actor(1),
         body: Body::Swim(body),
         rumors: Vec::new(),
     };
@@ -197,26 +197,26 @@ fn the_clock_on_an_ack_takes_no_room_of_its_own() {
         view: 4,
         wall_ms: 5,
     });
-    let bytes = |packet| sealed(packet, Seal::Checksum).as_slice().len();
+    let bytes = |packet| encode_and_seal(packet, Seal::Checksum).as_slice().len();
     assert_eq!(bytes(&ack), bytes(&ping));
 }
 
 #[test]
 fn a_ping_is_small() {
-    let frame = sealed(&packets()[0], Seal::Checksum);
+    let frame = encode_and_seal(&sample_packets()[0], Seal::Checksum);
     let bytes = frame.as_slice().len();
-    // Ten of these a second, with IPv4 and UDP headers, are the idle traffic.
+    // Idle traffic is ten such packets per second, plus their IPv4 and UDP headers.
     assert!(10 * (bytes + 28) < 1_800, "{bytes} bytes");
 }
 
 #[test]
-fn what_rumors_take_is_never_underestimated() {
+fn the_size_of_rumors_is_never_underestimated() {
     for length in 0..=64 {
         for count in 0..9 {
-            let mut packet = packets().remove(0);
-            packet.rumors = vec![rumor(&"n".repeat(length)); count];
+            let mut packet = sample_packets().remove(0);
+            packet.rumors = vec![alive_rumor(&"n".repeat(length)); count];
             let estimate = PACKET_BYTES + packet.rumors.iter().map(rumor_bytes).sum::<usize>();
-            let actual = sealed(&packet, Seal::Checksum).as_slice().len();
+            let actual = encode_and_seal(&packet, Seal::Checksum).as_slice().len();
             assert!(
                 actual <= estimate && estimate <= actual + 32,
                 "{actual} {estimate}"
@@ -227,8 +227,8 @@ fn what_rumors_take_is_never_underestimated() {
 
 #[test]
 fn a_packet_that_does_not_fit_is_refused() {
-    let mut packet = packets().remove(0);
-    packet.rumors = vec![rumor("n"); 40];
+    let mut packet = sample_packets().remove(0);
+    packet.rumors = vec![alive_rumor("n"); 40];
     let error = encode(&packet, DATAGRAM_BYTES, &mut FrameBuf::new()).unwrap_err();
     let EncodeError::TooLarge { bytes, max_bytes } = error else {
         panic!("{error}")
@@ -238,23 +238,23 @@ fn a_packet_that_does_not_fit_is_refused() {
 
 #[test]
 fn reading_and_refusing_allocate_nothing() {
-    let (ours, theirs) = (key(), Key::from_bytes(&[8; 32]));
-    let by = Seal::Keyed(ONE, &ours);
-    for packet in packets() {
-        let good = sealed(&packet, by);
+    let (ours, theirs) = (sample_key(), Key::from_bytes(&[8; 32]));
+    let by = Seal::Keyed(KEY_ID, &ours);
+    for packet in sample_packets() {
+        let good = encode_and_seal(&packet, by);
         let mut read = FrameBuf::copied(good.as_slice());
         let mut foreign = FrameBuf::copied(good.as_slice());
         let mut cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() / 2]);
-        // An authentic frame around a body that is none.
-        let mut broken = FrameBuf::copied(sealed(&packet, Seal::Checksum).as_slice());
+        // This body is not a valid packet.
+        let mut broken = FrameBuf::copied(encode_and_seal(&packet, Seal::Checksum).as_slice());
         let end = broken.as_slice().len() - frame::TAG_BYTES;
         broken.as_mut_slice()[frame::HEADER_BYTES..end].fill(0xee);
         let mut results = [true; 4];
         let info = allocation_counter::measure(|| {
             results = [
-                takes(read.as_mut_slice(), by),
-                takes(foreign.as_mut_slice(), Seal::Keyed(ONE, &theirs)),
-                takes(cut.as_mut_slice(), by),
+                is_valid_frame(read.as_mut_slice(), by),
+                is_valid_frame(foreign.as_mut_slice(), Seal::Keyed(KEY_ID, &theirs)),
+                is_valid_frame(cut.as_mut_slice(), by),
                 access(&broken.as_slice()[frame::HEADER_BYTES..end]).is_ok(),
             ];
         });
@@ -265,7 +265,7 @@ fn reading_and_refusing_allocate_nothing() {
 
 #[test]
 fn encoding_into_a_used_buffer_allocates_nothing() {
-    let packets = packets();
+    let packets = sample_packets();
     let mut frame = FrameBuf::new();
     for packet in &packets {
         let _ = encode(packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
@@ -278,12 +278,12 @@ fn encoding_into_a_used_buffer_allocates_nothing() {
     assert_eq!(info.count_total, 0);
 }
 
-/// A body that may be anything, with every pointer, length and tag of a real
-/// one as a starting point.
+/// Generates bodies by mutating valid packets, so that realistic pointers, lengths and tags are
+/// covered.
 fn mutated_body() -> impl Strategy<Value = Vec<u8>> {
     let flips = prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..12);
-    (0..packets().len(), flips, 0..3_usize).prop_map(|(which, flips, mode)| {
-        let frame = sealed(&packets()[which], Seal::Checksum);
+    (0..sample_packets().len(), flips, 0..3_usize).prop_map(|(which, flips, mode)| {
+        let frame = encode_and_seal(&sample_packets()[which], Seal::Checksum);
         let end = frame.as_slice().len() - frame::TAG_BYTES;
         let mut body = frame.as_slice()[frame::HEADER_BYTES..end].to_vec();
         for (at, byte) in flips {
@@ -301,8 +301,9 @@ fn mutated_body() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// Touches everything that a packet holds, as a reader would.
-fn walk(body: &[u8]) -> usize {
+/// Decodes `body` and reads the fields of its rumors, as a receiver would. Returns a sum of the
+/// values read, or 0 if the body is invalid.
+fn read_rumor_fields(body: &[u8]) -> usize {
     let Ok(packet) = access(body) else { return 0 };
     let mut seen = 1;
     for rumor in packet.rumors.iter() {
@@ -319,34 +320,34 @@ proptest! {
 
     #[test]
     fn any_bytes_are_refused_without_the_key(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let key = key();
-        for by in [Seal::Keyed(ONE, &key), Seal::Checksum] {
+        let key = sample_key();
+        for by in [Seal::Keyed(KEY_ID, &key), Seal::Checksum] {
             let mut frame = FrameBuf::copied(&bytes);
-            prop_assert!(!takes(frame.as_mut_slice(), by));
+            prop_assert!(!is_valid_frame(frame.as_mut_slice(), by));
         }
     }
 
     #[test]
-    fn a_right_header_does_not_help(tail in prop::collection::vec(any::<u8>(), 0..400)) {
-        let key = key();
-        let by = Seal::Keyed(ONE, &key);
-        let real = sealed(&packets()[0], by);
+    fn a_valid_header_with_a_random_body_is_rejected(tail in prop::collection::vec(any::<u8>(), 0..400)) {
+        let key = sample_key();
+        let by = Seal::Keyed(KEY_ID, &key);
+        let real = encode_and_seal(&sample_packets()[0], by);
         let mut bytes = real.as_slice()[..frame::HEADER_BYTES].to_vec();
         bytes.extend_from_slice(&tail);
         let mut frame = FrameBuf::copied(&bytes);
-        prop_assert!(!takes(frame.as_mut_slice(), by));
+        prop_assert!(!is_valid_frame(frame.as_mut_slice(), by));
     }
 
     #[test]
-    fn authentic_nonsense_is_read_without_a_panic(body in mutated_body()) {
+    fn a_mutated_body_is_read_without_a_panic(body in mutated_body()) {
         let aligned = FrameBuf::copied(&body);
-        prop_assert!(walk(aligned.as_slice()) <= body.len() + (1 << 17) * 128);
+        prop_assert!(read_rumor_fields(aligned.as_slice()) <= body.len() + (1 << 17) * 128);
     }
 
     #[test]
     fn any_body_is_read_without_a_panic(body in prop::collection::vec(any::<u8>(), 0..300)) {
         let aligned = FrameBuf::copied(&body);
-        prop_assert!(walk(aligned.as_slice()) < 1 << 26);
+        prop_assert!(read_rumor_fields(aligned.as_slice()) < 1 << 26);
     }
 
     #[test]
@@ -359,6 +360,6 @@ proptest! {
 }
 
 #[test]
-fn an_empty_body_is_no_packet() {
+fn an_empty_body_is_rejected() {
     assert!(access(&[]).is_err());
 }

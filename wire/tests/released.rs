@@ -1,9 +1,11 @@
-//! What the last release says on the wire, byte by byte: `released.txt` was written by it.
+//! Compares this build's encoding of every message, byte by byte, with the encoding of the last
+//! release, which is recorded in `released.txt`.
 //!
-//! Equal bytes hold in both directions: it reads what this build says, and this build what
-//! it says. Whoever must change a message makes a new protocol version and lets the old one
-//! be spoken beside it (see `PROTOCOL_MIN`). A release is recorded with
-//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test released`, never to accept a change.
+//! Identical bytes prove compatibility in both directions. To change a message, add a new protocol
+//! version and keep supporting the old one (see `PROTOCOL_MIN`). Record a release with the
+//! following command, and never use it to accept a change:
+//!
+//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test released`
 
 use core::net::SocketAddr;
 
@@ -22,7 +24,7 @@ const RECORD: &str = include_str!("released.txt");
 
 const CHECK: CheckId = CheckId([5; 16]);
 
-const fn actor(n: u64) -> Actor {
+const fn sample_actor(n: u64) -> Actor {
     Actor {
         node: NodeId(n),
         epoch: n + 1,
@@ -30,7 +32,7 @@ const fn actor(n: u64) -> Actor {
     }
 }
 
-fn rumors() -> Vec<Rumor> {
+fn sample_rumors() -> Vec<Rumor> {
     let alive = |addr: [u8; 4]| {
         News::Alive(Profile {
             name: "a-name-longer-than-inline".to_owned(),
@@ -53,14 +55,14 @@ fn rumors() -> Vec<Rumor> {
         News::Left,
     ];
     let rumor = |(incarnation, news)| Rumor {
-        about: actor(3),
+        about: sample_actor(3),
         incarnation,
         news,
     };
     (4..).zip(all).map(rumor).collect()
 }
 
-fn swim() -> Vec<Swim> {
+fn sample_swim_messages() -> Vec<Swim> {
     let (seq, target, nonce, token) = (1, NodeId(2), 3, 4);
     vec![
         Swim::Ping {
@@ -103,7 +105,7 @@ fn swim() -> Vec<Swim> {
     ]
 }
 
-fn replica() -> Vec<Replica> {
+fn sample_replica_messages() -> Vec<Replica> {
     let (pull, token, ask) = (1, 2, 3);
     let slot = |hold| Slot {
         check: CHECK,
@@ -135,13 +137,13 @@ fn replica() -> Vec<Replica> {
         Replica::Pull {
             pull,
             claims: vec![Claim {
-                actor: actor(1),
+                actor: sample_actor(1),
                 seq: 2,
                 digest: 3,
             }],
             cover: Some(Cover {
-                first: actor(1),
-                last: actor(2),
+                first: sample_actor(1),
+                last: sample_actor(2),
             }),
             floors: floors.clone(),
         },
@@ -151,7 +153,7 @@ fn replica() -> Vec<Replica> {
             index: 3,
             count: 4,
             deltas: vec![Delta {
-                actor: actor(1),
+                actor: sample_actor(1),
                 lo: 5,
                 hi: 6,
                 trim: 7,
@@ -166,7 +168,7 @@ fn replica() -> Vec<Replica> {
         Replica::BulkHello { pull, token },
         Replica::Notify {
             heads: vec![Head {
-                actor: actor(1),
+                actor: sample_actor(1),
                 seq: 2,
             }],
             hops: 3,
@@ -222,10 +224,10 @@ fn replica() -> Vec<Replica> {
     ]
 }
 
-fn overrides() -> Vec<OverridesBody> {
+fn sample_override_messages() -> Vec<OverridesBody> {
     let decision = |op| Decision {
         counter: 1,
-        by: actor(2),
+        by: sample_actor(2),
         op,
         at_ms: 3,
         until_ms: 4,
@@ -246,9 +248,9 @@ fn overrides() -> Vec<OverridesBody> {
     ]
 }
 
-/// Every body that there is, by what it is called. A new one does not compile here until
-/// it has a name, and is to be added to those above.
-fn name(body: &Body) -> &'static str {
+/// Returns the name under which `body` is recorded. The match is exhaustive, so a new message type
+/// fails to compile until it is named here. It must then also be added to the samples above.
+fn recorded_name(body: &Body) -> &'static str {
     match body {
         Body::Swim(swim) => match swim {
             Swim::Ping { .. } => "ping",
@@ -286,16 +288,21 @@ fn name(body: &Body) -> &'static str {
     }
 }
 
-/// Each frame as it leaves, in hexadecimal digits.
-fn said() -> Vec<String> {
-    let bodies = swim().into_iter().map(Body::Swim);
-    let bodies = bodies.chain(replica().into_iter().map(Body::Replica));
-    let bodies = bodies.chain(overrides().into_iter().map(Body::Overrides));
+/// Encodes every sample message as a sealed frame. Returns one line per message, with its name and
+/// its bytes in hexadecimal.
+fn encode_all_samples() -> Vec<String> {
+    let bodies = sample_swim_messages().into_iter().map(Body::Swim);
+    let bodies = bodies.chain(sample_replica_messages().into_iter().map(Body::Replica));
+    let bodies = bodies.chain(sample_override_messages().into_iter().map(Body::Overrides));
     let line = |body: Body| {
-        let name = name(&body);
+        let name = recorded_name(&body);
         let packet = Packet {
-            from: actor(1),
-            rumors: if name == "news" { rumors() } else { Vec::new() },
+            from: sample_actor(1),
+            rumors: if name == "news" {
+                sample_rumors()
+            } else {
+                Vec::new()
+            },
             body,
         };
         let mut frame = FrameBuf::new();
@@ -308,11 +315,11 @@ fn said() -> Vec<String> {
 }
 
 #[test]
-fn this_build_says_what_the_last_release_said() {
-    let said = said();
+fn this_build_encodes_messages_like_the_last_release() {
+    let encoded = encode_all_samples();
     if std::env::var_os("WATCHFIRE_RECORD").is_some() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
-        std::fs::write(file, said.join("\n") + "\n").expect("the repository is writable");
+        std::fs::write(file, encoded.join("\n") + "\n").expect("the repository is writable");
         return;
     }
     let recorded: Vec<_> = RECORD.lines().collect();
@@ -320,7 +327,7 @@ fn this_build_says_what_the_last_release_said() {
         let names = lines.iter().filter_map(|line| line.split(' ').next());
         names.map(str::to_owned).collect()
     };
-    let ours: Vec<_> = said.iter().map(String::as_str).collect();
+    let ours: Vec<_> = encoded.iter().map(String::as_str).collect();
     assert_eq!(names(&ours), names(&recorded));
     let other = ours
         .iter()
@@ -329,7 +336,7 @@ fn this_build_says_what_the_last_release_said() {
     let other: Vec<_> = other.map(|(one, _)| *one).collect();
     assert!(
         other.is_empty(),
-        "these are not what the last release says and hears: {:?}",
+        "these messages are encoded differently than in the last release: {:?}",
         names(&other)
     );
 }

@@ -1,5 +1,5 @@
-//! Bytes from anybody: a frame never opens without its key, and the whole way
-//! in never panics.
+//! Checks that arbitrary bytes never authenticate under a key, and that opening and decoding them
+//! never panics.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Any text is a ring of keys or an error that names the line.
+//! Checks that any text parses either as a key ring of valid size or as an error with a message.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! Authentic nonsense: any body is a packet or an error, and a packet can be
-//! read from end to end.
+//! Checks that decoding an arbitrary frame body never panics, and that the sender and rumors of any
+//! accepted packet can be read.
 #![no_main]
 
 use core::net::SocketAddr;

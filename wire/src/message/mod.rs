@@ -1,8 +1,8 @@
-//! The messages, one enum per protocol version, read in place.
+//! The gossip messages, which are serialized with rkyv and read in place.
 //!
-//! A datagram carries one [`Packet`]. Bodies are grouped by the room that
-//! speaks them: [`swim`] (membership), [`replica`] (verdicts) and [`overrides`]
-//! (operators' decisions). Failure reports have a packet type of their own, in [`reports`].
+//! A datagram carries one [`Packet`]. Its body belongs to one of three protocols: [`swim`]
+//! (membership), [`replica`] (replication of verdicts) and [`overrides`] (operators' overrides).
+//! Failure reports have a packet type of their own, in [`reports`].
 
 pub mod overrides;
 pub mod replica;
@@ -30,47 +30,46 @@ use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 /// [another packet type](reports::PROTOCOL_REPORTS).
 pub const PROTOCOL: u8 = 2;
 
-/// The oldest protocol version that this build understands: the one before the
-/// newest, once a release speaks it. No release ever spoke version 1, so there
-/// is nobody to understand.
+/// The oldest protocol version that this build can read. A build must also support the previous
+/// version if a release used it, but no release used version 1.
 pub const PROTOCOL_MIN: u8 = PROTOCOL;
 
-/// What one datagram, or one frame of a bulk stream, carries.
+/// The message in one datagram, or in one frame of a bulk stream.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub struct Packet {
-    /// Who speaks.
+    /// The agent instance that sent the packet.
     pub from: Actor,
-    /// What it says.
+    /// The protocol message that the packet carries.
     pub body: Body,
-    /// News of members that rides along.
+    /// Membership updates that are piggybacked on the packet.
     pub rumors: Vec<swim::Rumor>,
 }
 
-/// The bodies of protocol version 2.
+/// The message in a [`Packet`] of protocol version 2, by the protocol that it belongs to.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum Body {
-    /// Membership.
+    /// A membership message.
     Swim(swim::Swim),
-    /// Replication; out of line, so that its many fields do not make every
-    /// ping larger.
+    /// A replication message. It is archived out of line, so that its size does not make every ping
+    /// larger.
     Replica(#[rkyv(with = AsBox)] replica::Replica),
-    /// Operators' decisions.
+    /// A message that replicates operators' overrides.
     Overrides(#[rkyv(with = AsBox)] overrides::OverridesBody),
 }
 
-/// The most that a packet without rumors and lists takes in its frame, bytes.
-/// What is left of the datagram is there for them.
+/// The maximum frame size of a packet without rumors or lists, in bytes. The rest of a datagram is
+/// available for rumors and lists.
 pub const PACKET_BYTES: usize = OVERHEAD_BYTES + size_of::<ArchivedPacket>() + BUFFER_ALIGN;
 
-/// Why a packet was not encoded. The buffer's content means nothing then.
+/// An error from encoding a packet. After an error, the buffer's contents are unspecified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// It would not fit; split it or use a bulk stream.
+    /// The frame would exceed the size limit. Split the packet or use a bulk stream.
     #[error("a packet of {bytes} bytes exceeds the limit of {max_bytes} bytes; split the packet")]
     TooLarge {
-        /// What its frame would take.
+        /// The size that the sealed frame would have, in bytes.
         bytes: usize,
-        /// What it may take.
+        /// The maximum permitted frame size, in bytes.
         max_bytes: usize,
     },
     /// The serializer failed, which it does only if memory runs out.
@@ -78,20 +77,20 @@ pub enum EncodeError {
     Serializer,
 }
 
-/// Writes a packet into the buffer, to be [sealed](Unsealed::seal) there. A buffer
-/// that has held a packet of this size needs no allocation.
+/// Serializes `packet` into `frame`, where it can then be [sealed](Unsealed::seal). Does not
+/// allocate if the buffer has already held a packet of this size.
 ///
 /// # Errors
-/// The sealed frame would be larger than `max_bytes`.
+/// Fails if the sealed frame would be larger than `max_bytes`.
 pub fn encode<'a>(
     packet: &Packet,
     max_bytes: usize,
     frame: &'a mut FrameBuf,
 ) -> Result<Unsealed<'a>, EncodeError> {
-    encode_as(packet, max_bytes, frame)
+    serialize_into_frame(packet, max_bytes, frame)
 }
 
-fn encode_as<'a, T>(
+fn serialize_into_frame<'a, T>(
     packet: &T,
     max_bytes: usize,
     frame: &'a mut FrameBuf,
@@ -99,39 +98,42 @@ fn encode_as<'a, T>(
 where
     T: for<'s> Serialize<HighSerializer<AlignedVec<BUFFER_ALIGN>, ArenaHandle<'s>, Failure>>,
 {
-    frame.begin();
-    let room = core::mem::take(&mut frame.0);
-    frame.0 = high::to_bytes_in::<_, Failure>(packet, room).map_err(|_| EncodeError::Serializer)?;
+    frame.reset_with_header_space();
+    let buffer = core::mem::take(&mut frame.0);
+    frame.0 =
+        high::to_bytes_in::<_, Failure>(packet, buffer).map_err(|_| EncodeError::Serializer)?;
     let bytes = frame.0.len() + OVERHEAD_BYTES - HEADER_BYTES;
     if bytes > max_bytes {
         return Err(EncodeError::TooLarge { bytes, max_bytes });
     }
-    Ok(Unsealed::written(frame))
+    Ok(Unsealed::from_filled_buffer(frame))
 }
 
-/// Why an authentic body is not a packet: its sender has a fault.
+/// An error from decoding the body of an authenticated frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The buffer does not begin at a multiple of [`BUFFER_ALIGN`].
     #[error("the buffer is not aligned to {BUFFER_ALIGN} bytes; read frames into a FrameBuf")]
     Unaligned,
-    /// Not a packet of this version.
+    /// The body is not a valid packet of this protocol version, which indicates a faulty sender.
     #[error("the frame body is not a valid packet of this protocol version")]
     Malformed,
 }
 
-/// Checks a body and gives the packet in it, in place. Allocates nothing.
+/// Validates `body` and returns the archived packet in it, without copying or allocating.
 ///
-/// Every pointer stays within the body, no two overlap and none goes deeper
-/// than [`MESSAGE_DEPTH`], so the work is linear in the body's length.
+/// Validation ensures that every pointer stays within the body, that no two objects overlap and
+/// that nesting does not exceed [`MESSAGE_DEPTH`]. The work is therefore linear in the body's
+/// length.
 ///
 /// # Errors
-/// The body is not a packet.
+/// Fails if `body` is not aligned or is not a valid packet.
+#[doc(alias = "decode")]
 pub fn access(body: &[u8]) -> Result<&ArchivedPacket, DecodeError> {
-    access_as(body)
+    validate_archived(body)
 }
 
-fn access_as<T>(body: &[u8]) -> Result<&T, DecodeError>
+fn validate_archived<T>(body: &[u8]) -> Result<&T, DecodeError>
 where
     T: Portable + for<'v> CheckBytes<Strategy<Validator<ArchiveValidator<'v>, ()>, Failure>>,
 {

@@ -1,5 +1,5 @@
-//! What members say about operators' decisions: overrides of origins, and the
-//! freeze of the POP.
+//! The messages that replicate operators' overrides, including a freeze of the POP and evictions of
+//! members. An override is called a [`Decision`] in this module.
 
 #![allow(
     missing_docs,
@@ -10,84 +10,90 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::Actor;
 
-/// A body about decisions.
+/// A message of the protocol that replicates overrides.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum OverridesBody {
-    /// "Our states differ: do our decisions?" Answered by a
-    /// [`OverridesBody::Compare`] if this digest is not the receiver's.
+    /// Tests whether two members whose state digests differ also hold different overrides. If they
+    /// do, the receiver replies with [`OverridesBody::Compare`].
     Digest {
-        /// Of all decisions that the sender holds.
+        /// A digest of all overrides that the sender holds.
         digest: u64,
     },
-    /// "These are the sums of my decisions, bucket by bucket." Answered by the
-    /// decisions of the buckets that differ.
+    /// Sends a checksum for each bucket of the sender's overrides. The receiver replies with its
+    /// overrides in the buckets that differ.
     Compare {
-        /// One for each bucket of names.
+        /// One checksum for each hash bucket of target names.
         sums: Vec<u64>,
-        /// This is itself an answer: it is not answered by another one.
+        /// Whether this message is a reply to another comparison, in which case the receiver does
+        /// not send a comparison back.
         answer: bool,
     },
-    /// Decisions: news, or what a comparison asked for.
+    /// Carries overrides, either as a broadcast of new ones or as the reply to a comparison.
     Decisions {
-        /// How many rounds this news has travelled.
+        /// The number of times that this broadcast has been forwarded.
         hops: u8,
-        /// In any order.
+        /// The overrides, in arbitrary order.
         decisions: Vec<Decision>,
     },
 }
 
-/// One decision of an operator, and names that it is about.
+/// One override by an operator, and the targets that it applies to.
+#[doc(alias = "Override")]
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Decision {
-    /// Greater than that of any decision which its writer knew of.
+    /// A logical timestamp that is greater than that of every override known to the accepting
+    /// agent.
     pub counter: u64,
-    /// The agent that took it from the operator. Counter and agent together are
-    /// its id; of one name the decision with the greatest id counts.
+    /// The agent instance that accepted the override from the operator. `counter` and `by` together
+    /// form the override's ID, and for each target the override with the greatest ID is active.
     pub by: Actor,
-    /// What was decided.
+    /// The operation that the operator requested.
     pub op: Op,
-    /// When, POP time, milliseconds since 1970.
+    /// The time at which the override was created, in milliseconds since 1970 (POP time).
     pub at_ms: u64,
-    /// When it ends, POP time, milliseconds since 1970; 0 for never.
+    /// The time at which the override expires, in milliseconds since 1970 (POP time), or 0 if it
+    /// never expires.
     pub until_ms: u64,
-    /// Who decided it.
+    /// The name of the operator who created the override.
+    #[doc(alias = "author")]
     pub who: String,
-    /// Why, in the operator's words.
+    /// The reason that the operator gave for the override.
+    #[doc(alias = "reason")]
     pub why: String,
-    /// Of which origins; an empty name is the POP itself, one behind a
-    /// [`MEMBER_MARK`] is a member's.
+    /// The names of the targets, which are usually origins. An empty name denotes the POP itself,
+    /// and a name that starts with [`MEMBER_MARK`] denotes a member.
     pub names: Vec<String>,
 }
 
-/// Stands before the name of a member, and in no origin's.
+/// The prefix that marks an override's target as a member. No origin name contains this character.
 pub const MEMBER_MARK: char = '\u{1}';
 
-/// What an operator can decide of an origin, of a member, or of the POP. The numbers are on
-/// the wire and never change.
+/// An operation that an operator can apply to an origin, a member or the POP. The numeric values
+/// are part of the wire format and must never change.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq))]
 #[repr(u8)]
 pub enum Op {
-    /// What the probes find counts again.
+    /// End the target's override, so that probe results apply again.
     Auto = 0,
-    /// It is Up, whatever the probes find.
+    /// Show the origin as Up, regardless of probe results.
     Up = 1,
-    /// It is Down.
+    /// Show the origin as Down, regardless of probe results.
     Down = 2,
-    /// It drains: what is open ends, nothing new comes.
+    /// Drain the origin: existing requests finish, and proxies send no new ones.
     Drain = 3,
-    /// Of the POP: no verdict changes.
+    /// Freeze the POP, so that probe results do not change any verdict.
     Freeze = 4,
-    /// Of a member: it is put out of the POP.
+    /// Evict a member from the POP.
     Evict = 5,
-    /// Of a member that is gone, or was put out: its name may begin anew.
+    /// Forget a departed or evicted member, so that its name can join again as a new member.
     Forget = 6,
 }
 
 impl Op {
-    /// All of them.
+    /// All operations, in ascending order of their numeric values.
     pub const ALL: [Self; 7] = [
         Self::Auto,
         Self::Up,
@@ -98,7 +104,7 @@ impl Op {
         Self::Forget,
     ];
 
-    /// One word, as people and tools read it.
+    /// Returns the lower-case name of this operation, as used in output for people and tools.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -112,7 +118,8 @@ impl Op {
         }
     }
 
-    /// The one with this word.
+    /// Returns the operation whose [name](Self::as_str) is `word`, if there is one.
+    #[doc(alias = "parse")]
     #[must_use]
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|op| op.as_str() == word)

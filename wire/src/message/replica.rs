@@ -1,4 +1,4 @@
-//! What members say about checks: claims, slots, pulls and their parts.
+//! The messages that replicate verdicts, request second opinions and compare sets of checks.
 
 #![allow(
     missing_docs,
@@ -11,158 +11,164 @@ use crate::cause::Cause;
 use crate::ids::{Actor, CheckId, NodeId};
 use crate::verdict::{Verdict, Vote};
 
-/// A replication body.
+/// A message of the replication and ownership protocols.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum Replica {
-    /// "These are the versions I have seen, of these actors; send me what I
-    /// lack."
+    /// Requests the updates that the sender is missing, by listing how much of each replication log
+    /// it holds.
     Pull {
-        /// Names the answer.
+        /// The request ID, which the reply echoes.
         pull: u64,
-        /// Of any subset of actors, in order.
+        /// The sender's claims on any subset of the replication logs, sorted by author.
         claims: Vec<Claim>,
-        /// Within this range the claims are all that the requester holds: an
-        /// actor there that is not named is unknown to it. Without a range,
-        /// only the named actors are asked about.
+        /// A range of authors for which `claims` is complete, so that the sender also requests the
+        /// logs in this range that it did not list. If `None`, only the listed logs are requested.
         cover: Option<Cover>,
-        /// Floors of the nodes within the range.
+        /// The lowest epochs that the sender accepts from the nodes within `cover`.
         floors: Vec<Floor>,
     },
-    /// One numbered part of the answer to a pull. Parts are staged and applied
-    /// all or none.
+    /// One numbered part of the reply to a [`Replica::Pull`]. The receiver buffers the parts and
+    /// applies them atomically.
     Part {
-        /// The pull's.
+        /// The ID of the pull request that this part answers.
         pull: u64,
-        /// Names the snapshot that the parts were cut from: a duplicated pull
-        /// is answered twice, and parts of two answers never mix.
+        /// The ID of the snapshot from which the parts were taken. A duplicated pull request is
+        /// answered twice, and this ID keeps the parts of the two replies apart.
         answer: u64,
-        /// Which part, from 0.
+        /// The index of this part, starting at 0.
         index: u16,
-        /// Of how many.
+        /// The total number of parts in the reply.
         count: u16,
-        /// What changed, by actor. A delta whose slots fill several parts is
-        /// repeated in each with its share of the slots.
+        /// The changes to each author's log. A delta that spans several parts is repeated in each
+        /// of them, with a share of its slots.
         deltas: Vec<Delta>,
-        /// Asked-for actors that are gone for good.
+        /// The epoch floors that show which of the requested logs have been permanently deleted.
         floors: Vec<Floor>,
     },
-    /// The answer is too large for datagrams: come and get it over TCP.
+    /// Offers to send the reply to a pull request over TCP, because it is too large for datagrams.
     BulkOffer {
-        /// The pull's.
+        /// The ID of the pull request that this offer answers.
         pull: u64,
-        /// Worth one connection, for a short time.
+        /// A short-lived token that authorizes one TCP connection.
         token: u64,
     },
-    /// The first frame of a bulk stream: redeems the token.
+    /// The first frame of a bulk TCP stream, which redeems the token of a [`Replica::BulkOffer`].
     BulkHello {
-        /// The offer's pull.
+        /// The ID of the pull request, copied from the offer.
         pull: u64,
-        /// The offer's token.
+        /// The token, copied from the offer.
         token: u64,
     },
-    /// "These actors have written up to here": pull it if you lack it.
+    /// Announces new writes to replication logs. A receiver that is missing them sends a pull
+    /// request.
     Notify {
-        /// Heads of logs.
+        /// The latest sequence number of each announced log.
         heads: Vec<Head>,
-        /// How many rounds this news has travelled.
+        /// The number of times that this notification has been forwarded.
         hops: u8,
     },
-    /// Second opinions: "probe these checks once and tell me".
+    /// Requests second opinions: the receiver probes each listed check once and returns its vote.
+    #[doc(alias = "SecondOpinionRequest")]
     Ask {
-        /// The questions.
+        /// One request per check to probe.
         questions: Vec<Question>,
     },
-    /// Answers to [`Replica::Ask`].
+    /// Returns the votes that a [`Replica::Ask`] requested.
     Opinion {
-        /// The answers.
+        /// One vote per answered request.
         opinions: Vec<Opinion>,
     },
-    /// A person wants to know: "probe this check once and tell me all of it".
+    /// Asks the receiver, on behalf of an operator, to probe a check once and return the detailed
+    /// result.
     Query {
-        /// Which.
+        /// The check to probe, and the ID of the query.
         question: Question,
     },
-    /// The answer to [`Replica::Query`].
+    /// Returns the probe result that a [`Replica::Query`] requested.
     QueryResponse {
-        /// The question's number.
+        /// The ID of the query that this message answers.
         query: u64,
-        /// What was asked about.
+        /// The check that was probed.
         check: CheckId,
-        /// What the probe found.
+        /// The outcome and timings of the probe.
         summary: ProbeSummary,
     },
-    /// How this node's probes fare, while much fails here or elsewhere.
+    /// Shares the sender's probe failure statistics for the brake, while many probes fail on the
+    /// sender or on other members.
     Failures {
-        /// The figures, of IPv4 addresses and of IPv6.
+        /// The statistics for IPv4 addresses and for IPv6 addresses, in that order.
         failure_share: [FailureShare; 2],
     },
-    /// "Your set of checks is not mine: which of yours are in the buckets that
-    /// differ?"
+    /// Requests the receiver's checks in those hash buckets in which the two members' sets of
+    /// configured checks differ.
     SetAsk {
-        /// The hash of the set that is asked about: the peer's present one.
+        /// The hash of the receiver's current set of checks, which is the set being requested.
         set: u64,
-        /// The answer begins with checks of at least this prefix.
+        /// The lowest check ID prefix that the reply should include.
         from: u64,
-        /// The sum of each bucket of the asker's own set, in order.
+        /// The checksum of each bucket of the sender's own set of checks, in bucket order.
         sums: Vec<u64>,
     },
-    /// The answer to [`Replica::SetAsk`]: within the buckets that differ, all
-    /// checks whose prefix lies in a range.
+    /// The reply to a [`Replica::SetAsk`]. It lists the sender's checks that are in a differing
+    /// bucket and whose ID prefix lies between `from` and `last`.
     SetPart {
-        /// The question's.
+        /// The hash of the set of checks, copied from the request.
         set: u64,
-        /// The first prefix of the range.
+        /// The first check ID prefix of the range that this reply covers.
         from: u64,
-        /// The last prefix of the range.
+        /// The last check ID prefix of the range that this reply covers.
         last: u64,
-        /// Which buckets differ, the first one as the lowest bit.
+        /// A bitmask of the buckets that differ. The lowest bit is the first bucket.
         differ: u64,
-        /// The first 8 bytes of the checks' ids, in order.
+        /// The first 8 bytes of each check's ID, in ascending order.
         prefixes: Vec<u64>,
     },
 }
 
-/// What one node's probes showed within a window that ends now, of checks that
-/// were good before. In thousandths of a check, or of a network; a network
-/// counts one, however many of its checks a node probes.
+/// One node's probe failure statistics for previously healthy checks, over a window that ends at
+/// the time of sending.
+///
+/// Counts are in thousandths of a check or of a network. Each network has a total weight of one,
+/// regardless of how many of its checks the node probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FailureShare {
-    /// Length of the window, milliseconds.
+    /// The length of the window, in milliseconds.
     pub window_ms: u32,
-    /// Checks that were probed.
+    /// The number of checks that were probed, in thousandths.
     pub probed: u32,
-    /// Of those, checks that failed.
+    /// The number of probed checks that failed, in thousandths.
     pub failed: u32,
-    /// Networks that were probed.
+    /// The number of networks that were probed, in thousandths.
     pub networks_probed: u32,
-    /// Their failing parts.
+    /// The sum of the failing fractions of the probed networks, in thousandths.
     pub networks_failed: u32,
-    /// Which networks failed: one bit of 64 for each, by its hash.
+    /// A 64-bit set of the failing networks, in which a hash of each network selects one bit.
     pub networks: u64,
 }
 
-/// What one probe found, as far as it goes into a line for people. Times are from
-/// the probe's start on, in microseconds.
+/// The result of one probe, for display to an operator. All times are in microseconds since the
+/// start of the probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProbeSummary {
     /// The code of a [`Reason`](crate::Reason) or an [`Unmeasured`](crate::Unmeasured).
     pub cause: Cause,
-    /// It passed, and showed a sign of trouble all the same.
+    /// Whether the probe passed but matched a condition that marks the origin as degraded.
     pub degraded: bool,
-    /// The response's status; 0 for none.
+    /// The status code of the response, or 0 if there was none.
     pub status: u16,
-    /// Until the connection stood; nothing if it never did.
+    /// The time until the connection was established, or `None` if it never was.
     pub connect_us: Option<u32>,
-    /// Until the TLS handshake was done.
+    /// The time until the TLS handshake completed, if one did.
     pub tls_us: Option<u32>,
-    /// Until the first byte of the response.
+    /// The time until the first byte of the response arrived, if one did.
     pub first_byte_us: Option<u32>,
-    /// Until the outcome was known.
+    /// The time until the probe's outcome was known.
     pub total_us: u32,
 }
 
 impl ProbeSummary {
-    /// One that says nothing but this code.
+    /// Creates a summary that has only `cause`, without a status code or timings.
+    #[doc(alias = "from_cause")]
     #[must_use]
     pub const fn of(cause: Cause) -> Self {
         Self {
@@ -177,145 +183,156 @@ impl ProbeSummary {
     }
 }
 
-/// One question of [`Replica::Ask`].
+/// A request to probe one check once, in a [`Replica::Ask`] or a [`Replica::Query`].
+#[doc(alias = "ProbeRequest")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Question {
-    /// Names the question.
+    /// The request ID, which the reply echoes.
+    #[doc(alias = "request_id")]
     pub ask: u64,
-    /// What to probe.
+    /// The check to probe.
     pub check: CheckId,
-    /// How long the asker still waits, milliseconds.
+    /// The time for which the requester will still wait for the reply, in milliseconds.
     pub wait_ms: u32,
 }
 
-/// One answer of [`Replica::Opinion`].
+/// One member's second opinion on a check, in a [`Replica::Opinion`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Opinion {
-    /// The question's.
+    /// The ID of the request that this vote answers.
+    #[doc(alias = "request_id")]
     pub ask: u64,
-    /// What was asked about.
+    /// The check that was probed.
     pub check: CheckId,
-    /// What the probe found.
+    /// The result of the member's probe.
     pub answer: Vote,
 }
 
-/// "I hold everything that this actor wrote, up to this."
+/// An entry of a version vector. It states that a member holds one author's replication log up to a
+/// sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Claim {
-    /// The writer.
+    /// The author of the log.
     pub actor: Actor,
-    /// Its last sequence number that the claimant holds; 0 is nothing.
+    /// The highest sequence number up to which the member holds the log, or 0 if it holds nothing.
     pub seq: u64,
-    /// Digest of what the claimant holds of this actor: equal claims with
-    /// unequal digests are repaired by a replacing snapshot.
+    /// A digest of the member's copy of the log. If two copies have the same sequence number but
+    /// different digests, one is replaced with a snapshot of the other.
     pub digest: u64,
 }
 
-/// A range of actors, both ends within.
+/// An inclusive range of replication log authors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Cover {
-    /// The first.
+    /// The first author in the range.
     pub first: Actor,
-    /// The last.
+    /// The last author in the range.
     pub last: Actor,
 }
 
-/// "What this node wrote below this epoch is gone for good; do not bring it
-/// back."
+/// The lowest epoch that is still accepted from a node. The node's logs from earlier epochs have
+/// been permanently deleted and must not be reintroduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Floor {
-    /// The node.
+    /// The node to which the floor applies.
     pub node: NodeId,
-    /// Least epoch whose log is taken.
+    /// The lowest epoch whose log is accepted.
     pub epoch: u64,
 }
 
-/// The head of one actor's log.
+/// The latest known position of one author's replication log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Head {
-    /// The writer.
+    /// The author of the log.
     pub actor: Actor,
-    /// Its last sequence number.
+    /// The latest sequence number in the log.
     pub seq: u64,
 }
 
-/// What one actor wrote above a claim, whole or in part.
+/// All or some of the slots of one author's log that are newer than a requester's claim.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Delta {
-    /// The writer.
+    /// The author of the log.
     pub actor: Actor,
-    /// The requester's claim that this builds on.
+    /// The sequence number that the requester claimed, on which this delta builds.
     pub lo: u64,
-    /// The claim after the whole reply was applied.
+    /// The sequence number that the requester holds after it has applied the whole reply.
     pub hi: u64,
-    /// The writer's trim number: it collected its released slots up to here.
+    /// The log's trim point: the sequence number up to which the author has garbage-collected its
+    /// released slots.
     pub trim: u64,
-    /// The slots replace all that the requester holds of this actor.
+    /// Whether the slots replace the requester's whole copy of the log.
     pub snapshot: bool,
-    /// The slots, in order of their sequence numbers.
+    /// The slots, in ascending order of their sequence numbers.
     pub slots: Vec<Slot>,
 }
 
-/// One actor's latest record on one check.
+/// The latest record that one agent instance has written about one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Slot {
-    /// On what.
+    /// The check that this record is about.
     pub check: CheckId,
-    /// The writer's own counter.
+    /// The author's sequence number at the time of the write.
     pub seq: u64,
-    /// Causal height: a write over another's winner is one higher.
+    /// A counter that orders the writes of different authors. An author that overwrites another
+    /// author's winning slot uses that slot's term plus one.
     pub term: u64,
-    /// The writer's rendezvous score for the check when it wrote.
+    /// The author's rendezvous score for the check at the time of the write. It breaks ties between
+    /// equal terms.
     pub priority: u64,
-    /// Whether the writer is still at it.
+    /// Whether the author is still probing the check.
     pub hold: Hold,
-    /// What it says.
+    /// The verdict and the details of its measurement.
     pub value: Value,
 }
 
-/// What a slot says of its writer's probing.
+/// Whether the author of a [`Slot`] is probing the check, or why it has stopped.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 #[rkyv(derive(Clone, Copy, Debug, PartialEq, Eq))]
 #[repr(u8)]
 pub enum Hold {
-    /// The writer probes the check: evidence, if the slot wins.
+    /// The author is probing the check. If this slot wins, it is evidence that the check is being
+    /// probed.
     Live = 0,
-    /// A release: the writer has stopped, for somebody else is at it or shall
-    /// be. The slot still competes; it is no evidence.
+    /// The author has stopped probing the check, because another member is probing it or is about
+    /// to. The slot can still provide the verdict, but is not evidence of probing.
     Released = 1,
-    /// A release by a writer that does not know the check any more or cannot
-    /// measure it: until it writes a live slot it does not rank.
+    /// The author has stopped probing the check, because it no longer has the check or cannot
+    /// measure it. The author is excluded from the check's ranking until it writes a live slot.
     Declined = 2,
 }
 
 impl Hold {
-    /// The writer has stopped probing, for whatever reason.
+    /// Returns whether the author has stopped probing, that is, whether the slot is released or
+    /// declined.
     #[must_use]
     pub const fn is_released(self) -> bool {
         !matches!(self, Self::Live)
     }
 }
 
-/// What a slot says of its check.
+/// The verdict that a [`Slot`] records for its check, with the details of its measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Value {
-    /// After rise and fall.
+    /// The check's verdict, after applying the `rise` and `fall` thresholds.
     pub verdict: Verdict,
-    /// Code of a [`crate::Reason`] or an [`crate::Unmeasured`].
+    /// The code of the [`crate::Reason`] or [`crate::Unmeasured`] that explains the verdict.
     pub reason: Cause,
-    /// Contrary outcomes counted so far; set only by a graceful handover.
+    /// The number of outcomes so far that contradict the verdict. Only a graceful handover sets
+    /// this.
     pub contrary: u8,
-    /// Answers that agreed when a second opinion was asked.
+    /// The number of second opinions that confirmed the failure.
     pub agreed: u8,
-    /// Answers that dissented.
+    /// The number of second opinions that contradicted the failure.
     pub dissented: u8,
-    /// Latency of the probe that led to this slot, microseconds.
+    /// The latency of the probe that produced this slot, in microseconds.
     pub latency_us: u32,
-    /// Since when, on the first writer's wall clock, milliseconds since 1970.
+    /// The time of the last transition, in milliseconds since 1970 on the wall clock of the author
+    /// that first wrote the verdict.
     pub since_ms: u64,
-    /// Who confirmed it first, or the writer itself. In a release: who goes on,
-    /// or the writer itself if it knows of nobody.
+    /// In a live slot, the member that first confirmed the verdict, or else the author. In a
+    /// release, the member that takes over the check, or the author if it knows of none.
     pub confirmed_by: NodeId,
 }

@@ -1,11 +1,12 @@
-//! The packet in which a member forwards its proxy's failure reports to the prober of the checks.
+//! The packet in which a member forwards its proxy's failure reports to the member that probes the
+//! affected checks.
 //!
 //! It is a separate packet type, because the enums of [`Packet`](super::Packet) cannot grow. The
 //! protocol version in a frame's header determines which of the two types the frame contains.
 
 use rkyv::{Archive, Serialize};
 
-use super::{DecodeError, EncodeError, access_as, encode_as};
+use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
 use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
 use crate::ids::{Actor, CheckId};
 use crate::limits::BUFFER_ALIGN;
@@ -15,7 +16,7 @@ use crate::limits::BUFFER_ALIGN;
 /// [`PROTOCOL`](super::PROTOCOL).
 pub const PROTOCOL_REPORTS: u8 = 3;
 
-/// Requests that the next probe of each check be brought forward. It gets no reply.
+/// A request to bring the next probe of each listed check forward. The receiver does not reply.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize)]
 #[non_exhaustive]
 pub struct ReportPacket {
@@ -26,7 +27,7 @@ pub struct ReportPacket {
 }
 
 impl ReportPacket {
-    /// Creates a packet.
+    /// Creates a packet in which the member `from` reports failures of `checks`.
     #[must_use]
     pub const fn new(from: Actor, checks: Vec<CheckId>) -> Self {
         Self { from, checks }
@@ -48,7 +49,7 @@ impl ReportPacket {
         max_bytes: usize,
         frame: &'a mut FrameBuf,
     ) -> Result<Unsealed<'a>, EncodeError> {
-        encode_as(self, max_bytes, frame)
+        serialize_into_frame(self, max_bytes, frame)
     }
 
     /// Validates `body` and returns the packet in it, like [`access`](super::access).
@@ -56,7 +57,7 @@ impl ReportPacket {
     /// # Errors
     /// Fails if `body` is not aligned or is not a packet of this type.
     pub fn access(body: &[u8]) -> Result<&ArchivedReportPacket, DecodeError> {
-        access_as(body)
+        validate_archived(body)
     }
 }
 
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
     use crate::NodeId;
 
-    fn packet(checks: usize) -> ReportPacket {
+    fn packet_with_checks(checks: usize) -> ReportPacket {
         let from = Actor {
             node: NodeId(1),
             epoch: 2,
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn a_full_packet_fits_and_can_be_read() {
         for max_bytes in [512, 1_400, 8_192] {
-            let packet = packet(ReportPacket::capacity(max_bytes));
+            let packet = packet_with_checks(ReportPacket::capacity(max_bytes));
             let mut frame = FrameBuf::new();
             let body = FrameBuf::copied(packet.encode(max_bytes, &mut frame).unwrap().body());
             let read = ReportPacket::access(body.as_slice()).unwrap();
@@ -94,6 +95,12 @@ mod tests {
         let mut expected = vec![0xab; 16];
         expected.extend([1_u64, 2, 3].iter().flat_map(|it| it.to_le_bytes()));
         expected.extend([-40_i32, 1].iter().flat_map(|it| it.to_le_bytes()));
-        assert_eq!(packet(1).encode(512, &mut frame).unwrap().body(), expected);
+        assert_eq!(
+            packet_with_checks(1)
+                .encode(512, &mut frame)
+                .unwrap()
+                .body(),
+            expected
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What members say about members (SWIM, Lifeguard, and the joins).
+//! The messages of the membership protocol: SWIM with Lifeguard, and the join handshake.
 
 #![allow(
     missing_docs,
@@ -12,167 +12,177 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::addr::AsAddr;
 use crate::ids::{Actor, NodeId};
 
-/// A membership body.
+/// A message of the membership protocol.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum Swim {
-    /// "Are you there?" Acked only to a member, to the address it came from.
+    /// Tests whether the receiver is running. The receiver acknowledges only pings from members,
+    /// and sends the ack to the ping's source address.
     Ping {
-        /// Echoed by the ack.
+        /// The sequence number, which the ack echoes.
         seq: u32,
-        /// For whom it is meant: a newcomer on an old address stays silent.
+        /// The intended receiver. A different node that has taken over the address does not reply.
         to: NodeId,
-        /// Digest of the sender's replicated state.
+        /// A digest of the sender's replicated state.
         digest: u64,
-        /// Digest of the sender's view of who lives.
+        /// A digest of the sender's list of living members.
         view: u64,
     },
-    /// "I am."
+    /// Acknowledges a [`Swim::Ping`].
     Ack {
-        /// Something keeps the sender's wall clock right, says its kernel.
+        /// Whether the sender's kernel reports that its wall clock is synchronised.
         synchronised: bool,
-        /// The ping's.
+        /// The sequence number of the acknowledged ping.
         seq: u32,
-        /// Digest of the sender's replicated state.
+        /// A digest of the sender's replicated state.
         digest: u64,
-        /// Digest of the sender's view of who lives.
+        /// A digest of the sender's list of living members.
         view: u64,
-        /// The sender's wall clock, milliseconds since 1970. It takes the room
-        /// that a ping's receiver has there.
+        /// The sender's wall-clock time, in milliseconds since 1970. It occupies the space of a
+        /// ping's `to` field, so an ack is no larger than a ping.
         wall_ms: u64,
     },
-    /// "Ask that one for me."
+    /// Asks the receiver to act as a relay and ping `target` on the sender's behalf.
     PingReq {
-        /// Echoed by the ack or nack.
+        /// The sequence number, which the relayed ack or the nack echoes.
         seq: u32,
-        /// Whom to ask, at the address that the relay knows.
+        /// The member to ping, at the address that the relay knows for it.
         target: NodeId,
-        /// How long the asker still waits, microseconds: the nack goes at 0.8
-        /// of it.
+        /// The time for which the requester will still wait, in microseconds. The relay sends a
+        /// nack after 80% of this time.
         window_us: u32,
     },
-    /// "I asked for you, and it is there": a relay's answer to a
-    /// [`Swim::PingReq`].
+    /// A relay's report that the target of a [`Swim::PingReq`] answered.
+    #[doc(alias = "IndirectAck")]
     Relayed {
-        /// The ping-req's.
+        /// The sequence number of the [`Swim::PingReq`].
         seq: u32,
-        /// Who answered.
+        /// The member that answered the relay's ping.
         target: NodeId,
     },
-    /// "I asked, and heard nothing."
+    /// A relay's report that the target of a [`Swim::PingReq`] did not answer.
     Nack {
-        /// The ping-req's.
+        /// The sequence number of the [`Swim::PingReq`].
         seq: u32,
     },
-    /// A stranger asks to join; answered by a [`Swim::JoinToken`] no larger
-    /// than this.
+    /// Starts the join handshake. The reply is a [`Swim::JoinToken`], which is no larger than this
+    /// request.
+    #[doc(alias = "JoinRequest")]
     JoinAsk {
-        /// Chosen by the joiner, echoed by the token.
+        /// A value that the joining agent chooses, and that the [`Swim::JoinToken`] echoes.
         nonce: u64,
     },
-    /// "Show me that you are at the address you speak from."
+    /// Challenges a joining agent to prove that it can receive packets at its source address.
     JoinToken {
-        /// The joiner's.
+        /// The nonce of the [`Swim::JoinAsk`] that this message answers.
         nonce: u64,
-        /// To be returned.
+        /// The token that the joining agent must return in its [`Swim::Join`].
         token: u64,
     },
-    /// The stranger proves its address and introduces itself (as the rumor
-    /// that rides along).
+    /// Proves the joining agent's address by returning the token. The agent's profile is
+    /// piggybacked as a rumor.
     Join {
-        /// The one of the [`Swim::JoinAsk`].
+        /// The nonce of the initial [`Swim::JoinAsk`].
         nonce: u64,
-        /// The token that it was given.
+        /// The token from the [`Swim::JoinToken`].
         token: u64,
-        /// Another holder of the joiner's name was asked and did not answer.
+        /// Whether the joining agent has pinged another member that has the same name, and got no
+        /// reply.
         asked: bool,
     },
-    /// Members that the joiner should know, as rumors; several datagrams if
-    /// one does not hold them.
+    /// Answers a [`Swim::Join`]. The member list is piggybacked as rumors, and spans several such
+    /// datagrams if necessary.
     Welcome {
-        /// The one of the [`Swim::Join`].
+        /// The nonce of the [`Swim::Join`] that this message answers.
         nonce: u64,
-        /// The greatest epoch remembered of the joiner's name, its own
-        /// excepted; it must take a greater one.
+        /// The highest epoch known for another instance of the joining agent's name, which the
+        /// agent's epoch must exceed. It is 0 if the agent is admitted.
         epoch_floor: u64,
     },
-    /// Only the rumors matter: a push of urgent news.
+    /// Carries only the packet's rumors, to spread urgent membership updates.
+    #[doc(alias = "Gossip")]
     News,
-    /// "Our views of who lives differ: this is mine, in parts." Answered by
-    /// [`Swim::Roster`]s of the parts that differ.
+    /// Sends digests of the sender's member list, after the two members' views were found to
+    /// differ. The receiver replies with [`Swim::Roster`] messages for the parts that differ.
     View {
-        /// One digest for each part of the members, by node id.
+        /// One digest for each part of the member list, which is partitioned by node ID.
         parts: Vec<u32>,
-        /// This is itself an answer: it is not answered by another view.
+        /// Whether this message is a reply to another view, in which case the receiver does not
+        /// send a view back.
         answer: bool,
     },
-    /// Members as the sender knows them, as rumors. Records, not fresh news:
-    /// they are not told on.
+    /// Carries entries of the sender's member list as rumors. They are not fresh updates, so the
+    /// receiver does not gossip them further.
     Roster,
 }
 
-/// One piece of news about one member.
+/// A gossip update about the state or profile of one member.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Rumor {
-    /// Of whom it speaks, to the very life: news of an earlier boot says
-    /// nothing about this one.
+    /// The agent instance that the rumor is about. A rumor about an earlier instance of a node does
+    /// not apply to the current one.
     pub about: Actor,
-    /// SWIM's counter within the epoch.
+    /// The member's SWIM incarnation number within its current epoch.
     pub incarnation: u32,
-    /// What is said.
+    /// The state that the rumor asserts for the member.
+    #[doc(alias = "state")]
     pub news: News,
 }
 
-/// What a rumor says of its member.
+/// The state that a [`Rumor`] asserts for a member.
+#[doc(alias = "MemberState")]
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub enum News {
-    /// It lives, and this is what it says of itself.
+    /// The member is alive and has published this profile.
     Alive(Profile),
-    /// It is suspected by `by`; distinct accusers confirm each other.
+    /// The member is suspected of having failed. Suspicions from different members confirm each
+    /// other.
     Suspect {
-        /// The accuser.
+        /// The member that raised the suspicion.
         by: NodeId,
     },
-    /// It is dead, says `by`.
+    /// The member has been declared dead.
     Dead {
-        /// Whose suspicion ran out.
+        /// The member whose suspicion timeout expired.
         by: NodeId,
     },
-    /// It left by its own word.
+    /// The member announced its own shutdown.
     Left,
 }
 
-/// What a member says of itself; only it may change it, by a new incarnation.
+/// The metadata that a member publishes about itself. Only that member may change its profile, by
+/// incrementing its incarnation.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Profile {
-    /// Its configured name.
+    /// The member's configured node name.
     pub name: String,
-    /// Where it listens, UDP and TCP.
+    /// The address at which the member listens for gossip, on both UDP and TCP.
     #[rkyv(with = AsAddr)]
     pub addr: SocketAddr,
-    /// Its weight in rendezvous hashing; 0 owns nothing.
+    /// The member's weight in rendezvous hashing. A member with capacity 0 owns no checks.
     pub capacity: u16,
-    /// It hands over what it owns and takes nothing new.
+    /// Whether the member is handing over its checks and accepting no new ones.
     pub draining: bool,
-    /// Its probe threads can measure.
+    /// Whether the member's probe threads are able to measure origins.
     pub prober_healthy: bool,
-    /// It holds new Downs back, of IPv4 addresses and of IPv6: so much fails at once
-    /// that the POP's own uplink may be at fault.
+    /// Whether the member's brake is engaged, for IPv4 and for IPv6 respectively. The brake
+    /// suspends new Down verdicts when so many origins fail at once that the POP's own uplink may
+    /// be the cause.
     pub braked: [bool; 2],
-    /// Hash of the set of checks that it configures; 0 while it has loaded
-    /// none. Equal sets have equal hashes.
+    /// A hash of the member's set of configured checks, or 0 until it has loaded one. Members with
+    /// the same checks have the same hash.
     pub checks: u64,
-    /// Ids of the keys that it opens with, the one that it seals with first; none if it
-    /// uses no keys. At most [`KEYS`](crate::limits::KEYS).
+    /// The IDs of the member's gossip keys, with the primary key first. The list is empty if the
+    /// member uses no encryption, and has at most [`KEYS`](crate::limits::KEYS) entries.
     pub keys: Vec<u32>,
-    /// Lowest protocol version that it understands.
+    /// The lowest protocol version that the member supports.
     pub protocol_min: u8,
-    /// Highest protocol version that it understands.
+    /// The highest protocol version that the member supports.
     pub protocol_max: u8,
 }
 
 impl Profile {
-    /// The member says nothing new but what it configures and which keys it has. A
-    /// reload changes that on all members at once, so it is no urgent news.
+    /// Returns whether the profiles differ, but only in `checks` or `keys`. A reload changes those
+    /// fields on all members at once, so such an update is not urgent.
     #[must_use]
     pub fn differs_in_files_only(&self, other: &Self) -> bool {
         *self != *other
@@ -185,14 +195,14 @@ impl Profile {
     }
 }
 
-/// What a rumor adds to a packet, bytes; never less than it truly does.
+/// Returns an upper bound on the number of bytes that `rumor` adds to a packet.
 #[must_use]
 pub fn rumor_bytes(rumor: &Rumor) -> usize {
     let News::Alive(profile) = &rumor.news else {
         return size_of::<ArchivedRumor>();
     };
-    // A string of up to 8 bytes fits into its own pointer; a longer one stands
-    // before the list, and so do keys, each at a multiple of their size.
+    // rkyv stores a string of up to 8 bytes inline. A longer name and the key IDs are stored before
+    // the list of rumors, aligned to the size of a key ID.
     let name = match profile.name.len() {
         0..=8 => 0,
         long => long.next_multiple_of(size_of::<u32>()),
