@@ -136,7 +136,8 @@ mod tests {
         let mut it = SimulatedLoop::new();
         it.measure_bulk_percent(2, true);
         assert_eq!(it.measure_bulk_percent(600, true), 4);
-        it.budget.charge_cpu_time(it.now + Duration::from_secs(5), it.used);
+        it.budget
+            .charge_cpu_time(it.now + Duration::from_secs(5), it.used);
         assert_eq!(it.budget.next_bulk_time(), Time::ZERO);
     }
 

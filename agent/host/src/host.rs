@@ -23,7 +23,7 @@ use watchfire_table::{Home, Writer};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Reason, Time, Verdict};
 
-use crate::dns::demand::{NameDemands, NameDemand};
+use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
@@ -89,7 +89,8 @@ impl<H: Home> Host<H> {
         if let engine::ReportKind::Certificate { not_after_s } = report.kind
             && self.node.is_probing(report.check)
         {
-            self.probes.record_certificate_expiry(report.check, not_after_s);
+            self.probes
+                .record_certificate_expiry(report.check, not_after_s);
         }
         if let Some(report) = to_core_report(report) {
             self.handle(now, Input::Report(report));
@@ -131,8 +132,16 @@ impl<H: Home> Host<H> {
     fn apply_expanded_change(&mut self, now: Time, change: &OriginChange) {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
-        let accepts_verdicts = |id: &CheckId| catalogue.refusal(*id).is_none_or(Refusal::accepts_peer_verdicts);
-        let is_check = |id: &CheckId| catalogue.check_settings(*id).is_some_and(|it| !is_template(it));
+        let accepts_verdicts = |id: &CheckId| {
+            catalogue
+                .refusal(*id)
+                .is_none_or(Refusal::accepts_peer_verdicts)
+        };
+        let is_check = |id: &CheckId| {
+            catalogue
+                .check_settings(*id)
+                .is_some_and(|it| !is_template(it))
+        };
         let is_in_core = |id: &CheckId| is_check(id) && accepts_verdicts(id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
@@ -160,7 +169,9 @@ impl<H: Home> Host<H> {
                     interval: self.probe_interval(*id, spec),
                     ..catalogue::build_check_meta(spec, carried, reference, able)
                 };
-                refusal.is_none_or(Refusal::accepts_peer_verdicts).then_some((*id, meta))
+                refusal
+                    .is_none_or(Refusal::accepts_peer_verdicts)
+                    .then_some((*id, meta))
             })
             .collect();
         let remove = &remove;
@@ -240,7 +251,10 @@ impl<H: Home> Host<H> {
         for ask in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                self.forward_report_to_core(now, opinion_report(check, ask, outcome, Phases::default()));
+                self.forward_report_to_core(
+                    now,
+                    opinion_report(check, ask, outcome, Phases::default()),
+                );
             } else if let Some(command) = self.one_off_probe_command(check, ask) {
                 self.probes.handle_command(now, command, &mut self.out);
             }
@@ -392,11 +406,14 @@ impl<H: Home> Host<H> {
                 break;
             };
             if done.is_multiple_of(BATCH) {
-                self.publisher.prefetch_entries(self.node.outputs().take(BATCH));
+                self.publisher
+                    .prefetch_entries(self.node.outputs().take(BATCH));
             }
             match self.translate_output(now, output, wall_ms) {
                 // Only `Retarget` can produce a report, and the core never emits that command.
-                Some(Effect::Probe(what)) => drop(self.probes.handle_command(now, what, &mut self.out)),
+                Some(Effect::Probe(what)) => {
+                    drop(self.probes.handle_command(now, what, &mut self.out))
+                }
                 Some(effect) => self.out.push_back(effect),
                 None => {}
             }
@@ -429,7 +446,10 @@ impl<H: Home> Host<H> {
                         contrary: known.contrary,
                         passing: false,
                     }),
-                    None => self.publisher.oldest_carried_verdict(check).map(inherited_from_carried),
+                    None => self
+                        .publisher
+                        .oldest_carried_verdict(check)
+                        .map(inherited_from_carried),
                 },
                 first,
             }),
@@ -469,7 +489,9 @@ impl<H: Home> Host<H> {
     /// none. Returns the effect that announces it.
     fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
         let decided = what.filter(|what| !what.is_undecided());
-        let what = decided.or_else(|| self.publisher.retained_verdict(check)).or(what);
+        let what = decided
+            .or_else(|| self.publisher.retained_verdict(check))
+            .or(what);
         self.publisher.publish_verdict(check, what, wall_ms);
         Effect::Published { check, what }
     }
@@ -516,7 +538,9 @@ impl<H: Home> Host<H> {
     /// Stores the name of the member `id` in the table, so that readers can print it.
     fn register_node_name(&mut self, id: NodeId) {
         if let Some(member) = self.node.member(id) {
-            self.publisher.writer.register_node_name(id, &member.profile.name);
+            self.publisher
+                .writer
+                .register_node_name(id, &member.profile.name);
         }
     }
 

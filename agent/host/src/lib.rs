@@ -67,7 +67,9 @@ pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
 pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
-pub use origins::combine::{Combine, OriginChecks, CombinedChecks, CombinedVerdict, combine_verdicts};
+pub use origins::combine::{
+    Combine, CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts,
+};
 #[allow(deprecated)]
 pub use origins::deprecated::{Several, Together, together};
 pub use origins::{group, per_address};

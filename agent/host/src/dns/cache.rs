@@ -15,7 +15,8 @@ use super::demand::NameDemand;
 use super::lookup::{LookupInputs, NameLookup, evaluate_name};
 use super::records::{DnsAnswer, DnsQuestion};
 use super::resolve::{
-    ADDRESSES, RETRY_DELAY_MAX, NameChange, QueryCounters, Resolution, ResolveConfig, NameTenants, keep_lowest_addresses,
+    ADDRESSES, NameChange, NameTenants, QueryCounters, RETRY_DELAY_MAX, Resolution, ResolveConfig,
+    keep_lowest_addresses,
 };
 use super::schedule::Questions;
 use super::system::{Hosts, ResolvConf};

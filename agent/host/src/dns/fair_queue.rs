@@ -106,7 +106,10 @@ impl<K: Clone + Ord> QuestionQueue<K> {
     }
 
     /// Returns the first of `tenants` that the concurrency limits allow to start a query.
-    fn first_admitted_tenant<'a, T>(&self, tenants: &'a BTreeSet<(T, Arc<str>)>) -> Option<&'a Arc<str>> {
+    fn first_admitted_tenant<'a, T>(
+        &self,
+        tenants: &'a BTreeSet<(T, Arc<str>)>,
+    ) -> Option<&'a Arc<str>> {
         let free = self.limit.checked_sub(self.in_flight.len());
         let free = free.filter(|free| *free > 0)?;
         let is_alone = self.queues.len() == 1;
@@ -116,7 +119,11 @@ impl<K: Clone + Ord> QuestionQueue<K> {
 
     /// Applies `change` to the queue of `tenant`, and updates the `waiting` and `due` indexes to
     /// match.
-    fn update_tenant_queue<T>(&mut self, tenant: &Arc<str>, change: impl FnOnce(&mut Queue<K>) -> T) -> T {
+    fn update_tenant_queue<T>(
+        &mut self,
+        tenant: &Arc<str>,
+        change: impl FnOnce(&mut Queue<K>) -> T,
+    ) -> T {
         let name = || Arc::clone(tenant);
         let queue = self.queues.entry(name()).or_insert_with(|| Queue {
             scheduled: BTreeSet::new(),
@@ -166,6 +173,10 @@ mod tests {
         queue.finish_query(&host_name("b.example"));
         queue.schedule(&little, Time(6), host_name("b.example"));
         queue.finish_query(&first[0]);
-        assert_eq!(queue.start_due_query(Time(9)), Some(host_name("b.example")), "its turn");
+        assert_eq!(
+            queue.start_due_query(Time(9)),
+            Some(host_name("b.example")),
+            "its turn"
+        );
     }
 }

@@ -85,7 +85,8 @@ pub(super) fn evaluate_name(name: &HostName, inputs: LookupInputs<'_>) -> NameLo
         } else {
             address_record_kinds(inputs.conf)
         };
-        let answers = NameAnswers::from_questions(&candidate, kinds, inputs.questions, &mut lookup.questions);
+        let answers =
+            NameAnswers::from_questions(&candidate, kinds, inputs.questions, &mut lookup.questions);
         if !answers.records.is_empty() {
             lookup.source = (*candidate != *absolute).then_some(candidate);
             lookup.collect_addresses(answers, inputs);
@@ -114,7 +115,8 @@ impl NameLookup {
     /// as needed.
     fn collect_addresses(&mut self, answers: NameAnswers<'_>, inputs: LookupInputs<'_>) {
         (self.is_pending, self.failure) = (answers.is_pending, answers.failure);
-        (self.left_out, self.unanswered, self.ttl) = (answers.left_out, answers.unanswered, answers.ttl);
+        (self.left_out, self.unanswered, self.ttl) =
+            (answers.left_out, answers.unanswered, answers.ttl);
         let mut found: Vec<(Preference, SocketAddr)> = Vec::new();
         // While a more preferred SRV target is still being resolved, the other targets remain
         // backups.
@@ -169,7 +171,8 @@ impl NameLookup {
             return (addresses.iter().map(|ip| (*ip, false)).collect(), false);
         }
         let kinds = address_record_kinds(inputs.conf);
-        let answers = NameAnswers::from_questions(target, kinds, inputs.questions, &mut self.questions);
+        let answers =
+            NameAnswers::from_questions(target, kinds, inputs.questions, &mut self.questions);
         self.is_pending |= answers.is_pending;
         self.left_out += answers.left_out;
         self.ttl = self.ttl.into_iter().chain(answers.ttl).min();

@@ -168,7 +168,10 @@ mod tests {
         Name::from_labels(text.split('.').map(str::as_bytes)).unwrap()
     }
 
-    fn decode_edited_response(kind: RecordKind, edit: impl FnOnce(&mut Message)) -> Option<DnsResponse> {
+    fn decode_edited_response(
+        kind: RecordKind,
+        edit: impl FnOnce(&mut Message),
+    ) -> Option<DnsResponse> {
         let question = DnsQuestion {
             name: "web_1.test".into(),
             kind,
@@ -196,8 +199,16 @@ mod tests {
     #[test]
     fn only_records_at_the_end_of_the_cname_chain_count() {
         let found = decode_edited_response(RecordKind::A, |it| {
-            it.add_answer(resource_record("B.test", 60, RData::A(A::new(192, 0, 2, 1))));
-            it.add_answer(resource_record("other.test", 1, RData::A(A::new(192, 0, 2, 2))));
+            it.add_answer(resource_record(
+                "B.test",
+                60,
+                RData::A(A::new(192, 0, 2, 1)),
+            ));
+            it.add_answer(resource_record(
+                "other.test",
+                1,
+                RData::A(A::new(192, 0, 2, 2)),
+            ));
             it.add_answer(cname_record("web_1.test", "b.test"));
         });
         let records = vec![AnswerData::Address([192, 0, 2, 1].into())];
@@ -227,7 +238,8 @@ mod tests {
             found,
             complete_response(DnsAnswer::NoSuchName(Duration::from_secs(90)))
         );
-        let referral = decode_edited_response(RecordKind::A, |it| it.metadata.recursion_available = false);
+        let referral =
+            decode_edited_response(RecordKind::A, |it| it.metadata.recursion_available = false);
         let error = DnsAnswer::Error("recursion not available".into());
         assert_eq!(referral, complete_response(error));
     }
@@ -256,8 +268,14 @@ mod tests {
 
     #[test]
     fn a_response_to_another_query_is_ignored() {
-        assert_eq!(decode_edited_response(RecordKind::A, |it| it.metadata.id = 8), None);
-        assert_eq!(decode_edited_response(RecordKind::A, |it| it.queries.clear()), None);
+        assert_eq!(
+            decode_edited_response(RecordKind::A, |it| it.metadata.id = 8),
+            None
+        );
+        assert_eq!(
+            decode_edited_response(RecordKind::A, |it| it.queries.clear()),
+            None
+        );
         let truncated = decode_edited_response(RecordKind::A, |it| it.metadata.truncation = true);
         assert_eq!(truncated, Some(DnsResponse::Truncated));
     }

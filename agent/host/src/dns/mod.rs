@@ -4,8 +4,8 @@
 //! The unit of scheduling is the [`DnsQuestion`]: one name and one record type. Each has its own TTL
 //! and its own failures, so a dropped AAAA query or a broken SRV target affects nothing else.
 
-pub mod check_addresses;
 mod cache;
+pub mod check_addresses;
 pub(crate) mod demand;
 pub(crate) mod deprecated;
 mod fair_queue;

@@ -176,7 +176,11 @@ mod tests {
         }
         let after = (0..31).map(|round| octets_after_answer(&mut set, 300, &rounds[round % 2]));
         assert_eq!(after.last().unwrap(), [1, 2, 3, 4]);
-        assert_eq!(octets_after_answer(&mut set, 900, &[1, 2]), [1, 2], "the time limit");
+        assert_eq!(
+            octets_after_answer(&mut set, 900, &[1, 2]),
+            [1, 2],
+            "the time limit"
+        );
         assert_eq!(octets_after_answer(&mut set, 900, &[]), [0; 0]);
     }
 

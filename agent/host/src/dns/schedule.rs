@@ -181,7 +181,10 @@ impl Questions {
         negative_ttl_min: Duration,
     ) -> bool {
         // `any` stops at the lane that has the query in flight.
-        let _ = self.lanes.iter_mut().any(|lane| lane.finish_query(question));
+        let _ = self
+            .lanes
+            .iter_mut()
+            .any(|lane| lane.finish_query(question));
         let ResolveConfig {
             ttl_min, ttl_max, ..
         } = self.times;

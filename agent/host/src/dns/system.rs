@@ -175,7 +175,9 @@ mod tests {
     use super::*;
 
     fn joined_search_candidates(conf: &str, name: &str) -> String {
-        ResolvConf::parse(conf, "edge").search_candidates(name).join(" ")
+        ResolvConf::parse(conf, "edge")
+            .search_candidates(name)
+            .join(" ")
     }
 
     #[test]

@@ -143,11 +143,15 @@ fn each_record_type_is_queried_once_per_ttl_and_only_while_in_demand() {
     fixture.run_for((TTL + Duration::from_secs(1)) * 10);
     assert_eq!(fixture.log.len(), 20);
 
-    fixture.cache.set_demand(fixture.now, &name, NameDemand::Idle);
+    fixture
+        .cache
+        .set_demand(fixture.now, &name, NameDemand::Idle);
     fixture.set_addresses("a.test", &["192.0.2.2"]);
     fixture.run_for(TTL * 10);
     assert!(fixture.log.len() == 20 && fixture.known[&name].is_idle);
-    fixture.cache.set_demand(fixture.now, &name, NameDemand::Needed);
+    fixture
+        .cache
+        .set_demand(fixture.now, &name, NameDemand::Needed);
     assert!(!fixture.cache.has_changes(), "the old address is not used");
     assert_eq!(fixture.addresses_after(1, &name), "192.0.2.2");
     assert!(!fixture.known[&name].is_idle);
@@ -165,9 +169,16 @@ fn a_failing_resolver_keeps_the_addresses_even_of_a_name_that_was_idle() {
         RecordKind::Aaaa,
         DnsAnswer::Error("SERVFAIL".into()),
     );
-    assert_eq!(fixture.addresses_after(3_600, &name), "192.0.2.1 2001:db8::1");
-    fixture.cache.set_demand(fixture.now, &name, NameDemand::Idle);
-    fixture.cache.set_demand(fixture.now, &name, NameDemand::Needed);
+    assert_eq!(
+        fixture.addresses_after(3_600, &name),
+        "192.0.2.1 2001:db8::1"
+    );
+    fixture
+        .cache
+        .set_demand(fixture.now, &name, NameDemand::Idle);
+    fixture
+        .cache
+        .set_demand(fixture.now, &name, NameDemand::Needed);
     assert_eq!(fixture.addresses_after(5, &name), "192.0.2.1 2001:db8::1");
     assert!(fixture.known[&name].failing.is_some() && !fixture.known[&name].is_idle);
     fixture.set_addresses("a.test", &["192.0.2.2"]);
@@ -205,7 +216,9 @@ fn a_fallback_member_backs_off_from_a_missing_name() {
 
 #[test]
 fn dropped_aaaa_queries_delay_no_name() {
-    let names: Vec<_> = (0..2_000).map(|n| trusted_name(&format!("n{n}.test"))).collect();
+    let names: Vec<_> = (0..2_000)
+        .map(|n| trusted_name(&format!("n{n}.test")))
+        .collect();
     let mut fixture = Fixture::new(&names);
     for name in &names {
         fixture.set_addresses(name.as_str(), &["192.0.2.1"]);
@@ -220,16 +233,22 @@ fn dropped_aaaa_queries_delay_no_name() {
 
 #[test]
 fn the_rate_is_limited_and_needed_names_come_first() {
-    let names: Vec<_> = (0..20_000).map(|n| trusted_name(&format!("n{n}.test"))).collect();
+    let names: Vec<_> = (0..20_000)
+        .map(|n| trusted_name(&format!("n{n}.test")))
+        .collect();
     let mut fixture = Fixture::new(&names[..0]);
     let wanted = names.iter().map(|name| (name.clone(), "tenant".into()));
-    fixture.cache
+    fixture
+        .cache
         .set_names(&wanted.collect(), |_| Resolution::default());
     fixture.run_for(TTL);
     for name in &names {
-        fixture.cache.set_demand(fixture.now, name, NameDemand::Standby);
+        fixture
+            .cache
+            .set_demand(fixture.now, name, NameDemand::Standby);
     }
-    fixture.cache
+    fixture
+        .cache
         .set_demand(fixture.now, &names[9_999], NameDemand::Needed);
     fixture.run_for(Duration::from_secs(1));
     assert!(
@@ -253,9 +272,15 @@ fn a_broken_srv_target_costs_only_itself() {
         fixture.set_answer("bad", RecordKind::Aaaa, broken);
         fixture.set_addresses("good", &["192.0.2.2"]);
         fixture.set_addresses("spare", &["192.0.2.1"]);
-        assert_eq!(fixture.addresses_after(1, &service_name()), "192.0.2.2:80 | 192.0.2.1:80");
+        assert_eq!(
+            fixture.addresses_after(1, &service_name()),
+            "192.0.2.2:80 | 192.0.2.1:80"
+        );
         fixture.set_addresses("good", &["192.0.2.3"]);
-        assert_eq!(fixture.addresses_after(61, &service_name()), "192.0.2.3:80 | 192.0.2.1:80");
+        assert_eq!(
+            fixture.addresses_after(61, &service_name()),
+            "192.0.2.3:80 | 192.0.2.1:80"
+        );
         let known = &fixture.known[&service_name()];
         assert!(
             known.failing.is_none() && known.unresolved_target.as_ref().unwrap().contains("bad")
@@ -300,7 +325,8 @@ fn the_hosts_file_and_the_search_list_apply_as_configured() {
         let all = [names.clone(), tenants.clone()].concat();
         let mut fixture = Fixture::with_local_names(&all, scope);
         let conf = ResolvConf::parse("search broken.test empty.test corp.test", "");
-        fixture.cache
+        fixture
+            .cache
             .set_system(Time::ZERO, conf, Hosts::parse("10.0.0.1 pinned.test"));
         fixture.set_answer(
             "db.broken.test",
@@ -312,7 +338,10 @@ fn the_hosts_file_and_the_search_list_apply_as_configured() {
         fixture.set_addresses("db.corp.test", &["10.0.0.2"]);
         fixture.set_addresses("pinned.test", &["192.0.2.1"]);
         fixture.run_for(Duration::from_millis(100));
-        let found: Vec<_> = all.iter().map(|name| fixture.addresses_after(0, name)).collect();
+        let found: Vec<_> = all
+            .iter()
+            .map(|name| fixture.addresses_after(0, name))
+            .collect();
         assert_eq!(found, expected.concat(), "{scope:?}");
     }
 }
@@ -324,7 +353,8 @@ fn removing_names_leaves_nothing_scheduled() {
     fixture.set_addresses("good", &["192.0.2.1"]);
     fixture.run_for(Duration::from_secs(1));
     assert_eq!(fixture.log.len(), 3, "the target is shared");
-    fixture.cache
+    fixture
+        .cache
         .set_names(&BTreeMap::new(), |_| Resolution::default());
     assert_eq!(fixture.cache.next_timeout(), Time::NEVER);
 }

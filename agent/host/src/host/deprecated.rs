@@ -15,39 +15,61 @@ use crate::origins::change::OriginChange;
 impl<H: Home> Host<H> {
     #[deprecated(note = "renamed to `handle_probe_report`")]
     #[doc(hidden)]
-    pub fn report(&mut self, now: Time, report: Report) { self.handle_probe_report(now, report); }
+    pub fn report(&mut self, now: Time, report: Report) {
+        self.handle_probe_report(now, report);
+    }
 
     #[deprecated(note = "renamed to `start_pop_query`")]
     #[doc(hidden)]
-    pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> { self.start_pop_query(now, check) }
+    pub fn query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
+        self.start_pop_query(now, check)
+    }
 
     #[deprecated(note = "renamed to `configure_origins`")]
     #[doc(hidden)]
-    pub fn configure(&mut self, now: Time, change: &OriginChange) { self.configure_origins(now, change); }
+    pub fn configure(&mut self, now: Time, change: &OriginChange) {
+        self.configure_origins(now, change);
+    }
 
     #[deprecated(note = "renamed to `set_destination_limits`")]
     #[doc(hidden)]
-    pub fn share_out(&mut self, now: Time, crowds: Arc<Crowds>) { self.set_destination_limits(now, crowds); }
+    pub fn share_out(&mut self, now: Time, crowds: Arc<Crowds>) {
+        self.set_destination_limits(now, crowds);
+    }
 
     #[deprecated(note = "renamed to `set_prober_healthy`")]
     #[doc(hidden)]
-    pub fn prober_healthy(&mut self, now: Time, healthy: bool) -> bool { self.set_prober_healthy(now, healthy) }
+    pub fn prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
+        self.set_prober_healthy(now, healthy)
+    }
 
     #[deprecated(note = "renamed to `submit_override`")]
     #[doc(hidden)]
-    pub fn decide(&mut self, now: Time, request: DecisionRequest) -> Result<Decided, DecisionError> { self.submit_override(now, request) }
+    pub fn decide(
+        &mut self,
+        now: Time,
+        request: DecisionRequest,
+    ) -> Result<Decided, DecisionError> {
+        self.submit_override(now, request)
+    }
 
     #[deprecated(note = "renamed to `active_override`")]
     #[doc(hidden)]
     #[must_use]
-    pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> { self.active_override(name) }
+    pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> {
+        self.active_override(name)
+    }
 
     #[deprecated(note = "renamed to `active_freeze`")]
     #[doc(hidden)]
     #[must_use]
-    pub const fn frozen(&self) -> Option<&Arc<Decision>> { self.active_freeze() }
+    pub const fn frozen(&self) -> Option<&Arc<Decision>> {
+        self.active_freeze()
+    }
 
     #[deprecated(note = "renamed to `write_heartbeat`")]
     #[doc(hidden)]
-    pub fn heartbeat(&mut self, now_ns: u64) { self.write_heartbeat(now_ns); }
+    pub fn heartbeat(&mut self, now_ns: u64) {
+        self.write_heartbeat(now_ns);
+    }
 }

@@ -67,7 +67,10 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
     };
     host.handle_probe_report(now, certificate(spec.id()));
     host.handle_probe_report(now, certificate(CheckId([9; 16])));
-    assert_eq!(host.probes().earliest_certificate_expiries(9), (vec![(7, spec.id())], 1));
+    assert_eq!(
+        host.probes().earliest_certificate_expiries(9),
+        (vec![(7, spec.id())], 1)
+    );
     let none = OriginChange::between(Some(&origins), &Origins::default());
     host.configure_origins(now, &none);
     while host.poll_effect().is_some() {}

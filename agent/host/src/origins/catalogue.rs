@@ -11,11 +11,11 @@ use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::change::{OriginChange, Refusal};
-use super::combine::{OriginChecks, CombinedChecks, CombinedVerdict, combine_verdicts};
+use super::check_record::CheckRecord;
+use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
 use super::expansion::Expansion;
 use super::group;
 use super::records::Records;
-use super::check_record::CheckRecord;
 
 /// The configured origins and their checks, indexed by origin name and by check ID.
 #[derive(Debug, Default)]
@@ -62,14 +62,21 @@ impl Catalogue {
     /// Returns the names of the origins whose only check is `id`.
     #[must_use]
     pub fn single_check_origins_of(&self, id: CheckId) -> &[Arc<str>] {
-        self.records.get(id).map_or(&[], CheckRecord::single_check_origins)
+        self.records
+            .get(id)
+            .map_or(&[], CheckRecord::single_check_origins)
     }
 
     /// Returns the names of all origins that use the check `id`, including origins with several
     /// checks.
     pub fn origins_using_check(&self, id: CheckId) -> impl Iterator<Item = &Arc<str>> {
         let record = self.records.get(id).into_iter();
-        record.flat_map(|record| record.single_check_origins().iter().chain(record.multi_check_origins()))
+        record.flat_map(|record| {
+            record
+                .single_check_origins()
+                .iter()
+                .chain(record.multi_check_origins())
+        })
     }
 
     /// Returns the reason why this agent does not probe the check `id`, if there is one.
@@ -96,9 +103,7 @@ impl Catalogue {
     #[must_use]
     pub fn refused_check_count(&self) -> usize {
         let record = self.records.iter();
-        record
-            .filter(|record| record.refusal().is_some())
-            .count()
+        record.filter(|record| record.refusal().is_some()).count()
     }
 
     /// Returns the origin names of the reference checks. Skips a reference check that another
@@ -167,7 +172,10 @@ impl Catalogue {
 
     /// Returns the members of the group `name`, each followed by its address entries.
     pub(crate) fn group_members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
-        let members = self.group_checks(name).into_iter().flat_map(group::members_with_checks);
+        let members = self
+            .group_checks(name)
+            .into_iter()
+            .flat_map(group::members_with_checks);
         let names = members.flat_map(|(it, _)| std::iter::once(it).chain(self.entries_of(it)));
         names.cloned().collect()
     }
@@ -285,7 +293,12 @@ impl Catalogue {
 
     /// Combines the verdicts of `several`, the checks of the origin `name`. A refused check without
     /// a verdict counts as Unknown, attributed to this agent (`me`).
-    pub(crate) fn combined_verdict(&self, name: &str, several: &CombinedChecks, me: NodeId) -> CombinedVerdict {
+    pub(crate) fn combined_verdict(
+        &self,
+        name: &str,
+        several: &CombinedChecks,
+        me: NodeId,
+    ) -> CombinedVerdict {
         if group::is_group(name, several) {
             return self.combine_member_verdicts(several, me);
         }
@@ -346,7 +359,11 @@ impl Catalogue {
 
     /// Records `verdict` as the last reported verdict of the multi-check origin `name`. Returns the
     /// previous verdict if it was different.
-    pub(crate) fn replace_reported_verdict(&mut self, name: &str, verdict: Verdict) -> Option<Verdict> {
+    pub(crate) fn replace_reported_verdict(
+        &mut self,
+        name: &str,
+        verdict: Verdict,
+    ) -> Option<Verdict> {
         let reported = self.reported_verdicts.get_mut(name)?;
         let before = std::mem::replace(reported, verdict);
         (before != verdict).then_some(before)

@@ -164,7 +164,8 @@ impl OriginChange {
             let templates = ids.iter().filter(|id| added.contains(*id) || is_old(id));
             ENTRIES * templates.count()
         };
-        let old_checks_of = |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
+        let old_checks_of =
+            |name: &Arc<str>| old.names.get(name).map_or(&[][..], OriginChecks::ids);
         for name in self.names_removed {
             let old_ids = old_checks_of(&name);
             let at = steps.reserve_step(1 + old_ids.len() + expanded(old_ids));
@@ -316,7 +317,10 @@ mod tests {
 
     #[test]
     fn a_check_stays_as_long_as_one_name_has_it() {
-        let (both, one) = (tcp_origins(&[("a", 80), ("b", 80)]), tcp_origins(&[("a", 80)]));
+        let (both, one) = (
+            tcp_origins(&[("a", 80), ("b", 80)]),
+            tcp_origins(&[("a", 80)]),
+        );
         let first = OriginChange::between(None, &both);
         assert!(first.first);
         assert_eq!((first.names_set.len(), first.checks_added.len()), (2, 1));

@@ -105,7 +105,9 @@ impl CheckRecord {
 
     /// Returns the origins that combine this check with others.
     pub(crate) fn multi_check_origins(&self) -> &[Arc<str>] {
-        self.rare.get().map_or(&[], |rare| &rare.multi_check_origins)
+        self.rare
+            .get()
+            .map_or(&[], |rare| &rare.multi_check_origins)
     }
 
     pub(super) fn update_multi_check_origins(&mut self, change: impl FnOnce(&mut Vec<Arc<str>>)) {
@@ -124,7 +126,10 @@ impl CheckRecord {
     fn update_rare_fields(&mut self, change: impl FnOnce(&mut RareFields)) {
         let mut rare = self.rare.take().unwrap_or_default();
         change(&mut rare);
-        if !rare.multi_check_origins.is_empty() || rare.refused.is_some() || rare.unpacked.get().is_some() {
+        if !rare.multi_check_origins.is_empty()
+            || rare.refused.is_some()
+            || rare.unpacked.get().is_some()
+        {
             self.rare = rare.into();
         }
     }

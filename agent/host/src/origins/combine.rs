@@ -123,7 +123,9 @@ pub fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> Com
         sort_keys.sort_unstable();
         let index = sort_keys.get(enough.max(1) - 1).map(|(.., index)| *index);
         let what = index.and_then(|index| Some((index, verdicts[index]?)));
-        what.map_or(CombinedVerdict::NotYet, |(index, what)| CombinedVerdict::Is(index, what))
+        what.map_or(CombinedVerdict::NotYet, |(index, what)| {
+            CombinedVerdict::Is(index, what)
+        })
     };
     if up.len() >= needed {
         decides(up, needed)
@@ -242,12 +244,17 @@ mod tests {
                 let symbols = [case % 5, case / 5 % 5, case / 25].map(|it| b"udx.~"[it]);
                 let symbols = String::from_utf8(symbols.to_vec()).unwrap();
                 let best = symbols.replace(['x', '.', '~'], "u");
-                let verdict_of = |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                    CombinedVerdict::Is(_, what) => Some(what.verdict),
-                    CombinedVerdict::NotYet => None,
-                };
+                let verdict_of =
+                    |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
+                        CombinedVerdict::Is(_, what) => Some(what.verdict),
+                        CombinedVerdict::NotYet => None,
+                    };
                 let is_down = verdict_of(&symbols) == Some(Verdict::Down);
-                assert_eq!(is_down, verdict_of(&best) == Some(Verdict::Down), "{symbols}");
+                assert_eq!(
+                    is_down,
+                    verdict_of(&best) == Some(Verdict::Down),
+                    "{symbols}"
+                );
                 // An origin is never Up unless at least one check is Up.
                 let is_up = verdict_of(&symbols) == Some(Verdict::Up);
                 assert!(!is_up || symbols.contains('u'), "{symbols}");

@@ -40,7 +40,9 @@ impl Origins {
         for (id, spec) in &self.checks {
             let refusal = self.refused.get(id);
             let entries = self.alternates.get(id).filter(|_| is_template(spec));
-            if !(spec.has_address() || entries.is_some()) || !refusal.is_none_or(Refusal::accepts_peer_verdicts) {
+            if !(spec.has_address() || entries.is_some())
+                || !refusal.is_none_or(Refusal::accepts_peer_verdicts)
+            {
                 continue;
             }
             let name = self.tenants.get(id);
@@ -180,6 +182,9 @@ mod tests {
         // The five fast checks share the remaining nine probes per second.
         assert_eq!(gap(Tenant::of("greedy")), Duration::from_millis(556));
         assert_eq!(gap(Tenant::NOBODY), Duration::ZERO);
-        assert_eq!(rate_limited_interval(&modest, Tenant::NOBODY, &crowds), modest.interval);
+        assert_eq!(
+            rate_limited_interval(&modest, Tenant::NOBODY, &crowds),
+            modest.interval
+        );
     }
 }

@@ -15,7 +15,7 @@ use watchfire_wire::CheckId;
 
 use super::catalogue::Catalogue;
 use super::change::OriginChange;
-use super::combine::{Combine, OriginChecks, CombinedChecks};
+use super::combine::{Combine, CombinedChecks, OriginChecks};
 use super::group;
 use super::per_address::{entry_name, expand, is_template, split_entry_name};
 
@@ -83,7 +83,8 @@ impl Expansion {
             }
         }
         let is_configured = |id| {
-            added.contains(&id) || (catalogue.check_settings(id).is_some() && !removed.contains(&id))
+            added.contains(&id)
+                || (catalogue.check_settings(id).is_some() && !removed.contains(&id))
         };
         for origin in &stale {
             old_entries.extend(self.expand_origin(origin, &mut out, catalogue, &is_configured));
@@ -300,7 +301,10 @@ fn replace_check_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginCheck
 }
 
 /// Returns the checks of an origin's combined entry, which are those of all its address entries.
-fn combine_entry_checks(addresses: &[SocketAddr], entries: &[(Arc<str>, OriginChecks)]) -> OriginChecks {
+fn combine_entry_checks(
+    addresses: &[SocketAddr],
+    entries: &[(Arc<str>, OriginChecks)],
+) -> OriginChecks {
     let (mut checks, mut called) = (Vec::new(), Vec::<Arc<str>>::new());
     for (address, (_, entry)) in addresses.iter().zip(entries) {
         checks.extend(entry.ids());

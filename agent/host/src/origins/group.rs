@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use watchfire_wire::CheckId;
 
-use super::combine::{Combine, OriginChecks, CombinedChecks};
+use super::combine::{Combine, CombinedChecks, OriginChecks};
 
 /// The maximum number of checks of a group whose verdict is recomputed for each change of a member.
 /// The verdict of a larger group is recomputed at the table's next heartbeat.
@@ -45,7 +45,9 @@ pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a C
 }
 
 /// Returns each member of `group` with its checks.
-pub(crate) fn members_with_checks(group: &CombinedChecks) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {
+pub(crate) fn members_with_checks(
+    group: &CombinedChecks,
+) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {
     let mut rest = &*group.checks;
     let runs = group.called.chunk_by(|one, next| one == next);
     runs.filter_map(move |run| Some((&run[0], rest.split_off(..run.len())?)))

@@ -2,6 +2,7 @@
 
 pub(crate) mod catalogue;
 pub(crate) mod change;
+pub(crate) mod check_record;
 pub(crate) mod combine;
 pub(crate) mod deprecated;
 pub(crate) mod destination_load;
@@ -9,4 +10,3 @@ pub(crate) mod expansion;
 pub mod group;
 pub mod per_address;
 mod records;
-pub(crate) mod check_record;

@@ -11,8 +11,8 @@ use hashbrown::HashTable;
 use watchfire_core::compact::{self, CheckIndex};
 use watchfire_wire::CheckId;
 
-use super::combine::OriginChecks;
 use super::check_record::CheckRecord;
+use super::combine::OriginChecks;
 
 #[derive(Debug, Default)]
 pub(super) struct Records {
@@ -73,13 +73,17 @@ impl Records {
             u32::try_from(self.rows.len() - 1).expect("the limit on checks is below 2^32")
         });
         self.rows[row as usize] = Some(record);
-        self.by_id.insert(row, |row| record_at(&self.rows, row).id());
+        self.by_id
+            .insert(row, |row| record_at(&self.rows, row).id());
     }
 
     /// Removes the record of a check. Origins that still refer to the check remain.
     pub(super) fn remove(&mut self, id: CheckId) {
         let Some(row) = self.row_of(id) else { return };
-        if let Some(name) = record_at(&self.rows, row).single_check_origins().first().cloned()
+        if let Some(name) = record_at(&self.rows, row)
+            .single_check_origins()
+            .first()
+            .cloned()
             && self.remove_from_name_index(&name)
         {
             self.other_names.insert(name, id.into());
@@ -131,7 +135,8 @@ impl Records {
                 (None, _) => {}
                 (Some(record), OriginChecks::One(_)) => record.remove_name(name),
                 (Some(record), OriginChecks::Several(_)) => {
-                    record.update_multi_check_origins(|joint| joint.retain(|other| **other != *name));
+                    record
+                        .update_multi_check_origins(|joint| joint.retain(|other| **other != *name));
                 }
             }
         }
@@ -210,7 +215,11 @@ mod tests {
             assert_eq!(actual.as_ref(), Some(&expected));
             assert_eq!(records.origin_count(), expected.len());
             for record in records.iter() {
-                for name in record.single_check_origins().iter().chain(record.multi_check_origins()) {
+                for name in record
+                    .single_check_origins()
+                    .iter()
+                    .chain(record.multi_check_origins())
+                {
                     assert!(expected[&**name].ids().contains(&record.id()));
                 }
             }

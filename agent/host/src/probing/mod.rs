@@ -1,9 +1,9 @@
 //! The adapters between the POP core and the probe threads.
 
 mod certificates;
+mod deprecated;
 pub(crate) mod failover;
+mod multi_address;
 pub(crate) mod overload;
 pub(crate) mod probes;
-mod deprecated;
-mod multi_address;
 pub(crate) mod trigger_quota;

@@ -104,7 +104,8 @@ impl MultiAddressChecks {
                     parts,
                 };
                 self.checks.insert(check, state);
-                let known = inherited.map(|it| new_published(it.verdict, Reason::Passed.cause(), 0, 0));
+                let known =
+                    inherited.map(|it| new_published(it.verdict, Reason::Passed.cause(), 0, 0));
                 let params = StartParams {
                     known,
                     first,
@@ -130,7 +131,9 @@ impl MultiAddressChecks {
                 // A removed address may have been the one that determined the verdict.
                 let verdict = |what: Option<Published>| what.map(|what| what.verdict);
                 let has_changed = verdict(before) != verdict(combined(self));
-                has_changed.then(|| self.combined_report(check, None)).flatten()
+                has_changed
+                    .then(|| self.combined_report(check, None))
+                    .flatten()
             }
             ProbeEffect::Stop(check) if self.checks.contains_key(&check) => {
                 let state = self.checks.remove(&check)?;
@@ -141,7 +144,9 @@ impl MultiAddressChecks {
                 None
             }
             ProbeEffect::Attend(check) => self.send_per_address(check, ProbeEffect::Attend, out),
-            ProbeEffect::Expedite(check) => self.send_per_address(check, ProbeEffect::Expedite, out),
+            ProbeEffect::Expedite(check) => {
+                self.send_per_address(check, ProbeEffect::Expedite, out)
+            }
             ProbeEffect::Ask {
                 check,
                 spec,
@@ -234,7 +239,8 @@ impl MultiAddressChecks {
             if is_running && !params.restart_all {
                 continue;
             }
-            let added = AddressState::for_new_address(removed.next_if(|_| !is_running), id, params.known);
+            let added =
+                AddressState::for_new_address(removed.next_if(|_| !is_running), id, params.known);
             let inherited = added.inherited_state();
             if !is_running {
                 self.parents.insert(id, check);
@@ -379,7 +385,12 @@ impl MultiAddressChecks {
 
     /// Records one address's result for the one-off probe request `ask`. Returns the combined
     /// report once all addresses have a result.
-    fn handle_one_off_result(&mut self, report: Report, ask: u64, found: (Outcome, Phases)) -> Option<Report> {
+    fn handle_one_off_result(
+        &mut self,
+        report: Report,
+        ask: u64,
+        found: (Outcome, Phases),
+    ) -> Option<Report> {
         let is_match = |request: &PendingRequest| {
             request.ask == ask && request.parts.iter().any(|(id, _)| *id == report.check)
         };
@@ -446,7 +457,11 @@ impl MultiAddressChecks {
 impl AddressState {
     /// Creates the state of the new address `id`, which starts with the check's verdict `known` and
     /// inherits the outcome counts of the `removed` address.
-    fn for_new_address(removed: Option<AddressState>, id: CheckId, known: Option<Published>) -> Self {
+    fn for_new_address(
+        removed: Option<AddressState>,
+        id: CheckId,
+        known: Option<Published>,
+    ) -> Self {
         let verdict = |held: Option<Published>| held.map_or(Verdict::Unknown, |it| it.verdict);
         // Inherit nothing from an address whose verdict differed from the check's.
         let removed = removed.filter(|removed| verdict(removed.held) == verdict(known));
@@ -454,7 +469,9 @@ impl AddressState {
             id,
             held: known,
             contrary: removed.as_ref().map_or(0, |removed| removed.contrary),
-            undecided: removed.as_ref().map_or((0, false), |removed| removed.undecided),
+            undecided: removed
+                .as_ref()
+                .map_or((0, false), |removed| removed.undecided),
             unmeasured: None,
             not_after_s: None,
         }

@@ -13,8 +13,8 @@ use watchfire_wire::{CheckId, Time};
 
 use super::certificates::CertificateExpiries;
 use super::failover::Failovers;
-use super::overload::OverloadMeter;
 use super::multi_address::MultiAddressChecks;
+use super::overload::OverloadMeter;
 use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::destination_load::rate_limited_interval;
@@ -53,7 +53,10 @@ impl Probes {
     /// certificates.
     #[must_use]
     pub fn earliest_certificate_expiries(&self, limit: usize) -> (Vec<(u64, CheckId)>, usize) {
-        (self.certificates.earliest_expiries(limit), self.certificates.count())
+        (
+            self.certificates.earliest_expiries(limit),
+            self.certificates.count(),
+        )
     }
 
     /// Returns the definition of `check` with the addresses that are actually probed, if the check
@@ -142,7 +145,11 @@ impl Probes {
 
     /// Returns the probe interval of `spec` under the rate limits per destination. Calls `tenant`
     /// only if some destination is over its limit.
-    pub(crate) fn probe_interval(&self, spec: &CheckSpec, tenant: impl FnOnce() -> Tenant) -> Duration {
+    pub(crate) fn probe_interval(
+        &self,
+        spec: &CheckSpec,
+        tenant: impl FnOnce() -> Tenant,
+    ) -> Duration {
         if self.crowds.is_empty() {
             return spec.interval;
         }

@@ -80,7 +80,9 @@ mod tests {
         };
         quotas.replace_quotas([(tenant, quota)].into());
         let times = (0..10_000).map(|n| Time::from_millis(n * 10));
-        let granted = times.filter(|&now| quotas.try_acquire(now, tenant, 10)).count();
+        let granted = times
+            .filter(|&now| quotas.try_acquire(now, tenant, 10))
+            .count();
         assert!(quotas.try_acquire(Time::ZERO, Tenant::of("other"), 10));
         granted
     }
@@ -96,7 +98,13 @@ mod tests {
 
     #[test]
     fn a_long_minimum_interval_separates_triggered_probes() {
-        assert_eq!(count_granted_probes(None, Some(Duration::from_millis(200))), 10_000);
-        assert_eq!(count_granted_probes(None, Some(Duration::from_secs(10))), 10);
+        assert_eq!(
+            count_granted_probes(None, Some(Duration::from_millis(200))),
+            10_000
+        );
+        assert_eq!(
+            count_granted_probes(None, Some(Duration::from_secs(10))),
+            10
+        );
     }
 }

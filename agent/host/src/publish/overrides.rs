@@ -51,7 +51,12 @@ impl ActiveOverrides {
 
     /// Applies the overrides and the freeze to `measured`, the measured entry of the origin `name`,
     /// and returns the table update. `current` is the origin's entry in the table.
-    pub(crate) fn apply_to_entry(&mut self, name: &Arc<str>, measured: Entry, current: Option<Entry>) -> EntryUpdate {
+    pub(crate) fn apply_to_entry(
+        &mut self,
+        name: &Arc<str>,
+        measured: Entry,
+        current: Option<Entry>,
+    ) -> EntryUpdate {
         let current = current.filter(|entry| entry.verdict != TableVerdict::Unknown);
         let has = |flag| current.is_some_and(|entry| entry.flags.contains(flag));
         let was_forced = has(Flags::FORCED);
@@ -82,7 +87,9 @@ impl ActiveOverrides {
             current => current.map(|entry| entry_at_freeze_start(freeze, entry)),
         };
         let kept = current.filter(|_| !was_forced).or(before);
-        EntryUpdate::Entry(with_frozen_flag(kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured))))
+        EntryUpdate::Entry(with_frozen_flag(
+            kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured)),
+        ))
     }
 
     /// Returns the reason for the draining entry of `name`. If the name would be Down without the
@@ -358,7 +365,9 @@ mod tests {
             overrides.mark_loaded();
             let mut current = None;
             let mut write = |overrides: &mut ActiveOverrides, measured| {
-                if let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, current) {
+                if let EntryUpdate::Entry(entry) =
+                    overrides.apply_to_entry(&name, measured, current)
+                {
                     current = Some(entry);
                 }
                 current.unwrap()
@@ -401,14 +410,16 @@ mod tests {
                 let mut overrides = ActiveOverrides::default();
                 let mut current = None;
                 if !known_before {
-                    let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, None) else {
+                    let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, None)
+                    else {
                         panic!("without a freeze, the entry must be written");
                     };
                     current = Some(entry);
                 }
                 overrides.set_freeze(Some(override_with_op(Op::Freeze)));
                 overrides.mark_loaded();
-                let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, current) else {
+                let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, current)
+                else {
                     panic!("with the overrides loaded, the entry must be written");
                 };
                 assert_eq!((entry.verdict, entry.flags), (shown, Flags::FROZEN));
@@ -431,7 +442,8 @@ mod tests {
         overrides.set_override(&name, Some(override_with_op(Op::Drain)));
         let mut current = None;
         let mut is_down = |overrides: &mut ActiveOverrides, measured| {
-            let EntryUpdate::Entry(shown) = overrides.apply_to_entry(&name, measured, current) else {
+            let EntryUpdate::Entry(shown) = overrides.apply_to_entry(&name, measured, current)
+            else {
                 panic!("an overridden entry must be written");
             };
             assert_eq!(shown.verdict, TableVerdict::Draining);
@@ -459,7 +471,10 @@ mod tests {
         assert_eq!(shown.owner, Some(NodeId(7)));
         assert_eq!(overrides.measured_entry("shop", Some(shown)), Some(up));
         overrides.set_override(&name, None);
-        assert_eq!(overrides.apply_to_entry(&name, up, Some(shown)), EntryUpdate::Entry(up));
+        assert_eq!(
+            overrides.apply_to_entry(&name, up, Some(shown)),
+            EntryUpdate::Entry(up)
+        );
         assert_eq!(overrides.measured_entry("shop", None), None);
     }
 }

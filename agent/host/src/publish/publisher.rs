@@ -18,14 +18,14 @@ use watchfire_core::prefetch::{BATCH, prefetch};
 use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 
-use super::verdict_counts::VerdictCounts;
 use super::table_writer::TableWriter;
+use super::verdict_counts::VerdictCounts;
 use crate::effect::OriginTransition;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
-use crate::origins::combine::{OriginChecks, CombinedVerdict};
-use crate::origins::group;
 use crate::origins::check_record::CheckRecord;
+use crate::origins::combine::{CombinedVerdict, OriginChecks};
+use crate::origins::group;
 
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
 /// checks and the active overrides.
@@ -113,7 +113,8 @@ impl<H: Home> Publisher<H> {
         }
         if change.first {
             let catalogue = &self.catalogue;
-            self.writer.remove_unconfigured(|name| catalogue.contains_origin(name));
+            self.writer
+                .remove_unconfigured(|name| catalogue.contains_origin(name));
         }
     }
 
@@ -136,7 +137,10 @@ impl<H: Home> Publisher<H> {
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
         };
-        if record.refusal().is_some_and(|refusal| !refusal.accepts_peer_verdicts()) {
+        if record
+            .refusal()
+            .is_some_and(|refusal| !refusal.accepts_peer_verdicts())
+        {
             return;
         }
         let before = std::mem::replace(&mut record.published, what);
@@ -191,7 +195,9 @@ impl<H: Home> Publisher<H> {
         let record = self.catalogue.check_record(id)?;
         let refusal = record.refusal().filter(|it| it.lacks_address())?;
         let carried = || {
-            let entry = self.writer.entry_with_verdict(record.single_check_origins().first()?)?;
+            let entry = self
+                .writer
+                .entry_with_verdict(record.single_check_origins().first()?)?;
             Some(entry_to_published(entry, entry.owner.unwrap_or(self.me)))
         };
         match record.published {
@@ -208,7 +214,12 @@ impl<H: Home> Publisher<H> {
 
     /// Sets the override of the origin `name` to `what`, or clears it, and rewrites the affected
     /// entries. If `name` is [`POP`], starts or ends the freeze instead.
-    pub(crate) fn apply_override(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>, wall_ms: u64) {
+    pub(crate) fn apply_override(
+        &mut self,
+        name: &Arc<str>,
+        what: Option<Arc<Decision>>,
+        wall_ms: u64,
+    ) {
         if &**name != POP {
             self.inheriting.remove(name);
             self.writer.set_override(name, what);
@@ -234,7 +245,9 @@ impl<H: Home> Publisher<H> {
         let overrides = self.writer.overrides();
         let inherited_before = self.inheriting.remove(name);
         let origin = self.catalogue.parent_of(name);
-        let inherited = origin.and_then(|origin| overrides.override_for(origin)).cloned();
+        let inherited = origin
+            .and_then(|origin| overrides.override_for(origin))
+            .cloned();
         if !inherited_before && (inherited.is_none() || overrides.override_for(name).is_some()) {
             return false;
         }
@@ -295,7 +308,9 @@ impl<H: Home> Publisher<H> {
     #[must_use]
     pub fn combined_verdict(&self, name: &str) -> Option<CombinedVerdict> {
         match self.catalogue.checks_of(name)? {
-            OriginChecks::Several(several) => Some(self.catalogue.combined_verdict(name, several, self.me)),
+            OriginChecks::Several(several) => {
+                Some(self.catalogue.combined_verdict(name, several, self.me))
+            }
             OriginChecks::One(_) => None,
         }
     }
@@ -310,13 +325,16 @@ impl<H: Home> Publisher<H> {
             CombinedVerdict::Is(index, what) => (index, what),
             CombinedVerdict::NotYet => {
                 if !self.writer.has_measured_verdict(name) {
-                    self.writer
-                        .write_measured_entry(name, unknown_entry(self.me, Unmeasured::NotYet, wall_ms));
+                    self.writer.write_measured_entry(
+                        name,
+                        unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
+                    );
                 }
                 return;
             }
         };
-        self.writer.write_measured_entry(name, published_to_entry(what, false));
+        self.writer
+            .write_measured_entry(name, published_to_entry(what, false));
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
@@ -348,7 +366,9 @@ impl<H: Home> Publisher<H> {
             OriginChecks::One(id) => self.catalogue.check_record(*id),
             OriginChecks::Several(_) => None,
         };
-        let waits = |it: &CheckRecord| it.published.is_none() && it.refusal().is_none_or(is_awaiting_address);
+        let waits = |it: &CheckRecord| {
+            it.published.is_none() && it.refusal().is_none_or(is_awaiting_address)
+        };
         let stays_down = |entry: &Entry, it: &CheckRecord| {
             let lacks_address = it.refusal().is_some_and(Refusal::lacks_address);
             entry.verdict == TableVerdict::Down && it.published.is_none() && lacks_address
@@ -380,7 +400,9 @@ impl<H: Home> Publisher<H> {
         }
         if matches!(checks, OriginChecks::Several(_)) {
             // Start from the verdict in the entry, so that it is not reported as a transition.
-            let _ = self.catalogue.replace_reported_verdict(name, measured_verdict(entry.verdict));
+            let _ = self
+                .catalogue
+                .replace_reported_verdict(name, measured_verdict(entry.verdict));
             self.write_combined_verdict(name, wall_ms);
         }
     }

@@ -36,7 +36,11 @@ impl WriteRetryQueue {
 
     /// Passes the queued entries to `write` if a retry is due. `write` returns whether it
     /// succeeded. Stops at the first failure, because the remaining writes would fail too.
-    pub(crate) fn retry_writes(&mut self, now_ns: u64, mut write: impl FnMut(&[u8], &Entry) -> bool) {
+    pub(crate) fn retry_writes(
+        &mut self,
+        now_ns: u64,
+        mut write: impl FnMut(&[u8], &Entry) -> bool,
+    ) {
         if self.entries.is_empty() || now_ns < self.next_ns {
             return;
         }
@@ -62,8 +66,14 @@ mod tests {
             ..Entry::default()
         };
         assert!(retry_queue.insert("a".into(), entry_since(1)));
-        assert!(!retry_queue.insert("a".into(), entry_since(2)), "reported only once");
-        assert!(!retry_queue.insert("b".into(), entry_since(3)), "not reported per origin");
+        assert!(
+            !retry_queue.insert("a".into(), entry_since(2)),
+            "reported only once"
+        );
+        assert!(
+            !retry_queue.insert("b".into(), entry_since(3)),
+            "not reported per origin"
+        );
         retry_queue.insert("c".into(), entry_since(4));
         retry_queue.remove("c");
         let mut attempts = 0;

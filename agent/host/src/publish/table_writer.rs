@@ -7,8 +7,8 @@ use watchfire_core::overrides::Decision;
 use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
 use watchfire_wire::{NodeId, Unmeasured};
 
-use super::pop_state::PopConditions;
 use super::overrides::{ActiveOverrides, EntryUpdate};
+use super::pop_state::PopConditions;
 use super::retry_queue::WriteRetryQueue;
 use crate::effect::TableProblem;
 

@@ -6,8 +6,8 @@ use watchfire_wire::NodeId;
 use super::overrides::forced_verdict;
 use super::table_writer::TableWriter;
 use crate::origins::catalogue::Catalogue;
-use crate::origins::combine::{OriginChecks, CombinedVerdict};
 use crate::origins::check_record::CheckRecord;
+use crate::origins::combine::{CombinedVerdict, OriginChecks};
 
 /// The number of configured origins with each verdict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,11 @@ pub struct VerdictCounts {
 impl VerdictCounts {
     /// Counts the origins in `catalogue` by verdict, taking the overrides and the freeze in
     /// `writer` into account.
-    pub(crate) fn count_origins<H: Home>(catalogue: &Catalogue, writer: &TableWriter<H>, me: NodeId) -> Self {
+    pub(crate) fn count_origins<H: Home>(
+        catalogue: &Catalogue,
+        writer: &TableWriter<H>,
+        me: NodeId,
+    ) -> Self {
         let counted = |name: &str| verdict_without_override(catalogue, writer, me, name);
         let mut counts = Self::default();
         for record in catalogue.check_records() {
@@ -54,7 +58,9 @@ impl VerdictCounts {
                 *counts.counter_mut(shown) += 1;
             }
             let forced = writer.overrides().iter_overrides();
-            counts.forced = forced.filter(|(name, _)| catalogue.contains_origin(name)).count();
+            counts.forced = forced
+                .filter(|(name, _)| catalogue.contains_origin(name))
+                .count();
             return counts;
         }
         for (name, decision) in writer.overrides().iter_overrides() {
@@ -97,7 +103,8 @@ fn verdict_without_override<H: Home>(
             let record = catalogue.check_record(*check);
             record.map(CheckRecord::verdict).unwrap_or_default().into()
         }
-        Some(OriginChecks::Several(several)) => match catalogue.combined_verdict(name, several, me) {
+        Some(OriginChecks::Several(several)) => match catalogue.combined_verdict(name, several, me)
+        {
             CombinedVerdict::Is(_, what) => what.verdict.into(),
             CombinedVerdict::NotYet => TableVerdict::Unknown,
         },

@@ -14,7 +14,7 @@ use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use super::demand::NameDemand;
-use super::resolve::{NameChange, PersistedAddresses, Resolution, NameTenants};
+use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::{ENTRIES, is_template};
 
@@ -92,7 +92,8 @@ impl CheckAddresses {
         self.left_out = left_out;
         self.known.retain(|name, _| wanted.contains_key(name));
         self.failing.retain(|name| wanted.contains_key(name));
-        self.change_logged_at.retain(|name, _| wanted.contains_key(name));
+        self.change_logged_at
+            .retain(|name, _| wanted.contains_key(name));
         self.demands.retain(|id, _| origins.checks.contains_key(id));
         let persisted = core::mem::take(&mut self.persisted);
         for name in wanted.keys().take_while(|_| !persisted.is_empty()) {
@@ -145,7 +146,10 @@ impl CheckAddresses {
         for (name, ids) in &self.checks {
             let sort_key = (!self.known.contains_key(name), name);
             for id in ids {
-                names_by_tenant.entry(tenant(id)).or_default().insert(sort_key);
+                names_by_tenant
+                    .entry(tenant(id))
+                    .or_default()
+                    .insert(sort_key);
             }
         }
         // A shared name is charged to the tenant with the fewest names, so that it is never dropped
@@ -201,7 +205,8 @@ impl CheckAddresses {
             let known = &self.known[&name];
             let before = before.unwrap_or_default();
             let logged_at = self.change_logged_at.get(&name);
-            let is_throttled = logged_at.is_some_and(|logged_at| known.since.since(*logged_at) < CHANGE_LOG_INTERVAL);
+            let is_throttled = logged_at
+                .is_some_and(|logged_at| known.since.since(*logged_at) < CHANGE_LOG_INTERVAL);
             let was_complete = !before.addresses.is_empty() && !before.is_pending;
             if known.addresses != before.addresses && was_complete && !is_throttled {
                 self.change_logged_at.insert(name.clone(), known.since);
@@ -256,7 +261,10 @@ impl CheckAddresses {
         is_affected: impl Fn(&CheckSpec) -> bool,
     ) -> (Option<OriginChange>, Vec<String>) {
         let ids = self.checks.values().flatten();
-        let ids: Vec<_> = ids.filter(|id| is_affected(&origins.checks[*id])).copied().collect();
+        let ids: Vec<_> = ids
+            .filter(|id| is_affected(&origins.checks[*id]))
+            .copied()
+            .collect();
         let mut lines = Vec::new();
         let change = self.assign_addresses_and_diff(&ids, origins, policy, &mut lines);
         (change, lines)
@@ -479,7 +487,10 @@ pub fn select_addresses(
                     Unmeasured::NameUnresolved,
                     format!("{name} has never resolved successfully: {why}"),
                 ),
-                _ => new_refusal(Unmeasured::NameNotFound, not_found_message(spec, name, known)),
+                _ => new_refusal(
+                    Unmeasured::NameNotFound,
+                    not_found_message(spec, name, known),
+                ),
             }),
         );
     }
@@ -533,7 +544,11 @@ pub fn format_address(address: SocketAddr) -> String {
 
 /// Formats the first four `addresses` for a log line, followed by the number of the remaining ones.
 fn format_address_list(addresses: &[SocketAddr]) -> String {
-    let shown: Vec<_> = addresses.iter().take(4).map(|it| format_address(*it)).collect();
+    let shown: Vec<_> = addresses
+        .iter()
+        .take(4)
+        .map(|it| format_address(*it))
+        .collect();
     match addresses.len().checked_sub(4) {
         _ if addresses.is_empty() => "no address".to_owned(),
         None | Some(0) => shown.join(", "),

@@ -36,7 +36,11 @@ fn default_policy(spec: &CheckSpec) -> Option<Refusal> {
 
 #[test]
 fn the_lowest_address_that_may_be_probed_is_taken() {
-    let select = |addresses: &[&str]| match active_addresses(&named_check(), Some(&resolution_with(addresses)), &default_policy) {
+    let select = |addresses: &[&str]| match active_addresses(
+        &named_check(),
+        Some(&resolution_with(addresses)),
+        &default_policy,
+    ) {
         Ok(addresses) => format_address(addresses[0]),
         Err(refusal) => format!("{}: {}", refusal.reason.key(), refusal.because),
     };
@@ -55,7 +59,10 @@ fn the_lowest_address_that_may_be_probed_is_taken() {
         ("224.0.0.1", "denied"),
     ] {
         let message = select(&[inside]);
-        assert!(message.starts_with("denied: a.example resolves to"), "{message}");
+        assert!(
+            message.starts_with("denied: a.example resolves to"),
+            "{message}"
+        );
         assert!(message.contains(what), "{message}");
     }
     assert!(select(&[]).starts_with("name_not_found"));

@@ -12,6 +12,7 @@ pub use self::deprecated::{AGAIN_MAX, Queries, Remembered, Wanted};
 pub use self::name_cache::{FamilyAnswer, NameCache};
 pub(crate) use self::resolution::keep_lowest_addresses;
 pub use self::resolution::{
-    ADDRESSES, RETRY_DELAY_MAX, NameChange, QueryCounters, PersistedAddresses, Resolution, ResolveConfig, NameTenants,
+    ADDRESSES, NameChange, NameTenants, PersistedAddresses, QueryCounters, RETRY_DELAY_MAX,
+    Resolution, ResolveConfig,
 };
 pub use super::fair_queue::IN_FLIGHT;

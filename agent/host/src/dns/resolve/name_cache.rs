@@ -13,7 +13,8 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 use super::resolution::{
-    RETRY_DELAY_MAX, NameChange, QueryCounters, PersistedAddresses, Resolution, ResolveConfig, NameTenants, keep_lowest_addresses,
+    NameChange, NameTenants, PersistedAddresses, QueryCounters, RETRY_DELAY_MAX, Resolution,
+    ResolveConfig, keep_lowest_addresses,
 };
 use crate::dns::fair_queue::QuestionQueue;
 
@@ -196,16 +197,20 @@ impl NameCache {
                     known.addresses = Arc::default();
                     known.since = now;
                 }
-                ttl.clamp(self.config.ttl_min, self.config.ttl_max.min(RETRY_DELAY_MAX))
+                ttl.clamp(
+                    self.config.ttl_min,
+                    self.config.ttl_max.min(RETRY_DELAY_MAX),
+                )
             }
             LookupResult::Failed(why) => {
                 self.counters.failed += 1;
                 known.failing = Some(why);
                 // Retry within one TTL, so that a new address is found soon after the resolver
                 // recovers.
-                state
-                    .ttl
-                    .clamp(self.config.ttl_min, self.config.ttl_max.min(RETRY_DELAY_MAX))
+                state.ttl.clamp(
+                    self.config.ttl_min,
+                    self.config.ttl_max.min(RETRY_DELAY_MAX),
+                )
             }
         };
         let known = state.known.clone();
@@ -232,7 +237,11 @@ enum LookupResult {
 
 /// Combines the IPv4 and IPv6 answers into a TTL and a result. A family whose query failed keeps
 /// its addresses from `before`, so that a partial answer does not move a check.
-fn combine_families(before: &[SocketAddr], v4: FamilyAnswer, v6: FamilyAnswer) -> (Duration, LookupResult) {
+fn combine_families(
+    before: &[SocketAddr],
+    v4: FamilyAnswer,
+    v6: FamilyAnswer,
+) -> (Duration, LookupResult) {
     let mut addresses = Vec::new();
     let mut ttl = Duration::MAX;
     let mut failed = None;
@@ -315,7 +324,8 @@ mod tests {
         let asked = names.poll_query(at_second(second)).expect("a query is due");
         let change = names.answered(at_second(second), &asked, v4, v6)?;
         Some(
-            change.known
+            change
+                .known
                 .addresses
                 .iter()
                 .map(|address| address.ip().to_string())
@@ -327,7 +337,12 @@ mod tests {
     fn an_answer_is_cached_for_its_clamped_ttl() {
         for (ttl_s, next) in [(0, 1), (2, 2), (86_400, 300)] {
             let mut names = cache_with_one_name();
-            let change = answer_due_query(&mut names, 5, answer_with(&["192.0.2.1"], ttl_s), answer_with(&[], 900));
+            let change = answer_due_query(
+                &mut names,
+                5,
+                answer_with(&["192.0.2.1"], ttl_s),
+                answer_with(&[], 900),
+            );
             assert_eq!(change.unwrap(), ["192.0.2.1"]);
             assert_eq!(names.next_timeout(), at_second(5 + next));
             assert_eq!(names.poll_query(at_second(4 + next)), None);
@@ -346,9 +361,17 @@ mod tests {
         );
         assert_eq!(first.unwrap(), ["192.0.2.1", "192.0.2.9", "::5"]);
         let again = answer_with(&["192.0.2.1", "192.0.2.9", "192.0.2.9"], 1);
-        assert_eq!(answer_due_query(&mut names, 1, again, answer_with(&["::5"], 1)), None);
+        assert_eq!(
+            answer_due_query(&mut names, 1, again, answer_with(&["::5"], 1)),
+            None
+        );
         assert_eq!(names.asked().changed, 0);
-        let other = answer_due_query(&mut names, 2, answer_with(&["192.0.2.9"], 1), answer_with(&["::5"], 1));
+        let other = answer_due_query(
+            &mut names,
+            2,
+            answer_with(&["192.0.2.9"], 1),
+            answer_with(&["::5"], 1),
+        );
         assert_eq!(other.unwrap(), ["192.0.2.9", "::5"]);
         assert_eq!(names.asked().changed, 1);
     }
@@ -356,13 +379,30 @@ mod tests {
     #[test]
     fn a_failed_lookup_keeps_the_addresses_and_is_retried_within_a_ttl() {
         let mut names = cache_with_one_name();
-        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        answer_due_query(
+            &mut names,
+            0,
+            answer_with(&["192.0.2.1"], 2),
+            answer_with(&[], 2),
+        );
         let change = answer_due_query(&mut names, 2, failed_answer(), failed_answer());
-        assert_eq!(change.unwrap(), ["192.0.2.1"], "the first failure is reported");
+        assert_eq!(
+            change.unwrap(),
+            ["192.0.2.1"],
+            "the first failure is reported"
+        );
         for second in (4..3_600).step_by(2) {
-            assert_eq!(answer_due_query(&mut names, second, failed_answer(), failed_answer()), None);
+            assert_eq!(
+                answer_due_query(&mut names, second, failed_answer(), failed_answer()),
+                None
+            );
         }
-        let change = answer_due_query(&mut names, 3_600, answer_with(&["192.0.2.2"], 2), answer_with(&[], 2));
+        let change = answer_due_query(
+            &mut names,
+            3_600,
+            answer_with(&["192.0.2.2"], 2),
+            answer_with(&[], 2),
+        );
         assert_eq!(change.unwrap(), ["192.0.2.2"]);
     }
 
@@ -375,34 +415,78 @@ mod tests {
             answer_with(&["192.0.2.1"], 2),
             answer_with(&["2001:db8::1"], 2),
         );
-        assert_eq!(answer_due_query(&mut names, 2, answer_with(&["192.0.2.1"], 2), failed_answer()), None);
-        assert_eq!(answer_due_query(&mut names, 4, failed_answer(), answer_with(&["2001:db8::1"], 2)), None);
+        assert_eq!(
+            answer_due_query(
+                &mut names,
+                2,
+                answer_with(&["192.0.2.1"], 2),
+                failed_answer()
+            ),
+            None
+        );
+        assert_eq!(
+            answer_due_query(
+                &mut names,
+                4,
+                failed_answer(),
+                answer_with(&["2001:db8::1"], 2)
+            ),
+            None
+        );
         // A failed family does not matter if the name never had an address of that family.
         let mut names = cache_with_one_name();
-        let change = answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), failed_answer());
+        let change = answer_due_query(
+            &mut names,
+            0,
+            answer_with(&["192.0.2.1"], 2),
+            failed_answer(),
+        );
         assert_eq!(change.unwrap(), ["192.0.2.1"]);
         let mut names = cache_with_one_name();
         let asked = names.poll_query(at_second(0)).unwrap();
-        let change = names.answered(at_second(0), &asked, answer_with(&[], 2), failed_answer()).unwrap();
+        let change = names
+            .answered(at_second(0), &asked, answer_with(&[], 2), failed_answer())
+            .unwrap();
         assert!(change.known.failing.is_some() && change.known.missing.is_none());
     }
 
     #[test]
     fn a_missing_name_keeps_its_addresses_until_missing_after() {
         let mut names = cache_with_one_name();
-        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        answer_due_query(
+            &mut names,
+            0,
+            answer_with(&["192.0.2.1"], 2),
+            answer_with(&[], 2),
+        );
         let change = answer_due_query(&mut names, 2, empty_answer(), empty_answer());
-        assert_eq!(change.unwrap(), ["192.0.2.1"], "the missing name is reported");
-        assert_eq!(answer_due_query(&mut names, 12, empty_answer(), empty_answer()), None);
+        assert_eq!(
+            change.unwrap(),
+            ["192.0.2.1"],
+            "the missing name is reported"
+        );
+        assert_eq!(
+            answer_due_query(&mut names, 12, empty_answer(), empty_answer()),
+            None
+        );
         // A failed lookup in between does not affect the grace period.
         answer_due_query(&mut names, 22, failed_answer(), failed_answer());
         let change = answer_due_query(&mut names, 32, empty_answer(), empty_answer());
         assert!(change.unwrap().is_empty());
-        let change = answer_due_query(&mut names, 42, answer_with(&["192.0.2.1"], 2), answer_with(&[], 2));
+        let change = answer_due_query(
+            &mut names,
+            42,
+            answer_with(&["192.0.2.1"], 2),
+            answer_with(&[], 2),
+        );
         assert_eq!(change.unwrap(), ["192.0.2.1"]);
         // A name that never had an address gets no grace period.
         let mut names = cache_with_one_name();
-        assert!(answer_due_query(&mut names, 0, empty_answer(), empty_answer()).unwrap().is_empty());
+        assert!(
+            answer_due_query(&mut names, 0, empty_answer(), empty_answer())
+                .unwrap()
+                .is_empty()
+        );
     }
 
     #[test]
@@ -424,7 +508,9 @@ mod tests {
 
     #[test]
     fn queries_are_paced_limited_and_sent_once_per_name() {
-        let all: BTreeSet<_> = (0..1_000).map(|n| host_name(&format!("n{n}.example"))).collect();
+        let all: BTreeSet<_> = (0..1_000)
+            .map(|n| host_name(&format!("n{n}.example")))
+            .collect();
         let mut names = NameCache::new(CONFIG);
         names.want(at_second(0), &names_of_one_tenant(all.clone()));
         names.want(at_second(0), &names_of_one_tenant(all.clone()));
@@ -441,7 +527,12 @@ mod tests {
         let mut left = asked.clone();
         while asked.len() < all.len() {
             for one in std::mem::take(&mut left) {
-                names.answered(now, &one, answer_with(&["192.0.2.1"], 100), answer_with(&[], 100));
+                names.answered(
+                    now,
+                    &one,
+                    answer_with(&["192.0.2.1"], 100),
+                    answer_with(&[], 100),
+                );
             }
             while let Some(one) = names.poll_query(now) {
                 assert!(asked.insert(one.clone()), "once");
@@ -452,7 +543,10 @@ mod tests {
         assert!(now.since(at_second(0)) >= PACE * 1_000);
         names.want(now, &NameTenants::new());
         for one in left {
-            assert_eq!(names.answered(now, &one, answer_with(&[], 1), answer_with(&[], 1)), None);
+            assert_eq!(
+                names.answered(now, &one, answer_with(&[], 1), answer_with(&[], 1)),
+                None
+            );
         }
         assert_eq!(names.next_timeout(), Time::NEVER);
         assert_eq!(names.queue.next_due(), None);
@@ -461,8 +555,16 @@ mod tests {
     #[test]
     fn a_cached_answer_survives_a_reload_that_keeps_the_name() {
         let mut names = cache_with_one_name();
-        answer_due_query(&mut names, 0, answer_with(&["192.0.2.1"], 60), answer_with(&[], 60));
-        names.want(at_second(1), &names_of_one_tenant([host_name("a.example"), host_name("b.example")]));
+        answer_due_query(
+            &mut names,
+            0,
+            answer_with(&["192.0.2.1"], 60),
+            answer_with(&[], 60),
+        );
+        names.want(
+            at_second(1),
+            &names_of_one_tenant([host_name("a.example"), host_name("b.example")]),
+        );
         let asked = names.poll_query(at_second(1)).unwrap();
         assert_eq!(asked, host_name("b.example"));
         assert_eq!(names.next_timeout(), at_second(60));

@@ -74,7 +74,11 @@ fn build_configuration_case(case: usize) -> (Origins, BTreeSet<String>, BTreeSet
     for (name, bit) in [("shop", 1), ("twin", 2)] {
         if (case / 3) & bit != 0 {
             add_per_address_origin(&mut origins, name, &[80], octets);
-            names.extend(octets.iter().map(|it| entry_name(name, origin_address(*it, 80))));
+            names.extend(
+                octets
+                    .iter()
+                    .map(|it| entry_name(name, origin_address(*it, 80))),
+            );
             used.extend(octets);
         }
     }
@@ -199,7 +203,9 @@ fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
             add_per_address_origin(&mut origins, "shop/each", &[80, 81], &[octet]);
             add_fixed_address_origin(&mut origins, "shop/fixed", 9);
             add_group(&mut origins);
-            for step in OriginChange::between(Some(&active), &origins).split_into_steps(&active, step_size) {
+            for step in
+                OriginChange::between(Some(&active), &origins).split_into_steps(&active, step_size)
+            {
                 let expanded = publisher.expand_templates(&step);
                 publisher.apply_origin_change(expanded.as_ref().unwrap_or(&step), 1);
             }

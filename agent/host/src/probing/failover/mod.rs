@@ -19,7 +19,7 @@ use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
-use self::sweep::{Purpose, SweepResult, Sweeps, spec_at_addresses, is_transient};
+use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use crate::dns::check_addresses::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
 
@@ -115,7 +115,10 @@ impl Failovers {
                 tenant,
                 ask,
             } if self.alternates.contains_key(check) => {
-                let (all, purpose) = (self.candidate_addresses(*check, spec), Purpose::Opinion(*ask));
+                let (all, purpose) = (
+                    self.candidate_addresses(*check, spec),
+                    Purpose::Opinion(*ask),
+                );
                 let subject = (*check, spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
                 return;
@@ -140,7 +143,8 @@ impl Failovers {
             return;
         };
         let before = Arc::clone(it.active_spec());
-        let is_valid = |spec: &Arc<CheckSpec>| target_addresses(spec).iter().all(|it| all.contains(it));
+        let is_valid =
+            |spec: &Arc<CheckSpec>| target_addresses(spec).iter().all(|it| all.contains(it));
         it.substitute
             .take_if(|spec| !has_alternates || !is_valid(spec));
         it.preferred = Arc::clone(spec);

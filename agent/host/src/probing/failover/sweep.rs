@@ -124,7 +124,13 @@ impl Sweeps {
         self.next_id
     }
 
-    fn start_next_probes(&mut self, now: Time, id: u64, mut sweep: Sweep, out: &mut VecDeque<ProbeEffect>) {
+    fn start_next_probes(
+        &mut self,
+        now: Time,
+        id: u64,
+        mut sweep: Sweep,
+        out: &mut VecDeque<ProbeEffect>,
+    ) {
         let end = sweep.addresses.len().min(sweep.finished + CONCURRENCY);
         for index in sweep.started..end {
             let whole = spec_at_addresses(&sweep.spec, &sweep.addresses[index..=index]);

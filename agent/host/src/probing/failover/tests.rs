@@ -53,7 +53,9 @@ impl Fixture {
             probed: 0,
             reports: Vec::new(),
         };
-        fixture.probes.set_alternates(spec.id(), all[active..].into());
+        fixture
+            .probes
+            .set_alternates(spec.id(), all[active..].into());
         fixture.send_command(ProbeEffect::Start {
             check: spec.id(),
             spec,
@@ -80,7 +82,10 @@ impl Fixture {
 
     fn simulate_probe(&mut self, target: SocketAddr) -> Outcome {
         self.probed += 1;
-        let found = self.origins.iter().find(|(n, _)| origin_address(**n) == target);
+        let found = self
+            .origins
+            .iter()
+            .find(|(n, _)| origin_address(**n) == target);
         found.map_or(REFUSED, |(_, outcome)| *outcome)
     }
 
@@ -181,8 +186,14 @@ fn one_working_address_keeps_the_check_up_at_one_probe_per_interval() {
         fixture.origins.insert(alive, Outcome::Pass);
         assert_eq!(fixture.run_intervals(10), [Verdict::Up]);
         fixture.probed = 0;
-        assert_eq!((fixture.run_intervals(10), fixture.probed), (vec![Verdict::Up], 10));
-        let substitute = fixture.probes.substitute(fixture.spec.id()).unwrap_or(&fixture.spec);
+        assert_eq!(
+            (fixture.run_intervals(10), fixture.probed),
+            (vec![Verdict::Up], 10)
+        );
+        let substitute = fixture
+            .probes
+            .substitute(fixture.spec.id())
+            .unwrap_or(&fixture.spec);
         assert_eq!(substitute.target, origin_address(alive));
     }
 }
@@ -195,7 +206,10 @@ fn down_needs_all_addresses_to_fail_and_any_address_recovers_it() {
         fixture.origins.insert(5, no_route);
         assert_eq!(fixture.run_intervals(3), [Verdict::Up, Verdict::Down]);
         fixture.probed = 0;
-        assert_eq!((fixture.run_intervals(12), fixture.probed), (vec![Verdict::Down], 12));
+        assert_eq!(
+            (fixture.run_intervals(12), fixture.probed),
+            (vec![Verdict::Down], 12)
+        );
         assert!(!fixture.has_unmeasured_report());
         fixture.origins.insert(recovered, Outcome::Pass);
         assert_eq!(fixture.run_intervals(6), [Verdict::Down, Verdict::Up]);

@@ -44,7 +44,8 @@ impl Fixture {
 
     fn send_command(&mut self, command: ProbeEffect) -> Option<Report> {
         let commands = &mut self.commands;
-        self.multi_address.handle_command(command, |command| commands.push(command))
+        self.multi_address
+            .handle_command(command, |command| commands.push(command))
     }
 
     fn start_check(&mut self, generation: u32, inherited: Option<Verdict>) {
@@ -85,7 +86,9 @@ impl Fixture {
             kind,
             degraded: false,
         };
-        let forwarded = self.multi_address.handle_report(Time::from_millis(5), report);
+        let forwarded = self
+            .multi_address
+            .handle_report(Time::from_millis(5), report);
         let mine = forwarded.is_none_or(|report| report.check == self.spec.id());
         assert!(mine, "{forwarded:?}");
         forwarded
@@ -110,7 +113,9 @@ impl Fixture {
         let starts = commands
             .iter()
             .filter(|it| matches!(it, ProbeEffect::Start { .. }));
-        let stops = commands.iter().filter(|it| matches!(it, ProbeEffect::Stop(_)));
+        let stops = commands
+            .iter()
+            .filter(|it| matches!(it, ProbeEffect::Stop(_)));
         (starts.count(), stops.count())
     }
 }
@@ -133,7 +138,11 @@ fn each_address_is_probed_and_all_of_them_are_one_check() {
     let mut fixture = Fixture::with_all_addresses(&[A, B]);
     fixture.start_check(1, None);
     assert_eq!(fixture.take_start_and_stop_counts(), (2, 0));
-    assert_eq!(fixture.report_verdict(A, Verdict::Up), UNKNOWN, "B has no verdict yet");
+    assert_eq!(
+        fixture.report_verdict(A, Verdict::Up),
+        UNKNOWN,
+        "B has no verdict yet"
+    );
     assert_eq!(fixture.report_verdict(B, Verdict::Up), UP);
     assert_eq!(fixture.report_verdict(B, Verdict::Down), DOWN);
     assert_eq!(fixture.report_verdict(A, Verdict::Up), DOWN);
@@ -157,8 +166,16 @@ fn an_address_that_joins_has_the_verdict_of_the_check_until_it_has_its_own() {
     let mut fixture = Fixture::with_all_addresses(&[A]);
     fixture.start_check(1, Some(Verdict::Up));
     assert_eq!(fixture.take_start_and_stop_counts(), (1, 0));
-    assert_eq!(fixture.retarget_to(&[A, B]), None, "the verdict is unchanged");
-    assert_eq!(fixture.take_start_and_stop_counts(), (1, 0), "A keeps running");
+    assert_eq!(
+        fixture.retarget_to(&[A, B]),
+        None,
+        "the verdict is unchanged"
+    );
+    assert_eq!(
+        fixture.take_start_and_stop_counts(),
+        (1, 0),
+        "A keeps running"
+    );
     assert_eq!(fixture.report_verdict(B, Verdict::Down), DOWN);
     // An address that replaces the failed one is Down until it has passed.
     assert_eq!(fixture.retarget_to(&[A, C]), None);
@@ -181,10 +198,14 @@ fn consecutive_outcomes_count_across_changing_addresses() {
         let mut fixture = Fixture::new(addresses, &[A]);
         fixture.start_check(1, None);
         let probe = |fixture: &mut Fixture, passes: bool| {
-            let inherited = fixture.commands.iter().rev().find_map(|commands| match commands {
-                ProbeEffect::Start { inherited, .. } => Some(*inherited),
-                _ => None,
-            });
+            let inherited = fixture
+                .commands
+                .iter()
+                .rev()
+                .find_map(|commands| match commands {
+                    ProbeEffect::Start { inherited, .. } => Some(*inherited),
+                    _ => None,
+                });
             let rule = fixture.spec.rule;
             let mut health = match inherited.flatten() {
                 Some(it) if it.verdict == Verdict::Unknown => {

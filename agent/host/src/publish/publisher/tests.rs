@@ -70,7 +70,9 @@ impl Fixture {
     /// Configures the single origin `name`, with one TCP check for each of `ports`.
     fn configure_multi_check_origin(&mut self, name: &str, combine: Combine, ports: &[u16]) {
         let mut origins = Origins::default();
-        let checks = ports.iter().map(|port| add_tcp_check(&mut origins.checks, *port));
+        let checks = ports
+            .iter()
+            .map(|port| add_tcp_check(&mut origins.checks, *port));
         let several = CombinedChecks {
             combine,
             checks: checks.collect(),
@@ -126,10 +128,19 @@ impl Fixture {
 fn a_verdict_reaches_every_name_of_its_check() {
     let mut fixture = Fixture::new();
     fixture.configure_tcp_origins(&[("a", 80), ("b", 80), ("c", 81)]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Unknown, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Unknown, false))
+    );
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(fixture.verdict_and_carried_flag("b"), Some((TableVerdict::Up, false)));
-    assert_eq!(fixture.verdict_and_carried_flag("c"), Some((TableVerdict::Unknown, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("b"),
+        Some((TableVerdict::Up, false))
+    );
+    assert_eq!(
+        fixture.verdict_and_carried_flag("c"),
+        Some((TableVerdict::Unknown, false))
+    );
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.unknown), (2, 1));
     fixture.configure_tcp_origins(&[("a", 80)]);
@@ -142,9 +153,15 @@ fn a_changed_definition_carries_the_verdict_until_there_is_another() {
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publish_first_check("a", Verdict::Down);
     fixture.configure_tcp_origins(&[("a", 81)]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Down, true)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Down, true))
+    );
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
 }
 
 #[test]
@@ -155,7 +172,10 @@ fn a_restart_keeps_verdicts_and_forgets_what_is_not_configured() {
     fixture.publish_first_check("b", Verdict::Down);
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80), ("c", 82)]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Down, true)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Down, true))
+    );
     fixture.publish_first_check("a", Verdict::Unknown);
     assert_eq!(
         fixture.verdict_and_carried_flag("a"),
@@ -163,9 +183,15 @@ fn a_restart_keeps_verdicts_and_forgets_what_is_not_configured() {
         "measured but not decided"
     );
     fixture.publish_first_check("a", Verdict::Down);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Down, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Down, false))
+    );
     assert_eq!(fixture.verdict_and_carried_flag("b"), None);
-    assert_eq!(fixture.verdict_and_carried_flag("c"), Some((TableVerdict::Unknown, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("c"),
+        Some((TableVerdict::Unknown, false))
+    );
 }
 
 #[test]
@@ -188,12 +214,25 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     fixture.publish_first_check("a", Up);
     // The verdict of the single check is carried until all new checks have a verdict.
     fixture.configure_multi_check_origin("a", Combine::All, &[80, 81, 82]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, true)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, true))
+    );
     fixture.publish_check("a", 1, Up, 7);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, true)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, true))
+    );
     fixture.publish_check("a", 2, Up, 6);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
-    assert_eq!(fixture.publisher.take_transitions().count(), 0, "it was already Up");
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
+    assert_eq!(
+        fixture.publisher.take_transitions().count(),
+        0,
+        "it was already Up"
+    );
     let since = |fixture: &Fixture| {
         let mut reader = HeapReader::open(&fixture.home).unwrap();
         reader.get(b"a", 1).entry().unwrap().since_ms
@@ -201,19 +240,31 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     assert_eq!(since(&fixture), 7, "the time when the last check became Up");
     fixture.publish_check("a", 0, Down, 9);
     fixture.publish_check("a", 1, Down, 8);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Down, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Down, false))
+    );
     let transitions: Vec<_> = fixture.publisher.take_transitions().collect();
     assert_eq!((transitions.len(), transitions[0].from), (1, Up));
-    assert_eq!((transitions[0].what.verdict, transitions[0].what.since_ms), (Down, 9));
+    assert_eq!(
+        (transitions[0].what.verdict, transitions[0].what.since_ms),
+        (Down, 9)
+    );
     assert_eq!(fixture.publisher.verdict_counts().down, 1);
     // A new combine rule changes the origin's definition, but none of its checks.
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
     assert_eq!(fixture.publisher.take_transitions().count(), 1);
     assert_eq!(fixture.publisher.verdict_counts().up, 1);
     fixture.restart();
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, true)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, true))
+    );
     fixture.configure_tcp_origins(&[]);
     assert_eq!(fixture.verdict_and_carried_flag("a"), None);
     assert_eq!(fixture.publisher.verdict_counts(), VerdictCounts::default());
@@ -233,13 +284,22 @@ fn a_refused_check_among_several_is_neutral() {
         .refused
         .insert(allowed.names["a"].ids()[1], refusal.clone());
     fixture.apply_origins(refused.clone());
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Unknown, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Unknown, false))
+    );
     fixture.publish_check("a", 0, Verdict::Up, 5);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
     // With both checks refused, the verdict is Unknown.
     refused.refused.insert(allowed.names["a"].ids()[0], refusal);
     fixture.apply_origins(refused);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Unknown, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Unknown, false))
+    );
 }
 
 #[test]
@@ -272,7 +332,10 @@ fn a_denied_check_shows_the_refusal_and_ignores_verdicts() {
     let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.cause());
     assert_eq!(reason(&fixture), not_yet);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
 }
 
 #[test]
@@ -293,7 +356,10 @@ fn the_table_shows_the_initial_verdict_until_probes_decide() {
     fixture.apply_origins(origins);
     let initially = [("a", TableVerdict::Down), ("b", TableVerdict::Up)];
     for (name, verdict) in initially {
-        assert_eq!(fixture.verdict_and_carried_flag(name), Some((verdict, false)));
+        assert_eq!(
+            fixture.verdict_and_carried_flag(name),
+            Some((verdict, false))
+        );
         let id = fixture.publisher.catalogue().checks_of(name).unwrap().ids()[0];
         assert!(
             fixture.publisher.oldest_carried_verdict(id).is_none(),
@@ -301,14 +367,23 @@ fn the_table_shows_the_initial_verdict_until_probes_decide() {
         );
         // The check is measured but undecided.
         fixture.publish_first_check(name, Verdict::Unknown);
-        assert_eq!(fixture.verdict_and_carried_flag(name), Some((verdict, false)));
+        assert_eq!(
+            fixture.verdict_and_carried_flag(name),
+            Some((verdict, false))
+        );
     }
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.down, counts.unknown), (1, 1, 0));
     fixture.publish_first_check("a", Verdict::Up);
     fixture.publish_first_check("b", Verdict::Down);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
-    assert_eq!(fixture.verdict_and_carried_flag("b"), Some((TableVerdict::Down, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
+    assert_eq!(
+        fixture.verdict_and_carried_flag("b"),
+        Some((TableVerdict::Down, false))
+    );
 }
 
 #[test]
@@ -348,11 +423,15 @@ fn overrides_win_over_probes_and_a_freeze_keeps_verdicts() {
     fixture.publish_first_check("a", Verdict::Down);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Draining, forced));
     // An override of an unconfigured origin applies once the origin is added.
-    fixture.publisher.apply_override(&late, decision(Op::Down), 9);
+    fixture
+        .publisher
+        .apply_override(&late, decision(Op::Down), 9);
     fixture.configure_tcp_origins(&[("a", 80), ("b", 81), ("late", 82)]);
     assert_eq!(entry(&fixture, "late"), (TableVerdict::Down, forced));
 
-    fixture.publisher.apply_override(&POP.into(), decision(Op::Freeze), 9);
+    fixture
+        .publisher
+        .apply_override(&POP.into(), decision(Op::Freeze), 9);
     fixture.publish_first_check("b", Verdict::Down);
     assert_eq!(entry(&fixture, "b"), (TableVerdict::Up, frozen));
     fixture.publisher.apply_override(&a, decision(Op::Up), 9);
@@ -389,9 +468,15 @@ fn an_override_from_before_a_restart_stays_until_overrides_are_loaded() {
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Down, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Down, false))
+    );
     fixture.publisher.mark_overrides_loaded(30);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), Some((TableVerdict::Up, false)));
+    assert_eq!(
+        fixture.verdict_and_carried_flag("a"),
+        Some((TableVerdict::Up, false))
+    );
 }
 
 #[test]
@@ -401,5 +486,8 @@ fn a_failed_table_write_is_counted_and_reported() {
     fixture.configure_tcp_origins(&[(long.as_str(), 80)]);
     assert_eq!(fixture.publisher.writer.failed, 1);
     let problem = fixture.publisher.writer.take_problems().next();
-    assert!(matches!(problem, Some(TableProblem::Write { .. })), "{problem:?}");
+    assert!(
+        matches!(problem, Some(TableProblem::Write { .. })),
+        "{problem:?}"
+    );
 }
