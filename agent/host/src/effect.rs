@@ -71,7 +71,7 @@ pub enum Effect {
     /// member can measure it any longer.
     #[doc(alias = "Transition")]
     Turned(OriginTransition),
-    /// Persist this epoch to disk before performing any later effect.
+    /// Persist this epoch to disk, so that the next start of the agent uses a higher one.
     PersistEpoch(u64),
     /// Persist this complete set of overrides before replying to any waiting operator, and restore
     /// it at the next start.

@@ -1,6 +1,7 @@
 //! Passes inputs to the POP core, and turns the core's outputs into effects. Updates of the verdict
 //! table are not effects; the host writes them immediately.
 
+mod convert;
 mod deprecated;
 mod reports;
 #[cfg(test)]
@@ -10,19 +11,19 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{Carried, CheckMeta, Event, Input, Output, Published, Report, ReportKind};
+use watchfire_core::io::{CheckMeta, Event, Input, Output, Published};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
 use watchfire_core::prefetch::BATCH;
-use watchfire_core::query::{QUERY, TooManyQueries};
+use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::Crowds;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Home, Writer};
-use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{CheckId, NodeId, Reason, Time, Verdict};
+use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
+use self::convert::{inherited_from_carried, to_core_report};
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::catalogue;
@@ -412,7 +413,7 @@ impl<H: Home> Host<H> {
             match self.translate_output(now, output, wall_ms) {
                 // Only `Retarget` can produce a report, and the core never emits that command.
                 Some(Effect::Probe(what)) => {
-                    drop(self.probes.handle_command(now, what, &mut self.out))
+                    self.probes.handle_command(now, what, &mut self.out);
                 }
                 Some(effect) => self.out.push_back(effect),
                 None => {}
@@ -563,68 +564,4 @@ impl<H: Home> Host<H> {
     fn wall_ms(&self, now: Time) -> u64 {
         self.node.overrides().clock().guess_ms(now)
     }
-}
-
-/// Returns the initial health state of a check whose origin shows the previous verdict `carried`.
-///
-/// The check starts as Unknown. If the carried verdict is Up, a single pass confirms it, because
-/// the origin never failed. Requiring more passes would double the probes and the gossip that a
-/// reload or a restart causes.
-fn inherited_from_carried(carried: Carried) -> Inherited {
-    let passing = carried.verdict == Verdict::Up;
-    Inherited {
-        verdict: Verdict::Unknown,
-        contrary: if passing { u8::MAX } else { 0 },
-        passing,
-    }
-}
-
-/// Converts a probe thread's report into the core's report type. Returns `None` for a report that
-/// the core does not need.
-fn to_core_report(report: engine::Report) -> Option<Report> {
-    let kind = match report.kind {
-        engine::ReportKind::Measured {
-            verdict,
-            reason,
-            contrary,
-            latency_us,
-        } => ReportKind::Measured {
-            verdict,
-            reason: match reason {
-                Reason::Passed if report.degraded => Reason::Degraded.cause(),
-                reason => reason.cause(),
-            },
-            contrary,
-            latency_us,
-        },
-        engine::ReportKind::Unmeasured { reason, in_a_row } => ReportKind::Unmeasured {
-            reason: reason.cause(),
-            in_a_row,
-        },
-        engine::ReportKind::Opinion {
-            ask,
-            outcome,
-            phases,
-            ..
-        } if ask & QUERY != 0 => ReportKind::Summary {
-            ask,
-            summary: ProbeSummary {
-                cause: outcome.cause(),
-                degraded: phases.degraded,
-                status: phases.status.unwrap_or(0),
-                connect_us: phases.connect_us,
-                tls_us: phases.tls_us,
-                first_byte_us: phases.first_byte_us,
-                total_us: phases.total_us,
-            },
-        },
-        engine::ReportKind::Opinion { ask, answer, .. } => ReportKind::Opinion { ask, answer },
-        // Certificate expiry times do not affect verdicts.
-        engine::ReportKind::Certificate { .. } => return None,
-    };
-    Some(Report {
-        check: report.check,
-        generation: report.generation,
-        kind,
-    })
 }

@@ -3,6 +3,7 @@
 use watchfire_core::node::NodeConfig;
 use watchfire_probe_core::CheckDraft;
 use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
+use watchfire_wire::Reason;
 
 use super::*;
 use crate::origins::change::Origins;

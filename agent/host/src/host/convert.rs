@@ -1,0 +1,71 @@
+//! Converts between the types of the POP core and those of the probe engine.
+
+use watchfire_core::io::{Carried, Report, ReportKind};
+use watchfire_core::query::QUERY;
+use watchfire_probe_core::engine::{self, Inherited};
+use watchfire_wire::message::replica::ProbeSummary;
+use watchfire_wire::{Reason, Verdict};
+
+/// Returns the initial health state of a check whose origin shows the previous verdict `carried`.
+///
+/// The check starts as Unknown. If the carried verdict is Up, a single pass confirms it, because
+/// the origin never failed. Requiring more passes would double the probes and the gossip that a
+/// reload or a restart causes.
+pub(super) fn inherited_from_carried(carried: Carried) -> Inherited {
+    let passing = carried.verdict == Verdict::Up;
+    Inherited {
+        verdict: Verdict::Unknown,
+        contrary: if passing { u8::MAX } else { 0 },
+        passing,
+    }
+}
+
+/// Converts a probe thread's report into the core's report type. Returns `None` for a report that
+/// the core does not need.
+pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
+    let kind = match report.kind {
+        engine::ReportKind::Measured {
+            verdict,
+            reason,
+            contrary,
+            latency_us,
+        } => ReportKind::Measured {
+            verdict,
+            reason: match reason {
+                Reason::Passed if report.degraded => Reason::Degraded.cause(),
+                reason => reason.cause(),
+            },
+            contrary,
+            latency_us,
+        },
+        engine::ReportKind::Unmeasured { reason, in_a_row } => ReportKind::Unmeasured {
+            reason: reason.cause(),
+            in_a_row,
+        },
+        engine::ReportKind::Opinion {
+            ask,
+            outcome,
+            phases,
+            ..
+        } if ask & QUERY != 0 => ReportKind::Summary {
+            ask,
+            summary: ProbeSummary {
+                cause: outcome.cause(),
+                degraded: phases.degraded,
+                status: phases.status.unwrap_or(0),
+                connect_us: phases.connect_us,
+                tls_us: phases.tls_us,
+                first_byte_us: phases.first_byte_us,
+                total_us: phases.total_us,
+            },
+        },
+        engine::ReportKind::Opinion { ask, answer, .. } => ReportKind::Opinion { ask, answer },
+        // Certificate expiry times do not affect verdicts.
+        engine::ReportKind::Certificate { .. } => return None,
+    };
+    Some(Report {
+        check: report.check,
+        generation: report.generation,
+        kind,
+    })
+}
