@@ -1,29 +1,30 @@
-//! A name with several addresses: which of them a check is about.
+//! Selects which addresses of a host name a check probes.
 
 use core::fmt;
 use core::net::SocketAddr;
 use std::sync::Arc;
 
-/// Which addresses of a name are probed. Of a check without a name nothing but its target.
+/// Selects which addresses of a host name are probed. A check without a host name probes only its
+/// target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Addresses {
     /// One address at a time. The agent tries the others before it reports Down.
     #[default]
     First,
-    /// Each of these, which are as little part of what the check is as the target. It is
-    /// Up if all pass.
+    /// Every listed address is probed, and the check is Up if all of them pass. The addresses do
+    /// not affect the check id.
     All(Arc<[SocketAddr]>),
-    /// The same, and it is Up if one passes.
+    /// Every listed address is probed, and the check is Up if at least one passes. The addresses do
+    /// not affect the check id.
     Any(Arc<[SocketAddr]>),
-    /// The target alone and for ever, which is part of what the check is: what is probed
-    /// of a check of several addresses. The number tells which kind of those it is of, for
-    /// two checks share no parts.
+    /// One fixed address of an `All` or `Any` check. The target is part of the check id. The number
+    /// identifies the parent's variant, so that two parent checks never share a part.
     This(u8),
 }
 
 impl Addresses {
-    /// Tells the way in which a name is meant in canonical bytes, where addresses begin
-    /// with 4 or 6.
+    /// Returns the byte that identifies this variant in a check's canonical encoding. The values 4
+    /// and 6 are reserved for checks with a literal IP address.
     pub(super) const fn number(&self) -> u8 {
         match self {
             Self::First => 1,
@@ -33,7 +34,7 @@ impl Addresses {
         }
     }
 
-    /// The addresses of a check of several.
+    /// Returns the addresses of an `All` or `Any` check, or `None` for the other variants.
     #[must_use]
     pub const fn several(&self) -> Option<&Arc<[SocketAddr]>> {
         match self {
@@ -44,7 +45,7 @@ impl Addresses {
 }
 
 impl fmt::Display for Addresses {
-    /// As it is written in a configuration.
+    /// Formats the variant as the value of the `addresses` key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::First => "first",

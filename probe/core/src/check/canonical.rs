@@ -1,4 +1,4 @@
-//! A check as bytes, from which its name is made.
+//! The canonical encoding of a check, from which the check id is derived.
 
 use core::net::SocketAddr;
 
@@ -12,20 +12,20 @@ use crate::egress::Egress;
 use crate::stream::proxy::ProxyHeader;
 
 impl CheckDraft {
-    /// The check's name: the hash of its [canonical bytes](Self::canonical).
+    /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
     #[must_use]
     pub fn id(&self) -> CheckId {
         CheckId::of_canonical(&self.canonical())
     }
 
-    /// The check as bytes: versioned, and no two different checks give the
-    /// same ones. Every text carries its length, every choice a number.
+    /// Returns the versioned, unambiguous encoding of the check. Every string has a length prefix
+    /// and every variant a tag, so different checks never have the same encoding.
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         let mut out = Canonical(Vec::with_capacity(160));
         if self.egress.is_some() || self.proxy.is_some() {
-            // In front of all else and under a number of its own, so that the
-            // bytes of whatever follows stay unambiguous.
+            // These fields come first, under their own version byte, so that the rest stays
+            // unambiguous.
             out.byte(CANONICAL_WITH_WAY);
             out.byte(self.proxy.map_or(0, ProxyHeader::number));
             self.egress
@@ -36,7 +36,7 @@ impl CheckDraft {
             out.byte(CANONICAL_VERSION);
         }
         match (&self.name, self.target) {
-            // The name is what the check is of; its addresses come and go.
+            // The host name identifies the check, because its addresses can change.
             (Some(name), target) => {
                 out.byte(self.addresses.number());
                 out.text(&name.to_key());
@@ -55,7 +55,7 @@ impl CheckDraft {
                 out.0.extend_from_slice(&v6.scope_id().to_be_bytes());
             }
         }
-        // The port of a service is as little part of it as its address.
+        // The port of an SRV name comes from DNS, so it is not part of the id either.
         let has_port = self.service().is_none() || matches!(self.addresses, Addresses::This(_));
         out.number(if has_port {
             self.target.port().into()
@@ -84,9 +84,8 @@ impl CheckDraft {
     }
 }
 
-/// First byte of the canonical bytes. Another one makes every check a new one.
+/// The first byte of the canonical encoding. Changing it changes every check id.
 const CANONICAL_VERSION: u8 = 1;
 
-/// First byte where the way of the packets, or what stands before the stream,
-/// is written too.
+/// The first byte of the canonical encoding of a check with egress settings or a PROXY header.
 const CANONICAL_WITH_WAY: u8 = 2;

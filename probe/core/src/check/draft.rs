@@ -1,4 +1,4 @@
-//! A check while it is being written: any value may stand in any field.
+//! The editable, unvalidated definition of a check.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -13,47 +13,47 @@ use crate::socket_mode::SocketMode;
 use crate::stream::TlsSpec;
 use crate::stream::proxy::ProxyHeader;
 
-/// From one scheduled probe to the next, unless configured.
+/// The default time between two scheduled probes.
 pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest that a probe may take, unless configured.
+/// The default timeout of a probe.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where, how, how often, and what makes an origin Up or Down. Nothing probes a draft:
-/// [`build`](Self::build) makes a check of it, or says what is wrong.
+/// The unvalidated definition of a check: its target, protocol, timing and health rule.
+/// [`build`](Self::build) validates it and returns a check that can be probed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CheckDraft {
-    /// Where to connect. Where there is a [`name`](Self::name), the address of it that
-    /// is in use: no part of what the check is, and unspecified as long as there is
-    /// none.
+    /// The address to connect to. If the check has a [`name`](Self::name), this is the resolved
+    /// address in use, which does not affect the check id and is unspecified until the name
+    /// resolves.
     pub target: SocketAddr,
-    /// The name that the origin is known by, if that is not its address.
+    /// The origin's DNS name, or `None` if the origin is configured by IP address.
     pub name: Option<HostName>,
     /// Which of the name's addresses are probed.
     pub addresses: Addresses,
-    /// What to do there.
+    /// The protocol of the probes, with its settings.
     pub kind: Kind,
-    /// Speak TLS on the connection.
+    /// The TLS settings, or `None` for a plaintext connection.
     pub tls: Option<TlsSpec>,
-    /// The PROXY header that stands before all else on the connection.
+    /// The version of the PROXY protocol header that is sent first on each connection, if any.
     pub proxy: Option<ProxyHeader>,
-    /// The way out of this host; the kernel's choice if none.
+    /// The egress settings, or `None` to use the defaults.
     pub egress: Option<Box<Egress>>,
-    /// From one scheduled probe to the next.
+    /// The time between two scheduled probes.
     pub interval: Duration,
-    /// A probe that takes longer has failed. It may exceed any interval: a check has at most one
+    /// The time after which a probe fails. It may exceed any interval: a check has at most one
     /// probe in flight, and due times that fall inside a running probe are skipped.
     pub timeout: Duration,
-    /// The interval while outcomes contradict the verdict, or while the
-    /// verdict is Unknown; `interval` if there is none.
+    /// The interval while the verdict is Unknown or the last outcome contradicts it. Defaults to
+    /// `interval`.
     pub fast_interval: Option<Duration>,
-    /// The interval while the verdict is Down; `interval` if there is none.
+    /// The interval while the verdict is Down. Defaults to `interval`.
     pub down_interval: Option<Duration>,
-    /// How outcomes become a verdict.
+    /// The rule that turns probe outcomes into a verdict.
     pub rule: HealthRule,
 }
 
 impl CheckDraft {
-    /// A TCP check of `target` with all defaults.
+    /// Creates a TCP check of `target` with the default settings.
     #[must_use]
     pub fn tcp(target: SocketAddr) -> Self {
         Self {
@@ -72,8 +72,8 @@ impl CheckDraft {
         }
     }
 
-    /// A check that sends GET `path` to `target` and expects 200 to 299, with
-    /// all other defaults. The Host is the target's address.
+    /// Creates an HTTP check that sends `GET path` to `target` and expects a 2xx status. The `Host`
+    /// header is the target's address, and all other settings have their defaults.
     #[must_use]
     pub fn http(target: SocketAddr, path: &str) -> Self {
         Self {
@@ -82,13 +82,13 @@ impl CheckDraft {
         }
     }
 
-    /// One word for metrics and JSON, like `tcp`, `http` or `https`.
+    /// Returns the name of the check's kind for metrics and JSON, such as `tcp`, `http` or `https`.
     #[must_use]
     pub fn kind_key(&self) -> &'static str {
         self.kind.key(self.tls.is_some())
     }
 
-    /// The name, or else the address, and the port, if there is one.
+    /// Returns the host name or IP address, followed by the port if the check has a fixed one.
     #[must_use]
     pub fn authority(&self) -> String {
         match &self.name {
@@ -99,14 +99,15 @@ impl CheckDraft {
         }
     }
 
-    /// The domain of the service that it is of, if its name is a service's and no host's.
+    /// Returns the service's domain if the check has an SRV name, and `None` otherwise.
     #[must_use]
     pub fn service(&self) -> Option<&str> {
         self.name.as_ref()?.service_of()
     }
 
-    /// The same check, its name at this address; its port is the check's own where the
-    /// address has none.
+    /// Returns a copy of the check whose target is `address`. If `address` has port 0, the check's
+    /// current port is used.
+    #[doc(alias = "with_target")]
     #[must_use]
     pub fn at(&self, address: SocketAddr) -> Self {
         Self {
@@ -122,8 +123,9 @@ impl CheckDraft {
         address
     }
 
-    /// The same check, its name at these addresses, of which one is enough for a check of
-    /// one.
+    /// Returns a copy of the check for the resolved `addresses`. The first one becomes the target,
+    /// and an `All` or `Any` check also stores the whole list.
+    #[doc(alias = "with_addresses")]
     #[must_use]
     pub fn at_all(&self, addresses: &[SocketAddr]) -> Self {
         let all = || addresses.iter().map(|address| self.own_port(*address));
@@ -139,7 +141,7 @@ impl CheckDraft {
         }
     }
 
-    /// One for each of its several addresses.
+    /// Returns one fixed-address check for each address of an `All` or `Any` check.
     pub(super) fn parts(&self) -> impl Iterator<Item = Self> + '_ {
         let all = self.addresses.several().into_iter();
         all.flat_map(|all| all.iter()).map(|target| Self {
@@ -157,26 +159,27 @@ impl CheckDraft {
             || self.name != before.name
     }
 
-    /// Whether there is an address to connect to.
+    /// Returns `true` if the target is a real address, and `false` while the host name is
+    /// unresolved.
     #[must_use]
     pub fn has_address(&self) -> bool {
         !self.target.ip().is_unspecified()
     }
 
-    /// How its sockets meet the origin.
+    /// Returns the socket type and connection behaviour that the check's probes need.
     #[must_use]
     pub fn socket_mode(&self) -> SocketMode {
         SocketMode::of(self.transport(), self.proxy.is_some())
     }
 
-    /// What it wants of the network.
+    /// Returns the transport that the check's kind uses.
     pub(crate) fn transport(&self) -> Transport {
         self.kind.transport(self.tls.is_some())
     }
 }
 
 impl fmt::Display for CheckDraft {
-    /// For people: `GET http://127.0.0.1:80/health (host a.example) every 1s`.
+    /// Formats the check for operators: `GET http://127.0.0.1:80/health (host a.example) every 1s`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = self.authority();
         self.kind.describe(self.tls.is_some(), &target, f)?;

@@ -1,10 +1,10 @@
-//! Bytes from which a check's id is made.
+//! The writer for the canonical encoding from which a check id is derived.
 
 use core::time::Duration;
 
 use crate::stream::TlsSpec;
 
-/// Writes canonical bytes: every field says its own length.
+/// Builds the canonical encoding of a check. Every variable-length field has a length prefix.
 pub(crate) struct Canonical(pub(super) Vec<u8>);
 
 impl Canonical {

@@ -1,8 +1,8 @@
-//! What to probe and what to expect: the definition of a check, and its name.
+//! The definition of a check, its validation and its id.
 //!
-//! A check is named by its content ([`CheckDraft::id`]): the same check under
-//! two origin names is one check, and a changed definition is another one.
-//! This module reads no file and knows no configuration format.
+//! The id is a hash of the definition ([`CheckDraft::id`]). Origins with identical definitions
+//! therefore share one check, and a changed definition is a new check. This module is independent
+//! of the configuration file format.
 
 mod addresses;
 mod canonical;

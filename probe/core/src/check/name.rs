@@ -132,7 +132,7 @@ impl HostName {
         self.0.is_trusted
     }
 
-    /// Returns the name.
+    /// Returns the name in lower case, including any trailing dot.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0.text

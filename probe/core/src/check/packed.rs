@@ -19,7 +19,7 @@ const TARGET_V4: u8 = 1;
 const TARGET_V6: u8 = 2;
 const NAME: u8 = 4;
 const NAME_IS_TRUSTED: u8 = 8;
-/// The flags of the values that [`texts`] returns.
+/// The flags for the `Host` header, the path and the TLS server name, in the order of [`texts`].
 const TEXTS: [u8; 3] = [16, 32, 64];
 
 /// Terminates a text. UTF-8 never contains this byte.

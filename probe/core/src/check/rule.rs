@@ -1,26 +1,26 @@
-//! How many outcomes make a verdict.
+//! The rules that turn probe outcomes into a verdict.
 
 use core::fmt;
 
 use watchfire_wire::Verdict;
 
-/// How outcomes become a verdict.
+/// The rule that turns probe outcomes into a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HealthRule {
-    /// So many in a row.
+    /// The verdict changes after a number of consecutive equal outcomes.
     RiseFall {
-        /// Passes in a row that make it Up.
+        /// The number of consecutive passes that mark the check Up.
         rise: u8,
-        /// Fails in a row that make it Down.
+        /// The number of consecutive failures that mark the check Down.
         fall: u8,
     },
-    /// So many of the last so many, as CDN users write it.
+    /// The verdict depends on the number of passes among the most recent outcomes.
     Window {
-        /// Outcomes that are remembered.
+        /// The number of recent outcomes that are considered.
         window: u8,
-        /// Passes among them that make it Up; fewer make it Down.
+        /// The minimum number of passes in the window for Up. With fewer, the check is Down.
         threshold: u8,
-        /// The verdict until the window is decided either way.
+        /// The verdict until there are enough outcomes to decide.
         initial: Verdict,
     },
 }
@@ -32,7 +32,7 @@ impl Default for HealthRule {
 }
 
 impl HealthRule {
-    /// What proxies are told until outcomes have decided.
+    /// Returns the verdict that proxies see until there are enough outcomes to decide.
     #[must_use]
     pub const fn initial(self) -> Verdict {
         match self {

@@ -1,4 +1,4 @@
-//! A check that can be run and means what it says.
+//! A validated, immutable check definition.
 
 use core::fmt;
 use core::ops::Deref;
@@ -6,8 +6,7 @@ use core::ops::Deref;
 use super::draft::CheckDraft;
 use super::validate::SpecError;
 
-/// One check. It is valid, for only [`CheckDraft::build`] makes one and nothing changes it;
-/// all that a draft has can be read of it.
+/// A validated, immutable check, created by [`CheckDraft::build`]. It dereferences to its draft.
 ///
 /// ```
 /// use watchfire_probe_core::CheckDraft;
@@ -22,11 +21,11 @@ use super::validate::SpecError;
 pub struct CheckSpec(CheckDraft);
 
 impl CheckDraft {
-    /// The check that this describes.
+    /// Validates the draft and converts it into a check.
     ///
     /// # Errors
     ///
-    /// The first rule that it breaks, at any of its addresses, with what to do about it.
+    /// Returns the first violation, with its remedy. Every address of the check is validated.
     pub fn build(self) -> Result<CheckSpec, SpecError> {
         self.validate()?;
         self.parts().try_for_each(|part| part.validate())?;
@@ -40,14 +39,14 @@ impl CheckSpec {
         Self(draft)
     }
 
-    /// A copy that can be changed.
+    /// Returns an editable copy of the definition.
     #[must_use]
     pub fn to_draft(&self) -> CheckDraft {
         self.0.clone()
     }
 
-    /// What is probed of a check of several addresses: one check each, whose address is
-    /// part of what it is.
+    /// Returns one fixed-address check for each address of an `All` or `Any` check. These parts are
+    /// probed in place of the check, and each has its own id.
     pub fn parts(&self) -> impl Iterator<Item = Self> + '_ {
         self.0.parts().map(Self)
     }

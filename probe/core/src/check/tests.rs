@@ -1,4 +1,4 @@
-//! What a check is named by, and what it is refused for.
+//! Tests of check ids and of validation.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -80,7 +80,7 @@ fn the_name_follows_the_content_and_only_the_content() {
             kind: Kind::Tcp(tcp::Spec { half_open: false }),
             ..CheckDraft::tcp(target())
         },
-        // A byte moved from one text to the next one.
+        // Moving a byte from one string to the next must change the id.
         with_http(|http| {
             http.path = "/health1".into();
             http.host = "92.0.2.7:8080".into();
@@ -166,8 +166,7 @@ fn a_check_of_a_name_is_the_same_whatever_its_address() {
     };
     assert_ne!(other.id(), spec.id());
     assert_ne!(CheckDraft::tcp(target()).id(), spec.id());
-    // A name's bytes begin with a number of their own, so that none of them can be
-    // an address's.
+    // A host name has its own tag, so its encoding cannot collide with that of an address.
     assert_eq!(spec.canonical()[1], 1);
     assert_eq!(spec.id().to_string(), "1f4720bed3eefb36b3cd67c1b7912fbb");
 }
@@ -194,10 +193,10 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
     assert_ne!(others.parts().next().unwrap().id(), parts[0].1);
     let ids: HashSet<_> = parts.iter().map(|(_, id)| *id).chain(ids).collect();
     assert_eq!(ids.len(), 5);
-    // One that is at an address for ever is that address's.
+    // A fixed-address part differs from a `First` check that currently uses the same address.
     assert_ne!(of(Addresses::First).at(addresses[0]).id(), parts[0].1);
     assert!(!all.at_all(&[]).has_address());
-    // A service's port comes with its address.
+    // An SRV name gets its port together with its address.
     let service = CheckDraft {
         name: Some(HostName::parse_service("_http._tcp.a.example").unwrap()),
         ..CheckDraft::tcp(([0, 0, 0, 0], 0).into())
@@ -214,7 +213,7 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
 
 #[test]
 fn the_names_of_checks_are_pinned() {
-    // A change here renames checks of every POP: it must be meant.
+    // A change to these values changes the ids of checks in every POP, so it must be deliberate.
     let id = CheckDraft::tcp(target()).id().to_string();
     assert_eq!(id, "aa83a727cac2788ec82b6ac31c08ee8b");
     let once = |mut spec: CheckDraft| {

@@ -1,4 +1,4 @@
-//! Whether a check can be run and means what it says.
+//! Validates check definitions.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
@@ -11,37 +11,37 @@ use crate::limits::{
 };
 use crate::stream::proxy::ProxyHeader;
 
-/// Why a check is refused.
+/// The reason why a check definition is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// Port 0.
+    /// The target has port 0, but the check's kind needs a port.
     #[error("port 0 is not a valid destination; specify the origin's port")]
     PortZero,
-    /// An address that no origin can have.
+    /// The target is an unspecified, multicast or broadcast address.
     #[error("{0} is not a unicast address; specify the address of a single host")]
     NotUnicast(IpAddr),
-    /// An interval out of its bounds.
+    /// An interval is out of range.
     #[error(
         "{name} of {value:?} is out of range; use a value from {INTERVAL_MIN:?} to {INTERVAL_MAX:?}"
     )]
     Interval {
-        /// Which of them.
+        /// The name of the interval.
         name: &'static str,
-        /// What it was.
+        /// The rejected value.
         value: Duration,
     },
-    /// Times are counted in whole microseconds.
+    /// A duration is not a whole number of microseconds.
     #[error("{name} of {value:?} is not a whole number of microseconds; round it")]
     TooFine {
-        /// Which of them.
+        /// The name of the duration.
         name: &'static str,
-        /// What it was.
+        /// The rejected value.
         value: Duration,
     },
-    /// A timeout that nothing could meet.
+    /// The timeout is below the minimum.
     #[error("a timeout of {0:?} is too short; the minimum is {TIMEOUT_MIN:?}")]
     TimeoutTooShort(Duration),
-    /// A timeout for which a probe would hold its place too long.
+    /// The timeout exceeds the maximum, which bounds how long a probe holds a concurrency slot.
     #[error("a timeout of {0:?} is too long; the maximum is {TIMEOUT_MAX:?}")]
     TimeoutTooLong(Duration),
     /// Never returned: a timeout may exceed any interval. The variant exists so that programs
@@ -50,43 +50,43 @@ pub enum SpecError {
         "the timeout of {timeout:?} is longer than {name} of {interval:?}; shorten the timeout or lengthen the interval"
     )]
     TimeoutAboveInterval {
-        /// The timeout.
+        /// The configured timeout.
         timeout: Duration,
-        /// Which interval.
+        /// The name of the interval.
         name: &'static str,
-        /// That interval.
+        /// The value of the interval.
         interval: Duration,
     },
-    /// A link-local address that does not say on which link.
+    /// The target is a link-local IPv6 address without a zone or an egress interface.
     #[error(
         "{0} is a link-local address and needs an interface; add one, as in \"[fe80::1%eth0]:80\""
     )]
     NoZone(IpAddr),
-    /// Something is wrong with a key of the kind or of a layer.
+    /// A key of the check's kind, TLS, PROXY or egress settings is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Rise or fall out of bounds.
+    /// `rise` or `fall` is out of range.
     #[error("rise ({rise}) and fall ({fall}) must both be from 1 to {RISE_FALL_MAX}")]
     RiseFall {
-        /// As given.
+        /// The configured `rise`.
         rise: u8,
-        /// As given.
+        /// The configured `fall`.
         fall: u8,
     },
-    /// Window or threshold out of bounds.
+    /// `window` or `threshold` is out of range.
     #[error(
         "window ({window}) must be from 1 to {WINDOW_MAX}, and threshold ({threshold}) must be from 1 to the window size"
     )]
     Window {
-        /// As given.
+        /// The configured `window`.
         window: u8,
-        /// As given.
+        /// The configured `threshold`.
         threshold: u8,
     },
 }
 
 impl CheckDraft {
-    /// Whether the check can be run and means what it says.
+    /// Validates all settings, and returns the first violation.
     pub(super) fn validate(&self) -> Result<(), SpecError> {
         self.validate_target()?;
         self.validate_times()?;
@@ -130,7 +130,7 @@ impl CheckDraft {
     fn validate_target(&self) -> Result<(), SpecError> {
         let is_nowhere = self.name.is_some() && !self.has_address();
         match (self.kind.knows_ports(), self.target.port()) {
-            // It comes with the address.
+            // The SRV record supplies the port once the name is resolved.
             (true, 0) if is_nowhere && self.service().is_some() => {}
             (true, 0) => return Err(SpecError::PortZero),
             (false, port) if port > 0 || self.service().is_some() => {
@@ -152,7 +152,7 @@ impl CheckDraft {
         {
             return Err(SpecError::NoZone(self.target.ip()));
         }
-        // An address of IPv4 in IPv6's form is the same address.
+        // Treat an IPv4-mapped IPv6 address as IPv4.
         let ip = self.target.ip().to_canonical();
         let broadcast = match ip {
             IpAddr::V4(v4) => v4.is_broadcast(),
