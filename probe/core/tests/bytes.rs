@@ -1,5 +1,4 @@
-//! Whatever an origin sends, in whatever pieces: a probe ends in one word, and
-//! nothing panics.
+//! Verifies that a probe ends in exactly one outcome, without a panic, for any input in any chunks.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ impl Keys for Given {
     }
 }
 
-/// Checks of every kind that listens to bytes.
+/// Returns checks of every kind that parses received data.
 fn specs() -> Vec<CheckDraft> {
     let text = |text: &str| KeyValue::Text(text.to_owned());
     let of = |kind: &str, key: &'static str, value: KeyValue| {
@@ -70,7 +69,7 @@ fn specs() -> Vec<CheckDraft> {
     ]
 }
 
-/// Junk, and pieces of what an honest origin would say.
+/// Generates random bytes or a fragment of a valid response.
 fn piece() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         proptest::collection::vec(any::<u8>(), 1..200),
@@ -88,8 +87,8 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// How many words a probe of `spec` ends in, if these pieces come on each of
-/// its connections.
+/// Runs one probe of `spec` that receives `pieces` on each of its connections, and returns the
+/// number of outcomes that it reports.
 fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
     let now = Time(5_000_000);
     let config = EngineConfig {

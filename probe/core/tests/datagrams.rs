@@ -1,5 +1,4 @@
-//! Probes by datagrams in virtual time: what is lost, what is late, and whose fault an
-//! ending is.
+//! Tests of datagram probes in virtual time: loss, local delays and error attribution.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ impl Keys for Given {
     }
 }
 
-/// One probe that sends PING and expects PONG within 500 ms, its socket made.
+/// An engine with one UDP probe that sends PING and expects PONG within 500 ms.
 struct Probe(Engine);
 
 impl Probe {
@@ -59,7 +58,7 @@ impl Probe {
         probe
     }
 
-    /// It stands, and the datagram is to be sent.
+    /// Returns a probe whose socket is connected and whose datagram is ready to send.
     fn asked(silence: &str) -> Self {
         let mut probe = Self::begin(silence);
         assert_eq!(
@@ -70,7 +69,7 @@ impl Probe {
         probe
     }
 
-    /// What is to be done so many milliseconds after the start.
+    /// Advances to `ms` milliseconds after the start, and returns the engine's actions.
     fn at(&mut self, ms: u64) -> Vec<SocketAction> {
         self.0.advance(START + Duration::from_millis(ms));
         let mut actions = Vec::new();
@@ -100,7 +99,7 @@ impl Probe {
 fn what_nothing_answers_is_sent_again_once_and_then_silence_is_what_the_check_says() {
     for (silence, came_to) in [
         ("fail", (Outcome::Fail(Reason::NoAnswer), Vote::Fail, false)),
-        // It refutes nobody who heard more.
+        // A pass by silence abstains from the vote.
         ("pass", (Outcome::Pass, Vote::Silent, true)),
     ] {
         let mut probe = Probe::asked(silence);
@@ -151,7 +150,7 @@ fn silence_while_we_did_not_look_is_nobodys_word() {
         let late = Outcome::NotMeasured(Unmeasured::Late);
         assert_eq!(probe.came_to(), Some((late, Vote::Silent, false)));
     }
-    // Not even a socket was made in time.
+    // The socket is not even connected before the timeout.
     let mut probe = Probe::begin("pass");
     assert_eq!(probe.at(252), []);
     assert_eq!(probe.at(502), [SocketAction::Cancel(0)]);

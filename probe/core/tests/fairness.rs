@@ -1,5 +1,4 @@
-//! Fair to origins and among checks: nobody is blamed for what is ours, and
-//! nobody waits for ever.
+//! Verifies that local problems are not blamed on origins and that no check starves.
 
 mod world;
 
@@ -39,7 +38,7 @@ fn an_origin_may_give_up_waiting_on_a_kept_connection() {
     world.run(SECOND * 2);
     let stats = world.engine.stats();
     assert_eq!((stats.reopened, stats.failed()), (1, 0));
-    // On a connection of its own the same answer is the origin's word.
+    // On a new connection, the same response is a failure of the origin.
     world.net = Net::Expires;
     world.run(SECOND * 3);
     assert!(world.engine.stats().failed() > 0);
@@ -47,8 +46,8 @@ fn an_origin_may_give_up_waiting_on_a_kept_connection() {
 
 #[test]
 fn short_delays_of_ours_add_up() {
-    // Whether the connect, handed over at once, was found 4 ms later counts;
-    // each time it was our turn that took 1.9 ms.
+    // Every turn is delayed by 1.9 ms. Even such a short delay extends the timeout if it held back
+    // the connect.
     let mut world = World::new(16);
     let timeout = Duration::from_millis(10);
     let interval = SECOND;
@@ -112,8 +111,7 @@ fn long_timeouts_of_one_tenant_cost_the_others_no_probe() {
     assert!(beside.abs_diff(calm) * 100 <= calm, "{beside} of {calm}");
 }
 
-/// Without malice: half of one tenant's origins stop answering, and together they
-/// want more places than there are.
+/// Half of one tenant's origins stop responding, and together they need more slots than exist.
 #[test]
 fn a_mass_of_silent_origins_leaves_places_for_those_that_answer() {
     let mut world = World::new(512);
@@ -149,7 +147,7 @@ fn a_stopped_check_gives_its_place_back_at_once() {
     assert_eq!(world.engine.slots_in_use(), 0);
 }
 
-/// Outcomes of our own making in one tenant's checks alone.
+/// One tenant's probes are not measured because it has exhausted its share of the slots.
 #[test]
 fn who_finds_no_place_does_not_make_the_thread_sick() {
     let mut world = World::new(16);

@@ -1,4 +1,4 @@
-//! A check whose name moves to another address while it is probed.
+//! Tests of a running check whose host name resolves to a new address.
 
 mod world;
 
@@ -37,7 +37,7 @@ fn phase_verdict_and_counts_stay_and_the_next_probe_goes_to_the_new_address() {
     world.start(&spec, None);
     world.run(SECOND * 5);
     assert_eq!(world.verdicts(), [Verdict::Unknown, Verdict::Up]);
-    // One contrary outcome at the old address, and two at the new one.
+    // One probe fails at the old address, and two fail at the new one.
     world.net = Net::Refuses;
     world.run(SECOND);
     let before = world.starts.len();
@@ -126,7 +126,7 @@ fn without_an_address_nothing_is_opened_and_nothing_measured() {
         .iter()
         .position(|&it| it == Unmeasured::NameUnresolved);
     assert!(stats.by_unmeasured[at.unwrap()] >= 3);
-    // As soon as it has one it is probed.
+    // The check is probed as soon as it has an address.
     retarget(&mut world, &spec, address(1));
     world.run(SECOND * 3);
     assert_eq!(world.verdicts().last(), Some(&Verdict::Up));

@@ -1,4 +1,4 @@
-//! Decides which of the due checks start a probe in this turn.
+//! Decides which of the due checks start a probe in one turn (iteration) of the driver's loop.
 //!
 //! One turn starts a bounded batch. The other due checks stay in the timetable's backlog, where
 //! they hold no socket and their timeouts do not run. If they were queued in the kernel instead,
@@ -111,7 +111,8 @@ impl Dispatcher {
         }
     }
 
-    /// See [`Engine::expedite`](super::Engine::expedite).
+    /// Starts the next probe of the check at `index` now, if it would not compete with scheduled
+    /// probes. See [`Engine::expedite`](super::Engine::expedite).
     pub(super) fn expedite(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
         if !self.timetable.is_idle(index) {
@@ -128,7 +129,8 @@ impl Dispatcher {
         }
     }
 
-    /// Fills the free slots from the round. A check that rejoins it waits for the next turn.
+    /// Fills the free slots from the round-robin queue, which only benchmarks use. A check that
+    /// rejoins the queue waits for the next turn.
     fn start_round(&mut self, now: Time) {
         for _ in 0..self.timetable.in_line() {
             let Some(index) = self.timetable.first_in_line() else {

@@ -1,5 +1,4 @@
-//! What passes between an engine and its driver, and what an engine is built
-//! from.
+//! The types that an engine exchanges with its I/O driver, and the engine's configuration.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -11,103 +10,103 @@ use crate::schedule::Schedule;
 use crate::socket_mode::SocketMode;
 use crate::stream::tls::TlsContext;
 
-/// Names a slot: a place for one connection.
+/// The index of a concurrency slot, which holds one connection.
 pub type Slot = u32;
 
-/// No check, no slot.
+/// The sentinel for an absent index or timing.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// What a driver is to do. One operation is in progress per slot at most (an
-/// exchange continues a watch), and each ends in exactly one [`Completion`], but for the close that a half-open
-/// probe implies (see [`SocketMode::HalfOpen`]).
+/// A socket operation that the driver must perform.
+///
+/// A slot has at most one operation in progress; an `Exchange` takes over a pending `Watch`. Each
+/// operation ends in exactly one [`Completion`], except that a half-open probe also reports its
+/// implicit close (see [`SocketMode::HalfOpen`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SocketAction {
-    /// Make a socket and connect it to [`Engine::target`](super::Engine::target). Ends in
-    /// [`Completion::Connected`] or [`Completion::Failed`]; then, half-open, by itself
-    /// in [`Completion::Closed`].
+    /// Create a socket and connect it to [`Engine::target`](super::Engine::target). Ends in
+    /// [`Completion::Connected`] or [`Completion::Failed`]. For a half-open probe,
+    /// [`Completion::Closed`] follows without a further action.
     Open(Slot),
     /// Send all of [`Engine::outgoing`](super::Engine::outgoing), then receive once. Ends in
-    /// [`Completion::Received`], [`Completion::Eof`] or [`Completion::Failed`]. Of datagrams it may come
-    /// again while the receive is in progress, which then goes on.
+    /// [`Completion::Received`], [`Completion::Eof`] or [`Completion::Failed`]. A datagram probe
+    /// may repeat this action to retransmit, in which case the pending receive continues.
     Exchange(Slot),
-    /// Receive once more. Ends as an exchange does.
+    /// Receive once more. Ends in the same completions as `Exchange`.
     Receive(Slot),
-    /// Receive while no request is outstanding, on a connection that is kept.
-    /// Ends as a receive does; an [`SocketAction::Exchange`] on the slot takes it up
-    /// and is ended by it.
+    /// Receive on an idle keep-alive connection. Ends in the same completions as `Receive`. A later
+    /// [`SocketAction::Exchange`] on the slot uses this pending receive for its response.
     Watch(Slot),
-    /// Make the operation in progress end now. It still ends in its event,
-    /// whatever that is.
+    /// Cancel the operation in progress. That operation must still report its completion.
     Cancel(Slot),
     /// Close the connection, if there is one. Ends in [`Completion::Closed`].
     Close {
-        /// Which.
+        /// The slot whose connection is closed.
         slot: Slot,
-        /// With a reset, so that nothing lingers.
+        /// Whether to close with a TCP reset, which avoids `TIME_WAIT`.
         reset: bool,
     },
 }
 
-/// What happened to a slot.
+/// The result of a socket operation, as the driver reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion<'a> {
-    /// The connection stands.
+    /// The connection is established.
     Connected,
-    /// Bytes came; none only in a datagram that is empty, or that another address than
-    /// the origin's sent.
+    /// Data was received. The slice is empty only for an empty datagram, or for a datagram from an
+    /// address other than the origin's.
     Received(&'a [u8]),
     /// The origin closed its side of a stream.
     Eof,
     /// The operation failed with a positive error number.
     Failed {
-        /// What was being done.
+        /// The part of the operation that failed.
         during: During,
         /// The error number.
         errno: i32,
     },
-    /// The slot holds no connection any more.
+    /// The slot's connection is closed, and the slot can be reused.
     Closed,
 }
 
-/// Which part of an operation failed.
+/// The part of a socket operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum During {
-    /// Making or configuring the socket.
+    /// Creating or configuring the socket.
     Open,
-    /// Finding a way: this host's own routing refuses the destination, and
-    /// nothing has left it.
+    /// Looking up the route. Local routing rejected the destination, so no packet has left this
+    /// host.
     Route,
-    /// Connecting.
+    /// Establishing the connection.
     Connect,
-    /// Sending.
+    /// Sending data.
     Send,
-    /// Receiving.
+    /// Receiving data.
     Receive,
 }
 
-/// Where and how to open a connection.
+/// The destination and socket mode of a connection that the driver must open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Where to.
+    /// The address to connect to.
     pub addr: SocketAddr,
-    /// How.
+    /// The socket type and connection behaviour.
     pub socket_mode: SocketMode,
 }
 
-/// How whoever takes a check begins with it.
+/// The parameters with which an engine starts probing a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// Comes back with every report of the check, so that those of an earlier start are told
-    /// apart.
+    /// A number that every report of the check includes, so that the caller can discard reports
+    /// from an earlier start.
     pub generation: u32,
-    /// What is known of it already.
+    /// The state that the previous owner left, if any.
     pub inherited: Option<Inherited>,
-    /// When it is probed first.
+    /// The time of the first probe.
     pub first: First,
 }
 
 impl Default for Start {
-    /// Nothing is known, and the first probe waits for the check's phase.
+    /// Returns parameters without inherited state, whose first probe waits for the check's phase.
     fn default() -> Self {
         Self {
             generation: 0,
@@ -117,46 +116,48 @@ impl Default for Start {
     }
 }
 
-/// What a taker knows before its first probe.
+/// The health state that a new owner inherits from the previous owner of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inherited {
-    /// The POP's verdict.
+    /// The POP's current verdict.
     pub verdict: Verdict,
-    /// Outcomes in a row that contradict it, by a graceful handover only. Where there is
-    /// no verdict yet, outcomes in a row.
+    /// The number of consecutive outcomes that contradict `verdict`, which is known only after a
+    /// graceful handover. If `verdict` is Unknown, this is the number of consecutive equal
+    /// outcomes.
     pub contrary: u8,
-    /// Whether the latter were passes.
+    /// Whether the outcomes that `contrary` counts were passes. Used only if `verdict` is Unknown.
     pub passing: bool,
 }
 
-/// When probes start.
+/// Selects when an engine starts probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pacing {
-    /// At each check's due times: production, and benchmarks at a rate.
+    /// Probes start at each check's due times. Production and fixed-rate benchmarks use this mode.
     Scheduled,
-    /// Whenever a slot is free, all checks in turn: benchmarks at the maximum.
+    /// Checks are probed round-robin whenever a slot is free. Throughput benchmarks use this
+    /// closed-loop mode.
     Closed,
 }
 
-/// What an engine is built from.
+/// The settings of an [`Engine`](super::Engine).
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// Connections at once; at most [`SLOTS`](crate::limits::SLOTS).
+    /// The maximum number of concurrent connections, up to [`SLOTS`](crate::limits::SLOTS).
     pub slots: u32,
-    /// When probes start.
+    /// The mode that determines when probes start.
     pub pacing: Pacing,
-    /// The User-Agent of HTTP checks.
+    /// The `User-Agent` header of HTTP checks.
     pub user_agent: String,
-    /// Maps time to phases.
+    /// The mapping from monotonic time to the phases of checks.
     pub schedule: Schedule,
-    /// For HTTPS checks; without it they measure nothing.
+    /// The TLS context. If it is `None`, the probes of TLS checks are not measured.
     pub tls: Option<Arc<TlsContext>>,
-    /// Random, and of this engine alone: what the answers to its datagrams must bring back
-    /// is made of it.
+    /// The secret from which the nonces of datagram probes are derived. It must be random and
+    /// unique to this engine.
     pub seed: [u8; 32],
 }
 
-/// Why a check was not taken.
+/// The error for a check that cannot start because the engine is at its limit of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this probe thread has reached its limit of {CHECKS} checks; increase probe.threads")]
 pub struct TooManyChecks;

@@ -1,23 +1,23 @@
-//! The time that a probe is given back because we were not looking.
+//! Tracks the time by which a probe's timeout is extended because the probe thread was delayed.
 
-/// Microseconds of our own lateness during one probe.
+/// The total delay of the probe thread during one probe, which is not held against the origin.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Credit {
     us: u32,
-    /// The late turn that was counted last, so that none counts twice.
+    /// The number of the last turn that was counted, so that no turn counts twice.
     turn: u32,
     waited: Stalls,
 }
 
-/// Stalls in a row through which a probe only waited. We looked between them, so two at most can
-/// have cost the origin time: one before its request was out, and the last, which may keep its
-/// answer from us.
+/// The consecutive stalls during which a probe had no events. The thread polled between them, so at
+/// most two can have cost the origin time: one before the request was sent, and the last one, which
+/// may hide the response.
 #[derive(Clone, Copy, Debug)]
 struct Stalls {
     last_us: u32,
-    /// Of those before it.
+    /// The longest stall before the last one, in microseconds.
     longest_us: u32,
-    /// All others together.
+    /// The sum of all stalls except the last and the longest, in microseconds.
     harmless_us: u32,
 }
 
@@ -43,7 +43,7 @@ impl Credit {
         waited: Stalls::NONE,
     };
 
-    /// That of the next probe.
+    /// Returns an empty credit for the next probe, which still remembers the last counted turn.
     pub(super) const fn anew(self) -> Self {
         Self {
             turn: self.turn,
@@ -51,7 +51,7 @@ impl Credit {
         }
     }
 
-    /// The probe needed us in this turn, which was late by so much.
+    /// Records that the probe had I/O to handle in `turn`, which was delayed by `late_us`.
     #[inline]
     pub(super) const fn needed(&mut self, turn: u32, late_us: u32) {
         self.waited = Stalls::NONE;
@@ -61,7 +61,7 @@ impl Credit {
         }
     }
 
-    /// This turn came after a stall of so long.
+    /// Records that the whole thread stalled for `late_us` before `turn`.
     pub(super) fn stalled(&mut self, turn: u32, late_us: u32) {
         if self.turn != turn {
             self.turn = turn;
@@ -70,17 +70,18 @@ impl Credit {
         }
     }
 
-    /// For how long we were not looking while something may have been ready.
+    /// Returns the total time for which the thread was delayed while an event may have been
+    /// pending.
     pub(super) const fn us(self) -> u32 {
         self.us
     }
 
-    /// How much of that the origin can have lost.
+    /// Returns the part of the total delay that can have cost the origin time.
     pub(super) const fn lost_us(self) -> u32 {
         self.us.saturating_sub(self.waited.harmless_us)
     }
 
-    /// It was not one stall: we are late turn after turn.
+    /// Returns `true` if the probe has waited through more than one consecutive stall.
     pub(super) const fn is_chronic(self) -> bool {
         self.waited.longest_us > 0
     }

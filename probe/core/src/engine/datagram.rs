@@ -1,9 +1,8 @@
-//! What datagrams have of their own: no connection tells that the origin is there, and
-//! what is lost is lost.
+//! The parts of the engine that are specific to datagram probes.
 //!
-//! So each is sent a second time if nothing answers it by half of the timeout, an answer
-//! brings back what nobody could guess, and what is no answer is passed over until time is
-//! up.
+//! Datagrams can be lost or spoofed. The engine therefore retransmits a request once, after half of
+//! the timeout, and gives each probe an unpredictable nonce. Datagrams that are not a valid
+//! response are ignored until the timeout.
 
 use core::time::Duration;
 
@@ -17,7 +16,8 @@ use crate::kind::Fresh;
 use crate::socket_mode::SocketMode;
 
 impl SocketMode {
-    /// For how long something is waited for before something is done about it.
+    /// Returns the time until a probe's first timer fires: the retransmission delay for a datagram,
+    /// and the whole `timeout` for a stream.
     pub(super) fn patience(self, timeout: Duration) -> Duration {
         if self.is_datagram() {
             timeout / 2
@@ -26,11 +26,11 @@ impl SocketMode {
         }
     }
 
-    /// Whose fault an error number is that ended a probe at `step`.
+    /// Classifies an `errno` that ended a probe at `step` as an origin failure or a local error.
     pub(super) const fn blame(self, during: During, step: Syscall, errno: i32) -> Blame {
         match (self, during) {
             (Self::Echo, During::Open) if errno == libc::EACCES => Blame::Ours(Unmeasured::NoPing),
-            // Nothing has left this host.
+            // Connecting a datagram socket sends no packet.
             (Self::Udp | Self::Echo, During::Connect) => classify_datagram(Syscall::Open, errno),
             (Self::Udp | Self::Echo, _) => classify_datagram(step, errno),
             (Self::HalfOpen | Self::Full | Self::OriginFirst, _) => classify(step, errno),
@@ -39,7 +39,7 @@ impl SocketMode {
 }
 
 impl Fresh {
-    /// Of a probe that begins.
+    /// Creates the parameters for a new probe of `spec`. Only datagram probes get a nonce.
     pub(super) fn of(socket_mode: SocketMode, spec: &CheckSpec, nonces: &mut Nonces) -> Self {
         Self {
             nonce: if socket_mode.is_datagram() {

@@ -1,7 +1,7 @@
-//! Brings each check that is due to a slot, and what its probe found back to the check.
+//! Assigns due checks to slots, and applies the outcome of each probe to its check.
 //!
-//! Every probe that was launched comes to [`Dispatcher::conclude`] exactly once, and every
-//! slot that was opened to a close.
+//! Every launched probe reaches [`Dispatcher::conclude`] exactly once, and every opened slot is
+//! eventually closed.
 
 use std::sync::Arc;
 
@@ -39,11 +39,11 @@ pub(super) struct Dispatcher {
     /// Probes that started up to this time may have lost packets on this host.
     pub(super) local_loss_until: Option<Time>,
     nonces: Nonces,
-    /// Questions that have no answer yet.
+    /// The number of pending second-opinion probes.
     asking: usize,
     /// Fires when a check stops waiting for a slot, in monotonic time.
     pub(super) slot_waits: Wheel,
-    /// Scratch for timers that fired.
+    /// A reusable buffer for the ids of expired timers.
     pub(super) fired: Vec<u32>,
 }
 
@@ -64,7 +64,7 @@ impl Dispatcher {
         }
     }
 
-    /// Takes a check in. It is not due yet.
+    /// Adds a check without scheduling it, and returns its index.
     pub(super) fn insert(&mut self, entry: RunningCheck) -> Result<u32, TooManyChecks> {
         let index = self.entries.insert(entry)?;
         let entry = &mut self.entries[index];
@@ -73,7 +73,8 @@ impl Dispatcher {
         Ok(index)
     }
 
-    /// Takes a question in, which is due now.
+    /// Queues a second-opinion probe to start as soon as possible. If too many are pending, reports
+    /// it as not measured.
     pub(super) fn ask(&mut self, question: RunningCheck, now: Time) {
         let (id, ask) = (question.id, question.ask);
         let until = now + question.spec.timeout;
@@ -95,7 +96,7 @@ impl Dispatcher {
             Err(TooManyChecks) => {
                 let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
                 self.stats.count(full);
-                // Beyond that silence is an answer too.
+                // If the report queue is full as well, drop the request without a report.
                 if self.news.opinions.len() < 2 * ASKS {
                     let report = Report::opinion(id, ask, full, Phases::default());
                     self.news.opinions.push_back(report);
@@ -104,8 +105,8 @@ impl Dispatcher {
         }
     }
 
-    /// Takes a check out: at once if nothing refers to it, otherwise when its
-    /// last slot is closed. Its probe ends now, and gives its place back.
+    /// Stops the check at `index` and cancels its probe and idle connection. The entry is released
+    /// once no slot or queue refers to it.
     pub(super) fn retire(&mut self, index: u32) {
         let entry = &mut self.entries[index];
         if entry.flags.has(CheckFlags::STOPPED) {
@@ -132,7 +133,7 @@ impl Dispatcher {
         self.release_if_idle(index);
     }
 
-    /// Nobody waits for answers any more.
+    /// Cancels all pending second-opinion probes.
     pub(super) fn retire_questions(&mut self) {
         let questions = self.entries.iter_mut();
         let questions = questions.filter(|(_, entry)| entry.flags.has(CheckFlags::ONCE));
@@ -141,14 +142,15 @@ impl Dispatcher {
         }
     }
 
-    /// A check goes on at another address: its name has moved.
+    /// Moves the check at `index` to the new address in `spec`, after its host name resolved
+    /// differently.
     pub(super) fn retarget(&mut self, index: u32, spec: &Arc<CheckSpec>, caps: Caps) {
         let entry = &mut self.entries[index];
         if let Some(parked) = self.slots.unpark(entry) {
             self.slots.cancel(parked);
         }
         self.sessions.forget(entry);
-        // Its places are held, and waited for, under the new address.
+        // Transfer the check's slots and its queue entry to the new destination.
         let places = &mut self.slots.places;
         let before = entry.destination;
         let destination = places.enroll(caps.tenant, spec.target.ip().to_canonical());
@@ -168,7 +170,7 @@ impl Dispatcher {
         entry.spec = Arc::clone(spec);
     }
 
-    /// Forgets a check that was taken out, once nothing refers to it.
+    /// Releases the entry of a stopped check if no slot or queue refers to it any more.
     pub(super) fn release_if_idle(&mut self, index: u32) {
         let entry = &mut self.entries[index];
         let held = CheckFlags::WAITING | CheckFlags::LISTED | CheckFlags::FREE;
@@ -179,7 +181,7 @@ impl Dispatcher {
         }
     }
 
-    /// The next thing to report.
+    /// Removes and returns the next report. Second opinions come first.
     pub(super) fn poll_report(&mut self) -> Option<Report> {
         if let Some(opinion) = self.news.opinions.pop_front() {
             return Some(opinion);
@@ -206,7 +208,7 @@ impl Dispatcher {
         self.fired = fired;
     }
 
-    /// Starts a probe: on the parked connection, or on a new one.
+    /// Starts a probe of the check at `index`, on its idle keep-alive connection or on a new one.
     pub(super) fn launch(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
         if !entry.flags.has(CheckFlags::ONCE) && self.timetable.is_scheduled() {
@@ -219,7 +221,8 @@ impl Dispatcher {
             return self.conclude_unstarted(index, Unmeasured::RateCapped, now);
         }
         if !entry.spec.has_address() {
-            // Nobody starts such a check; where its address went is no origin's fault.
+            // Callers do not start checks without an address. If one does, the origin is not at
+            // fault.
             self.stats.skipped += self.timetable.reschedule(index, entry, now);
             return self.conclude_unstarted(index, Unmeasured::NameUnresolved, now);
         }
@@ -245,7 +248,7 @@ impl Dispatcher {
         }
     }
 
-    /// Something happened to a slot.
+    /// Advances the state machine of `slot` with a completion from the driver.
     pub(super) fn on_event(&mut self, now: Time, slot: Slot, event: Completion<'_>) {
         let flight = self.slots.look_at(slot);
         match (flight.stage, event) {
@@ -259,7 +262,7 @@ impl Dispatcher {
                     flight.connect_us = flight.elapsed_us(now);
                 }
                 if flight.socket_mode.is_half_open() {
-                    // The driver resets it by itself.
+                    // The driver resets a half-open connection without a further action.
                     flight.stage = Stage::Closing;
                     self.conclude(slot, Outcome::Pass, now);
                 } else {
@@ -296,20 +299,20 @@ impl Dispatcher {
                     self.slots.close(slot, true);
                 }
             }
-            // A driver that keeps its word never comes here.
+            // A driver that follows the `SocketAction` contract never produces these combinations.
             (Stage::Free | Stage::Closing, _) | (Stage::Opening | Stage::Exchanging, _) => {}
         }
     }
 
-    /// A slot's time is up.
+    /// Handles an expired timer of `slot`: retransmits a datagram, extends the deadline or ends the
+    /// probe.
     fn deadline_passed(&mut self, slot: Slot, now: Time) {
         let flight = &mut self.slots[slot];
         if !flight.in_progress() {
             return;
         }
         if flight.socket_mode.is_datagram() && !flight.repeated {
-            // Half of the time is up and nothing answered: the datagram, or its answer, may
-            // be lost.
+            // Half of the timeout has passed without a response, so a datagram may have been lost.
             flight.repeated = true;
             let until = flight.started + self.entries[flight.check].spec.timeout;
             let is_sent = flight.stage == Stage::Exchanging;
@@ -329,7 +332,7 @@ impl Dispatcher {
         }
     }
 
-    /// The probe on a slot, and its check.
+    /// Borrows the state of the probe on `slot` together with that of its check.
     #[inline]
     fn probe(&mut self, slot: Slot, now: Time) -> Probe<'_> {
         let flight = &mut self.slots[slot];
@@ -342,7 +345,7 @@ impl Dispatcher {
         }
     }
 
-    /// Does what is next for a probe.
+    /// Performs `action` for the probe on `slot`.
     fn go_on(&mut self, slot: Slot, then: Then, now: Time) {
         match then {
             Then::Exchange => self.slots.act(SocketAction::Exchange(slot)),
@@ -357,8 +360,8 @@ impl Dispatcher {
         }
     }
 
-    /// The probe passed and the connection stays for the next one, if there is room and the
-    /// check was not stopped meanwhile.
+    /// Ends a probe as passed, and keeps its connection open if the keep-alive limit allows it and
+    /// the check will be probed again.
     fn keep(&mut self, slot: Slot, reset: bool, now: Time) {
         let entry = &mut self.entries[self.slots[slot].check];
         if !self.slots.may_park(entry) {
@@ -371,10 +374,9 @@ impl Dispatcher {
         }
     }
 
-    /// Something came on a kept connection while no request was outstanding.
-    /// It is no answer to anything (RFC 9112, section 9.2), whatever it looks
-    /// like: the connection goes, and the next probe has one of its own. TLS
-    /// alone may speak of itself there, with a new ticket or key.
+    /// Handles an event on an idle keep-alive connection by closing it, because unsolicited data is
+    /// not a response (RFC 9112, section 9.2). TLS session tickets and key updates are accepted and
+    /// leave the connection open.
     fn idle_ended(&mut self, slot: Slot, event: Completion<'_>) {
         let flight = &mut self.slots[slot];
         let index = flight.check;
@@ -388,12 +390,13 @@ impl Dispatcher {
         self.slots.close(slot, true);
     }
 
-    /// The same probe begins again on a new connection.
+    /// Closes the connection on `slot` and restarts its probe on a new one, with the original
+    /// deadline.
     fn begin_again(&mut self, slot: Slot, now: Time) {
         let flight = &self.slots[slot];
         let (index, started) = (flight.check, flight.started);
         let credit = flight.credit;
-        // Otherwise it was stopped while it was in flight: nobody waits for its outcome.
+        // If the check was stopped during the probe, the outcome is no longer needed.
         let is_awaited = self.entries[index].flight == slot;
         if is_awaited && self.slots.left() == 0 {
             let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
@@ -406,9 +409,9 @@ impl Dispatcher {
         }
     }
 
-    /// A kept connection was silent for the whole timeout. What stands between, a firewall
-    /// or a translator of addresses, may have forgotten it while it idled: the probe begins
-    /// again on a new one, with all of its time.
+    /// Restarts a probe on a new connection, with a full timeout, after its keep-alive connection
+    /// timed out without a response. A firewall or NAT may have dropped the idle connection's
+    /// state.
     fn give_up_kept(&mut self, slot: Slot, now: Time) {
         self.stats.reopened += 1;
         self.slots.cancel(slot);
@@ -424,7 +427,8 @@ impl Dispatcher {
         self.begin_on_new(index, now, credit);
     }
 
-    /// A check's probe goes on, on a new connection: its slot, and how late it was.
+    /// Opens a new connection for a restarted probe, whose timeout counts from `started` and is
+    /// extended by `credit`.
     fn begin_on_new(&mut self, index: u32, started: Time, credit: Credit) {
         let entry = &mut self.entries[index];
         let fresh = self.slots.occupy(index, entry, started);
@@ -436,20 +440,20 @@ impl Dispatcher {
         self.slots.act(SocketAction::Open(fresh));
     }
 
-    /// The outcome is known and the connection goes.
+    /// Closes the connection on `slot` and ends its probe with `outcome`.
     fn finish(&mut self, slot: Slot, outcome: Outcome, reset: bool, now: Time) {
         self.slots.close(slot, reset);
         self.conclude(slot, outcome, now);
     }
 
-    /// Takes a probe's outcome to its check, and sets the next one's time.
+    /// Applies the outcome of the probe on `slot` to its check, and schedules the next probe.
     fn conclude(&mut self, slot: Slot, outcome: Outcome, now: Time) {
         self.slots.disarm(slot);
         let flight = &self.slots[slot];
         let index = flight.check;
         let entry = &mut self.entries[index];
         if entry.flight != slot {
-            // Stopped while it was in flight.
+            // The check was stopped during the probe.
             return;
         }
         entry.flight = NONE;
@@ -474,7 +478,8 @@ impl Dispatcher {
         self.judge(index, &Found::nothing(unmeasured), now);
     }
 
-    /// What a probe does to its check, and what of it is to be told.
+    /// Records `result` in the history, the statistics and the check's health, and queues a report
+    /// if one is needed. Returns the transition if the verdict changed.
     fn judge(&mut self, index: u32, found: &Found, now: Time) -> Option<Transition> {
         let Found {
             outcome,

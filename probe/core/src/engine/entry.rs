@@ -1,4 +1,4 @@
-//! One check, as the engine holds it.
+//! The engine's state for each check.
 
 use core::ops::{Index, IndexMut};
 use core::time::Duration;
@@ -16,49 +16,49 @@ use crate::rate::Caps;
 use crate::schedule::step;
 use crate::stream::tls::TlsMemory;
 
-/// Unmeasured probes in a row that are each reported; later ones only when
-/// their number has doubled.
+/// The number of consecutive unmeasured probes that are reported individually. After that, a report
+/// is sent only when the count reaches a power of two.
 const REPORTED_IN_A_ROW: u32 = 8;
 
-/// A check and its state.
+/// The definition and the probing state of one check.
 #[derive(Debug)]
 pub(super) struct RunningCheck {
     /// When the current or the next probe is due, on the schedule clock.
     pub(super) due: Time,
-    /// The slot of the probe in flight.
+    /// The slot of the probe in flight, or `NONE`.
     pub(super) flight: u32,
-    /// The slot of a connection that waits for the next probe.
+    /// The slot of the check's idle keep-alive connection, or `NONE`.
     pub(super) parked: u32,
-    /// Slots that refer to this check, those that only close included.
+    /// The number of slots that refer to this check, including those that are closing.
     pub(super) slots: u32,
-    /// Where it stands among those that share places.
+    /// The index of the check's tenant and address in the fair-share accounting of slots.
     pub(super) destination: u32,
     pub(super) flags: CheckFlags,
-    /// The last measured outcome's reason.
+    /// The reason for the last measured outcome.
     pub(super) reason: Reason,
-    /// The last unmeasured outcome's.
+    /// The reason why the last unmeasured probe was not measured.
     pub(super) unmeasured: Unmeasured,
-    /// Place in the statistics.
+    /// The index of the check's kind in the statistics.
     pub(super) kind: u8,
     pub(super) caps_apply: bool,
     pub(super) unmeasured_in_a_row: u32,
-    /// Passes without a sign of trouble, up to the limit.
+    /// The number of passes since the last degraded response.
     pub(super) clean_in_a_row: u8,
     pub(super) latency_us: u32,
     pub(super) generation: u32,
     pub(super) health: Health,
-    /// Everything that a probe may send, without TLS and without the PROXY header.
+    /// The prebuilt request bytes, without TLS and without the PROXY header.
     pub(super) prepared: Box<[u8]>,
     pub(super) spec: Arc<CheckSpec>,
     pub(super) id: CheckId,
-    /// What it keeps of TLS from one probe to the next.
+    /// The TLS state that persists from one probe to the next.
     pub(super) tls: Option<Box<TlsMemory>>,
-    /// Names the question that this entry answers.
+    /// The id of the second-opinion request, if this entry serves one.
     pub(super) ask: u64,
     pub(super) caps: Caps,
 }
 
-/// All checks of an engine, each at a place that is its own as long as it is there.
+/// All checks of an engine, in a slab. A check keeps its index until it is released.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     all: Vec<RunningCheck>,
@@ -94,46 +94,46 @@ impl Entries {
         Ok((self.all.len() - 1) as u32)
     }
 
-    /// The check at this place is gone.
+    /// Drops the check at `index` and makes the index available for reuse.
     pub(super) fn release(&mut self, index: u32) {
         self[index] = RunningCheck::vacant();
         self.free.push(index);
     }
 
-    /// All places, those of no check among them.
+    /// Iterates over all entries with their indexes, including vacant ones.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut RunningCheck)> {
         (0..).zip(&mut self.all)
     }
 }
 
-/// What is true of an entry.
+/// The state flags of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CheckFlags(u16);
 
 impl CheckFlags {
-    /// Probed no more; waits for its slots to close.
+    /// The check is stopped, and its entry is released once its slots are closed.
     pub(super) const STOPPED: u16 = 1;
-    /// The next measured outcome is reported.
+    /// The next measured outcome is reported even if nothing changes.
     pub(super) const ATTEND: u16 = 2;
-    /// Due, and waiting for a slot.
+    /// The check is due and is waiting for a slot.
     pub(super) const WAITING: u16 = 4;
-    /// In the list of those with something to report.
+    /// The check is in the queue of checks with pending reports.
     pub(super) const LISTED: u16 = 8;
-    /// A measured outcome is to be reported.
+    /// A report of a measured outcome is pending.
     pub(super) const MEASURED: u16 = 16;
-    /// Unmeasured outcomes are to be reported.
+    /// A report of unmeasured probes is pending.
     pub(super) const UNMEASURED: u16 = 32;
-    /// A question: probed once.
+    /// The entry serves a second-opinion request and is probed only once.
     pub(super) const ONCE: u16 = 64;
-    /// No check at all.
+    /// The entry is vacant.
     pub(super) const FREE: u16 = 128;
-    /// The last measured outcome was a pass with a sign of trouble.
+    /// A recent passing probe matched a `degraded_*` condition.
     pub(super) const DEGRADED: u16 = 256;
-    /// The last probe held its place for much of its timeout.
+    /// The last probe took at least half of its timeout.
     pub(super) const SLOW: u16 = 512;
-    /// The end of its certificate is to be reported.
+    /// A report of the certificate's expiry time is pending.
     pub(super) const CERTIFICATE: u16 = 1_024;
-    /// Its due time was on its phase, apart from any delay of the schedule clock.
+    /// The check's due time is on its phase, apart from any delay of the schedule clock.
     pub(super) const ON_PHASE: u16 = 2_048;
 
     pub(super) const fn has(self, flag: u16) -> bool {
@@ -195,8 +195,8 @@ impl RunningCheck {
         }
     }
 
-    /// From one probe to the next, and whether that is aligned to the check's phase.
-    /// Where many ask for more than may be sent it takes longer than the check says.
+    /// Returns the time until the next probe, and whether that probe is aligned to the check's
+    /// phase. A destination's rate limit can lengthen the configured interval.
     pub(super) fn step(&self, hurry: bool) -> (Duration, bool) {
         let (wanted, align) = step(&self.spec, &self.health, hurry);
         let gap = self.caps.gap();
@@ -207,7 +207,7 @@ impl RunningCheck {
         }
     }
 
-    /// The place of no check, ready for the next one.
+    /// Creates the placeholder for an unused index.
     fn vacant() -> Self {
         thread_local! {
             static NOBODY: Arc<CheckSpec> =
@@ -220,8 +220,8 @@ impl RunningCheck {
         entry
     }
 
-    /// What an outcome does to the check: the change of its verdict, if it is one, and
-    /// whether anything of it is to be reported.
+    /// Applies `outcome` to the check. Returns the transition, if any, and whether a report is
+    /// needed. If `down_at_once` is set, a failure marks the check Down immediately.
     pub(super) fn record(
         &mut self,
         outcome: Outcome,
@@ -249,13 +249,14 @@ impl RunningCheck {
             self.flags.set(CheckFlags::DEGRADED);
             self.clean_in_a_row = 0;
         } else if passed {
-            // An origin on the edge is no news at each probe.
+            // Require several clean passes, so that a borderline origin does not cause a report per
+            // probe.
             self.clean_in_a_row = self.clean_in_a_row.saturating_add(1);
             if self.clean_in_a_row >= CLEAN_IN_A_ROW {
                 self.flags.clear(CheckFlags::DEGRADED);
             }
         }
-        // The core weighs first failures against each other.
+        // Report the first contradicting outcome, because the POP core correlates early failures.
         let turned = was_contrary != (self.health.contrary() > 0);
         let is_news = transition.is_some()
             || turned
@@ -268,20 +269,20 @@ impl RunningCheck {
         (transition, is_news)
     }
 
-    /// A probe measured nothing; whether that is to be reported.
+    /// Records a probe that was not measured. Returns `true` if a report is needed.
     fn record_unmeasured(&mut self, unmeasured: Unmeasured) -> bool {
         self.unmeasured = unmeasured;
         self.unmeasured_in_a_row = self.unmeasured_in_a_row.saturating_add(1);
         let count = self.unmeasured_in_a_row;
         let is_news = count <= REPORTED_IN_A_ROW || count.is_power_of_two();
         if is_news {
-            // Whoever heard of the trouble hears of its end.
+            // Also report the next measured outcome, so that the caller learns of the recovery.
             self.flags.set(CheckFlags::ATTEND | CheckFlags::UNMEASURED);
         }
         is_news
     }
 
-    /// Builds the next report of what is new, if anything is.
+    /// Returns the check's next pending report, if any, and clears its flag.
     pub(super) fn take_report(&mut self) -> Option<Report> {
         if self.flags.has(CheckFlags::STOPPED) {
             return None;

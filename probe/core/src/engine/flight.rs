@@ -1,4 +1,4 @@
-//! One slot: a connection and the probe on it.
+//! The state of one concurrency slot: its connection and the probe that runs on it.
 
 use watchfire_wire::Time;
 
@@ -10,52 +10,52 @@ use crate::outcome::Phases;
 use crate::socket_mode::SocketMode;
 use crate::stream::tls::Session;
 
-/// Where a slot is in its life.
+/// The lifecycle state of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It holds nothing.
+    /// The slot is unused.
     Free,
-    /// It is being connected.
+    /// The connection is being established.
     Opening,
-    /// It sends and receives.
+    /// The probe is sending or receiving.
     Exchanging,
-    /// Its outcome is known; the operation in progress was cancelled.
+    /// The pending operation was cancelled, and the slot is waiting for its completion.
     Ending,
-    /// It is being closed.
+    /// The connection is being closed.
     Closing,
-    /// It is connected and waits for the next probe.
+    /// The connection is idle and kept alive for the next probe.
     Parked,
 }
 
-/// A slot.
+/// The connection and the probe state of one concurrency slot.
 #[derive(Debug)]
 pub(super) struct Flight {
-    /// Whose probe it is.
+    /// The index of the check that uses this slot.
     pub(super) check: u32,
     pub(super) stage: Stage,
     pub(super) socket_mode: SocketMode,
-    /// What the kind had to say is on its way.
+    /// Whether the exchange's outgoing bytes are being sent.
     pub(super) sending: bool,
-    /// The header that stands before all else has yet to leave.
+    /// Whether the PROXY header has yet to be sent on a plaintext connection.
     pub(super) headed: bool,
     /// The PROXY header, followed by the first request if both are sent together.
     pub(super) header: Vec<u8>,
-    /// The connection served a probe before this one.
+    /// Whether an earlier probe has used this connection.
     pub(super) reused: bool,
-    /// Its datagram was sent a second time.
+    /// Whether the datagram has been retransmitted.
     pub(super) repeated: bool,
-    /// Datagrams that came.
+    /// The number of datagrams that the probe has received.
     pub(super) datagrams: u8,
     pub(super) started: Time,
-    /// From the start on, microseconds; `NONE` if it did not happen.
+    /// The time from the probe's start until it connected, in microseconds, or `NONE`.
     pub(super) connect_us: u32,
     pub(super) tls_us: u32,
     pub(super) first_byte_us: u32,
     pub(super) credit: Credit,
-    /// Nothing while it holds no probe that carries bytes.
+    /// The protocol state machine, or `None` if the slot is free or its probe is half-open.
     pub(super) exchange: Option<AnyExchange>,
     pub(super) tls: Option<Box<Session>>,
-    /// The beginning of what came, where it may turn the check's verdict.
+    /// The first bytes of the response, captured only if the probe can change the verdict.
     pub(super) heard: Vec<u8>,
 }
 
@@ -82,7 +82,7 @@ impl Flight {
         }
     }
 
-    /// A new probe begins on this slot.
+    /// Resets the per-probe state for a probe that starts at `now`.
     pub(super) fn begin(&mut self, now: Time, exchange: Option<AnyExchange>) {
         self.started = now;
         self.connect_us = NONE;
@@ -98,7 +98,7 @@ impl Flight {
         self.heard.clear();
     }
 
-    /// What it is to send.
+    /// Returns the bytes that the driver must send next on this slot.
     pub(super) fn outgoing<'a>(&'a self, entry: &'a RunningCheck) -> &'a [u8] {
         match (&self.tls, &self.exchange) {
             (Some(session), _) => session.outgoing(),
@@ -108,17 +108,17 @@ impl Flight {
         }
     }
 
-    /// Whether the probe's outcome is still to come.
+    /// Returns `true` if the slot has a probe whose outcome is not known yet.
     pub(super) const fn in_progress(&self) -> bool {
         matches!(self.stage, Stage::Opening | Stage::Exchanging)
     }
 
-    /// Microseconds since the probe's start.
+    /// Returns the time since the probe started, in microseconds.
     pub(super) fn elapsed_us(&self, now: Time) -> u32 {
         u32::try_from(now.0.saturating_sub(self.started.0)).unwrap_or(NONE - 1)
     }
 
-    /// What is known of the phases when the outcome is known.
+    /// Returns the timings of a probe that ends at `now`.
     pub(super) fn phases(&self, now: Time) -> Phases {
         let known = |us: u32| (us != NONE).then_some(us);
         Phases {

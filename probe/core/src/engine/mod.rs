@@ -1,15 +1,13 @@
-//! All checks of one probe thread: what is due, what is in flight, what was
-//! found.
+//! The probe engine, which schedules and runs all checks of one probe thread.
 //!
-//! The engine owns no socket and reads no clock. A driver tells it the time
-//! and what happened to each slot, and carries out the [`SocketAction`]s that it
-//! asks for; io_uring, epoll and virtual time drive the same engine.
+//! The engine owns no socket and reads no clock. A driver passes in the time and the completions of
+//! each slot, and performs the [`SocketAction`]s that the engine emits. The same engine runs on
+//! io_uring, on epoll and in virtual time.
 //!
-//! A turn of a driver is: [`begin_turn`](Engine::begin_turn) with the clock,
-//! [`on_event`](Engine::on_event) for **everything** that had happened by then,
-//! [`advance`](Engine::advance), and the actions. That order is what keeps an
-//! answer that came in time, and that we were late to read, from being taken
-//! for a timeout.
+//! In each *turn* (one iteration of its loop), the driver calls [`begin_turn`](Engine::begin_turn),
+//! then [`on_event`](Engine::on_event) for **every** completion up to the current time, then
+//! [`advance`](Engine::advance), and finally performs the actions. This order prevents a timely
+//! response that is read late from counting as a timeout.
 
 mod admission;
 mod boundary;
@@ -61,14 +59,14 @@ pub use crate::socket_mode::SocketMode;
 #[derive(Debug)]
 pub struct Engine {
     user_agent: String,
-    /// Where the checks are that are probed.
+    /// The index of each running check in the dispatcher's entries.
     index: HashMap<CheckId, u32>,
     dispatcher: Dispatcher,
 }
 
-/// For whoever has checks to probe.
+/// Methods for managing checks and reading their results.
 impl Engine {
-    /// An engine without checks.
+    /// Creates an engine without checks.
     #[must_use]
     pub fn new(mut config: EngineConfig, now: Time) -> Self {
         Self {
@@ -78,12 +76,12 @@ impl Engine {
         }
     }
 
-    /// Probes a check from now on. One that is probed already goes on as it is, under the
-    /// new generation, and inherits nothing; its next outcome is reported.
+    /// Starts probing a check. If the check is already running, it keeps its state, adopts the new
+    /// generation, address and caps, and reports its next outcome.
     ///
     /// # Errors
     ///
-    /// The thread is full; nothing changed.
+    /// Fails without any effect if the engine is at its limit of checks.
     pub fn start(
         &mut self,
         id: CheckId,
@@ -102,7 +100,7 @@ impl Engine {
             let entry = &mut self.dispatcher.entries[index];
             entry.generation = generation;
             entry.caps = caps;
-            // Whoever starts it may not have heard of its certificate.
+            // The caller may not have received the earlier certificate report.
             entry
                 .flags
                 .set(CheckFlags::ATTEND | CheckFlags::CERTIFICATE);
@@ -125,11 +123,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Probes a check at the address of `spec` from its next probe on. Its phase, its
-    /// verdict and its counts stay; a probe in flight ends where it began; a kept
-    /// connection to the old address is closed, and its TLS session is forgotten, for
-    /// who answers at the new one may be another. Nothing happens to a check that is
-    /// not probed.
+    /// Uses the address of `spec` for the next probes of check `id`. Does nothing if the check is
+    /// not running.
+    ///
+    /// The check keeps its phase, verdict and counters, and a probe in flight completes at the old
+    /// address. An idle connection is closed and the TLS session is discarded, because the new
+    /// address may be a different server.
     pub fn retarget(&mut self, id: CheckId, spec: &Arc<CheckSpec>, caps: Caps) {
         debug_assert_eq!(spec.id(), id, "only the address is another");
         let Some(&index) = self.index.get(&id) else {
@@ -140,7 +139,7 @@ impl Engine {
         }
     }
 
-    /// Probes a check no more. An outcome that is still to come is dropped.
+    /// Stops probing check `id`, and discards the outcome of any probe in flight.
     pub fn stop(&mut self, id: CheckId) {
         if let Some(index) = self.index.remove(&id) {
             let Dispatcher {
@@ -151,8 +150,8 @@ impl Engine {
         }
     }
 
-    /// Stops every check and resets every connection: the first step of an
-    /// orderly end. It is over when [`slots_in_use`](Self::slots_in_use) is 0.
+    /// Starts a graceful shutdown by stopping every check and resetting every connection. The
+    /// shutdown is complete when [`slots_in_use`](Self::slots_in_use) returns 0.
     pub fn stop_all(&mut self) {
         let ids: Vec<CheckId> = self.index.keys().copied().collect();
         for id in ids {
@@ -162,13 +161,15 @@ impl Engine {
         self.dispatcher.slots.cancel_all();
     }
 
-    /// Whether what is in doubt is probed at its fast interval, as it is unless
-    /// this says otherwise.
+    /// Sets whether checks with an unknown or contradicted verdict use their fast interval. The
+    /// default is `true`.
+    #[doc(alias = "set_fast_interval_enabled")]
     pub const fn set_hurry(&mut self, hurry: bool) {
         self.dispatcher.timetable.set_hurry(hurry);
     }
 
-    /// Reports the next measured outcome of a check even if nothing changes.
+    /// Requests a report of the next measured outcome of check `id`, even if nothing changes.
+    #[doc(alias = "request_report")]
     pub fn attend(&mut self, id: CheckId) {
         if let Some(&index) = self.index.get(&id) {
             self.dispatcher.entries[index].flags.set(CheckFlags::ATTEND);
@@ -185,22 +186,23 @@ impl Engine {
         }
     }
 
-    /// Sessions that begin from now on trust by this context; those that stand
-    /// go on.
+    /// Uses the context `tls` for all later handshakes. Established connections stay open.
+    #[doc(alias = "set_tls_context")]
     pub fn trust(&mut self, tls: Arc<TlsContext>) {
         let Dispatcher {
             sessions, entries, ..
         } = &mut self.dispatcher;
         sessions.trust(tls);
         for (_, entry) in entries.iter_mut() {
-            // Made by the other context, and of those whom that one trusted.
+            // The cached session was verified against the previous context's trust anchors.
             sessions.forget(entry);
         }
     }
 
-    /// Probes `spec` once, now, beside any schedule, and answers with
-    /// [`ReportKind::Opinion`]. Beyond [`ASKS`](crate::limits::ASKS) the answer is silence
-    /// at once.
+    /// Runs one unscheduled probe of `spec` for a second opinion, and reports it as
+    /// [`ReportKind::Opinion`] with the request id `ask`. If [`ASKS`](crate::limits::ASKS) requests
+    /// are already pending, the probe is immediately reported as not measured.
+    #[doc(alias = "probe_once")]
     pub fn ask(&mut self, id: CheckId, spec: &Arc<CheckSpec>, ask: u64, caps: Caps, now: Time) {
         let health = Health::new(spec.rule);
         let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
@@ -210,47 +212,49 @@ impl Engine {
         self.dispatcher.ask(entry, now);
     }
 
-    /// The next thing to report. What is not taken waits, and only its latest
-    /// state is kept.
+    /// Removes and returns the next pending report. Reports that are not collected are coalesced,
+    /// so that only the latest state of each check remains.
     pub fn poll_report(&mut self) -> Option<Report> {
         self.dispatcher.poll_report()
     }
 
-    /// The definition of a check that is probed.
+    /// Returns the definition of check `id`, or `None` if it is not running.
     #[must_use]
     pub fn spec(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
         let index = *self.index.get(&id)?;
         Some(&self.dispatcher.entries[index].spec)
     }
 
-    /// Checks that are probed.
+    /// Returns the number of running checks.
     #[must_use]
     pub fn checks(&self) -> usize {
         self.index.len()
     }
 
-    /// Records what is said and heard from now on: of an engine that probes one
-    /// check for people.
+    /// Records all later sent and received data in `recorder`. This is meant for an engine that
+    /// probes a single check for display.
+    #[doc(alias = "set_recorder")]
     pub fn record(&mut self, recorder: Arc<Recorder>) {
         self.dispatcher.news.recorder = Some(recorder);
     }
 
-    /// Tells from now on of each probe that has ended: see
-    /// [`take_probed`](Self::take_probed).
+    /// Starts collecting a record of every finished probe for [`take_probed`](Self::take_probed).
+    #[doc(alias = "enable_history")]
     pub fn tell_of_probes(&mut self) {
         self.dispatcher.news.probed.get_or_insert_default();
     }
 
-    /// Moves what it has told of probes to the end of `into`. Whoever had it told
-    /// takes it every turn.
+    /// Moves the records of finished probes to the end of `into`. After
+    /// [`tell_of_probes`](Self::tell_of_probes), call this in every turn, because the buffer is
+    /// unbounded.
+    #[doc(alias = "take_finished_probes")]
     pub fn take_probed(&mut self, into: &mut Vec<EndedProbe>) {
         if let Some(probed) = &mut self.dispatcher.news.probed {
             into.append(probed);
         }
     }
 
-    /// Counters and histograms since the last [`Stats::new`], with the gauges
-    /// as of now.
+    /// Updates the gauges and returns the engine's statistics.
     pub fn stats(&mut self) -> &mut Stats {
         let Dispatcher {
             slots,
@@ -272,31 +276,31 @@ impl Engine {
         self.dispatcher.timetable.delay()
     }
 
-    /// Outcomes since the last call that failed on our side, and all of them:
-    /// see [`Sickness`](crate::sickness::Sickness). Where most tenants fare well
-    /// none is this thread's own.
+    /// Returns and resets the number of local errors and the total number of outcomes, as input for
+    /// [`Sickness`](crate::sickness::Sickness). The first number is zero unless the errors affect
+    /// most tenants.
+    #[doc(alias = "take_local_error_counts")]
     pub fn take_trouble(&mut self) -> (u64, u64) {
         self.dispatcher.slots.places.take_trouble()
     }
 }
 
-/// For the driver.
+/// Methods for the I/O driver.
 impl Engine {
-    /// Begins a turn: the driver looked at the clock and then takes stock.
-    /// `late_us` is for how long it was not looking, beyond what it had
-    /// planned: busy with the last turn, or not woken in time. What the last
-    /// turn handed over may have waited for that long before it began.
+    /// Begins one iteration of the driver's loop. `late_us` is the unplanned time for which the
+    /// driver did not poll, because it was busy or was woken late. The actions of the previous turn
+    /// may have started that much later, so the engine extends the affected timeouts.
     pub fn begin_turn(&mut self, late_us: u64) {
         self.dispatcher.slots.begin_turn(late_us);
     }
 
-    /// Tells what happened to a slot.
+    /// Handles the completion `event` of the operation on `slot`.
     pub fn on_event(&mut self, now: Time, slot: Slot, event: Completion<'_>) {
         self.dispatcher.on_event(now, slot, event);
     }
 
-    /// Lets deadlines pass and starts what is due. Everything that had
-    /// happened by `now` must have been told before.
+    /// Expires deadlines and starts the probes that are due. All completions up to `now` must have
+    /// been passed to [`on_event`](Self::on_event) first.
     pub fn advance(&mut self, now: Time) {
         self.advance_from(now, now);
     }
@@ -309,8 +313,8 @@ impl Engine {
         self.dispatcher.start_due(now);
     }
 
-    /// What the driver is to do, in order; `into` takes the place of the
-    /// engine's own list, so that both keep their room.
+    /// Replaces the contents of `into` with the actions that the driver must perform, in order. The
+    /// vectors are swapped, so both allocations are reused.
     pub fn take_actions(&mut self, into: &mut Vec<SocketAction>) {
         self.dispatcher.slots.take_actions(into);
     }
@@ -324,7 +328,7 @@ impl Engine {
         start.into_iter().chain(deadline).min()
     }
 
-    /// Where and how to open slot `slot`.
+    /// Returns the address and socket mode with which the driver must open `slot`.
     #[must_use]
     pub fn target(&self, slot: Slot) -> Endpoint {
         let flight = &self.dispatcher.slots[slot];
@@ -334,7 +338,7 @@ impl Engine {
         }
     }
 
-    /// The way that slot `slot` is to take out of this host.
+    /// Returns the egress settings for the socket of `slot`, if its check has any.
     #[must_use]
     pub fn egress(&self, slot: Slot) -> Option<&Egress> {
         let flight = &self.dispatcher.slots[slot];
@@ -363,15 +367,15 @@ impl Engine {
         self.dispatcher.local_loss_until = Some(until);
     }
 
-    /// What slot `slot` is to send. The bytes stay where they are until the
-    /// exchange has ended.
+    /// Returns the bytes to send on `slot`. They do not move in memory until the exchange
+    /// completes.
     #[must_use]
     pub fn outgoing(&self, slot: Slot) -> &[u8] {
         let flight = &self.dispatcher.slots[slot];
         flight.outgoing(&self.dispatcher.entries[flight.check])
     }
 
-    /// Slots that hold a connection or are about to close one.
+    /// Returns the number of slots that hold a connection, including those that are closing.
     #[must_use]
     pub const fn slots_in_use(&self) -> u32 {
         self.dispatcher.slots.in_use()

@@ -1,4 +1,4 @@
-//! What is told of checks and their probes, and to whom.
+//! Queues the engine's output: check reports, second opinions and probe history records.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,22 +13,21 @@ use crate::outcome::{Outcome, Phases};
 use crate::tape::Recorder;
 use crate::trace::{Deciding, EndedProbe, shown};
 
-/// What waits to be told.
+/// The output that the engine's caller has not collected yet.
 #[derive(Debug, Default)]
 pub(super) struct ReportQueue {
-    /// Checks with something to report.
+    /// The indexes of the checks that have a pending report.
     pub(super) listed: VecDeque<u32>,
-    /// Answers to questions.
+    /// The results of second-opinion probes.
     pub(super) opinions: VecDeque<Report>,
-    /// Probes that have ended, for whoever remembers them; nothing unless
-    /// somebody does.
+    /// The history records of finished probes, or `None` if the history is disabled.
     pub(super) probed: Option<Vec<EndedProbe>>,
-    /// For people who look at one probe.
+    /// The recorder for sent and received data, if a single probe is being displayed.
     pub(super) recorder: Option<Arc<Recorder>>,
 }
 
 impl ReportQueue {
-    /// A check has something to report.
+    /// Adds the check at `index` to the checks with a pending report, unless it is already queued.
     pub(super) fn list(&mut self, index: u32, entry: &mut RunningCheck) {
         if !entry.flags.has(CheckFlags::LISTED) {
             entry.flags.set(CheckFlags::LISTED);
@@ -36,7 +35,7 @@ impl ReportQueue {
         }
     }
 
-    /// Tells that a check's probe has come to this. Questions are nobody's history.
+    /// Adds a finished probe to the history, if that is enabled. Second-opinion probes are omitted.
     #[inline]
     pub(super) fn tell_of(
         &mut self,
@@ -61,7 +60,7 @@ impl ReportQueue {
         }
     }
 
-    /// Tells that the probe that was told of last, this one, turned the verdict.
+    /// Attaches `transition` and the response that caused it to the latest history record.
     pub(super) fn tell_of_turn(
         &mut self,
         flight: &Flight,

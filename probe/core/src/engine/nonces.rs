@@ -1,7 +1,7 @@
-//! What the answers to datagrams must bring back: nobody can guess it who did not get
-//! the datagram, and no two probes have the same.
+//! Generates the nonces that responses to datagram probes must echo. Each probe has its own nonce,
+//! which an off-path attacker cannot guess.
 
-/// An engine's nonces, which follow from its seed.
+/// Derives a sequence of nonces from a secret seed and a counter.
 #[derive(Debug)]
 pub(super) struct Nonces {
     seed: [u8; 32],

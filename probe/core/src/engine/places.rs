@@ -1,15 +1,13 @@
-//! Places for probes, and who has one next.
+//! Shares the concurrency slots fairly among tenants, and queues the checks that wait for one.
 //!
-//! A place is a slot of the engine. Tenants share them by dynamic thresholds
-//! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
-//! packet switches", 1998): a tenant may take one while it holds less than a
-//! multiple of those that are free. Greedy tenants so end at equal parts
-//! (max-min), modest ones have what they ask for, and some places are always
-//! free for who comes next. Nothing that was given is taken away.
+//! Tenants share the slots by dynamic thresholds (Choudhury and Hahne, "Dynamic queue length
+//! thresholds for shared-memory packet switches", 1998): a tenant may take a slot while it holds
+//! less than a multiple of the free slots. Heavy users converge on equal shares (max-min fairness),
+//! light users get all they need, and some slots always remain free. Slots are never preempted.
 //!
-//! Within a tenant checks whose last probe was slow have a smaller multiple
-//! than the others: a mass of origins that do not answer leaves places for
-//! those that do. Destinations have their turns, whatever their checks.
+//! Checks whose last probe was slow have a smaller multiple, so that many unresponsive origins
+//! leave slots for the same tenant's healthy ones. A tenant's destinations are served round-robin,
+//! regardless of how many checks each has.
 
 use core::net::IpAddr;
 use std::collections::HashMap;
@@ -20,7 +18,7 @@ use crate::outcome::Outcome;
 use crate::sickness;
 use crate::tenant::Tenant;
 
-/// Who holds places, and who waits for one.
+/// The number of slots that each tenant holds, and the queues of checks that wait for one.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     tenants: Vec<Party>,
@@ -39,17 +37,17 @@ pub(super) struct Places {
     check_links: Links,
 }
 
-/// One tenant.
+/// The slot usage and the waiting checks of one tenant.
 #[derive(Debug)]
 struct Party {
     tenant: Tenant,
     destinations: u32,
-    /// Places that it holds, parked connections among them.
+    /// The number of slots that the tenant holds, including idle keep-alive connections.
     held: u32,
     parked: u32,
-    /// Destinations that wait, in turn: those with quick checks, and with slow.
+    /// The round-robin queues of destinations with waiting checks: quick checks, then slow ones.
     turns: [Queue; 2],
-    /// Outcomes since the last look, and those that failed on our side.
+    /// The number of measured outcomes and local errors since the counts were last taken.
     outcomes: u32,
     ours: u32,
 }
@@ -60,13 +58,12 @@ struct Destination {
     party: u32,
     addr: IpAddr,
     checks: u32,
-    /// Checks that wait, quick ones and slow ones.
+    /// The queues of waiting checks: quick ones, then slow ones.
     waiting: [Queue; 2],
 }
 
 impl Places {
-    /// A check of this tenant begins to be probed at this address. Gives the
-    /// destination that it belongs to from now on.
+    /// Registers a check of `tenant` at `addr`, and returns the index of its destination.
     pub(super) fn enroll(&mut self, tenant: Tenant, addr: IpAddr) -> u32 {
         let party = match self.by_tenant.get(&tenant) {
             Some(&party) => party,
@@ -100,7 +97,7 @@ impl Places {
         destination
     }
 
-    /// The check is gone: it holds no place and waits for none.
+    /// Unregisters a check of `destination`. The check must neither hold nor wait for a slot.
     pub(super) fn leave(&mut self, destination: u32) {
         let gone = &mut self.destinations[destination as usize];
         gone.checks -= 1;
@@ -120,17 +117,18 @@ impl Places {
         }
     }
 
-    /// A slot is taken for a check.
+    /// Charges one slot to the tenant of `destination`.
     pub(super) fn take(&mut self, destination: u32) {
         self.party(destination).held += 1;
     }
 
-    /// A slot is free again.
+    /// Releases one slot from the count of the tenant of `destination`.
     pub(super) fn give(&mut self, destination: u32) {
         self.party(destination).held -= 1;
     }
 
-    /// A connection is kept, or taken up or closed again.
+    /// Increments the tenant's count of idle connections if `is_parked`, and decrements it
+    /// otherwise.
     pub(super) fn parked(&mut self, destination: u32, is_parked: bool) {
         let party = self.party(destination);
         if is_parked {
@@ -140,14 +138,15 @@ impl Places {
         }
     }
 
-    /// Whether a connection may be kept while so many more may be in all.
+    /// Returns `true` if the tenant of `destination` may keep another idle connection. `room` is
+    /// the remaining keep-alive capacity of the thread.
     pub(super) fn may_park(&self, destination: u32, room: u32) -> bool {
         let party = &self.tenants[self.destinations[destination as usize].party as usize];
         room > 0 && (self.by_tenant.len() <= 1 || party.parked < room.saturating_mul(PARKED_SHARE))
     }
 
-    /// Whether a check may have a place at once: it is within its tenant's
-    /// share, and nobody of its own waits before it.
+    /// Returns `true` if a check may take one of the `free` slots immediately: its tenant is within
+    /// its share and has no waiting check of the same class (`slow` or quick).
     pub(super) fn admits(&self, destination: u32, slow: bool, free: u32) -> bool {
         let destination = &self.destinations[destination as usize];
         let party = &self.tenants[destination.party as usize];
@@ -231,7 +230,7 @@ impl Places {
         self.waiting[0] > 0 && (free == 0 || self.waiting_tenants == self.by_tenant.len())
     }
 
-    /// A probe of that destination had this outcome.
+    /// Counts `outcome` towards the local error rate of the tenant of `destination`.
     pub(super) fn count(&mut self, destination: u32, outcome: Outcome) {
         let ours = sickness::is_ours(outcome);
         if ours || !matches!(outcome, Outcome::NotMeasured(_)) {
@@ -241,8 +240,9 @@ impl Places {
         }
     }
 
-    /// Outcomes since the last call that failed on our side, and all. What
-    /// befalls some tenants while most fare well is theirs, not this thread's.
+    /// Returns and resets the number of local errors and of all outcomes. The first number is zero
+    /// unless most active tenants are affected, because the errors of a few tenants do not make the
+    /// thread unhealthy.
     pub(super) fn take_trouble(&mut self) -> (u64, u64) {
         let (mut ours, mut outcomes) = (0, 0);
         let (mut heard, mut troubled) = (0_u32, 0_u32);
@@ -324,7 +324,7 @@ mod tests {
         }
     }
 
-    /// Gives out places until nobody may have one; gives how many of each.
+    /// Grants slots until no waiting check may take one. `of` maps each group to its destination.
     fn give_out(places: &mut Places, used: &mut u32, of: &[u32]) {
         while let Some(check) = places.next(SLOTS - *used) {
             places.take(of[(check / GROUP) as usize]);
@@ -343,7 +343,7 @@ mod tests {
         give_out(&mut places, &mut used, &of);
         let alone = places.party(of[0]).held;
         assert_eq!(alone, SLOTS * PLACES_SHARE / (PLACES_SHARE + 1));
-        // The other is as greedy, and has to wait for what ends.
+        // A second heavy user must wait for the first one's probes to end.
         queue_many(&mut places, of[1], false, 1);
         give_out(&mut places, &mut used, &of);
         while places.party(of[0]).held > places.party(of[1]).held {

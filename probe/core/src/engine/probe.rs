@@ -1,7 +1,7 @@
-//! One probe on its way: from a connection to an outcome.
+//! The state machine of one probe, from the connect to the outcome.
 //!
-//! Here is decided whose fault an ending is. What happened comes in, what is to be done
-//! about it goes out: a [`Then`], which the [dispatcher](super::dispatcher) carries out.
+//! This module decides whether an error counts against the origin. Each event yields a [`Then`],
+//! which the [dispatcher](super::dispatcher) performs.
 
 use core::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::outcome::{Outcome, Phases};
 use crate::stream::tls::{Fed, Session, Side};
 use crate::tape::{self, Recorder};
 
-/// A probe to which something happens now.
+/// The borrowed state that is needed to handle one event of a probe.
 pub(super) struct Probe<'a> {
     pub(super) flight: &'a mut Flight,
     pub(super) entry: &'a mut RunningCheck,
@@ -28,30 +28,29 @@ pub(super) struct Probe<'a> {
     pub(super) now: Time,
 }
 
-/// What is to be done next for a probe.
+/// The action that the dispatcher must perform next for a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Then {
-    /// Something is to be sent, and then received.
+    /// Send the outgoing bytes, then receive.
     Exchange,
-    /// More is to be received.
+    /// Receive more data.
     Receive,
-    /// The probe ends, and its connection with it.
+    /// End the probe and close its connection.
     End {
-        /// What it found.
+        /// The outcome of the probe.
         outcome: Outcome,
-        /// Whether the connection is reset.
+        /// Whether to close with a TCP reset.
         reset: bool,
     },
-    /// The probe passed, and its connection may stay for the next one.
+    /// End the probe as passed, and keep its connection alive if possible.
     Keep {
-        /// Whether it is reset if it may not after all.
+        /// Whether to close with a TCP reset if the connection cannot be kept.
         reset: bool,
     },
-    /// The origin had closed a kept connection between two probes: that is its
-    /// right. The same probe begins again on a new one.
+    /// Restart the probe on a new connection, because the origin closed the idle keep-alive
+    /// connection. This is not a failure.
     Reopen,
-    /// A handshake did not come to its end. The same probe begins again on a new
-    /// connection, and shakes hands in another way.
+    /// Restart the probe on a new connection, with the next fallback for the failed TLS handshake.
     ShakeAgain,
 }
 
@@ -64,18 +63,18 @@ impl Then {
     }
 }
 
-/// What it means that a probe's time is up.
+/// The decision for a probe whose deadline has passed.
 pub(super) enum TimeUp {
-    /// It has more of it, until then.
+    /// The deadline is extended to this time.
     NotYet(Time),
-    /// The probe has ended.
+    /// The probe ends with this outcome.
     Ended(Outcome),
-    /// A kept connection was silent all the time: it may be forgotten on the way.
+    /// A reused connection gave no response, so a middlebox may have dropped it.
     Forgotten,
 }
 
 impl Probe<'_> {
-    /// A connection for an exchange stands.
+    /// Handles a newly established connection by starting the TLS handshake or the exchange.
     #[inline]
     pub(super) fn connected(&mut self) -> Then {
         self.flight.stage = Stage::Exchanging;
@@ -106,7 +105,7 @@ impl Probe<'_> {
         }
     }
 
-    /// It has a connection that was kept.
+    /// Starts the probe on an idle keep-alive connection.
     #[inline]
     pub(super) fn resumed(&mut self) -> Then {
         self.flight.stage = Stage::Exchanging;
@@ -114,7 +113,7 @@ impl Probe<'_> {
         self.stream_stands()
     }
 
-    /// The stream stands: the kind speaks, or listens.
+    /// Starts the kind's exchange on a connection that is ready for application data.
     #[inline]
     fn stream_stands(&mut self) -> Then {
         let next = match &mut self.flight.exchange {
@@ -124,7 +123,7 @@ impl Probe<'_> {
         self.follow(next)
     }
 
-    /// There will be no connection.
+    /// Returns the outcome of a probe whose connection could not be established.
     pub(super) fn refused(&self, during: During, errno: i32) -> Outcome {
         let step = step_of(during, false, false);
         let fault = self.flight.socket_mode.blame(during, step, errno);
@@ -135,7 +134,7 @@ impl Probe<'_> {
         }
     }
 
-    /// Bytes came.
+    /// Passes received `bytes` through TLS, if any, to the exchange, and returns the next action.
     #[inline]
     pub(super) fn received(&mut self, bytes: &[u8]) -> Then {
         let kind = &self.entry.spec.kind;
@@ -214,7 +213,8 @@ impl Probe<'_> {
         }
     }
 
-    /// A handshake is done: takes down what a certificate said, if one was shown.
+    /// Stores the certificate's expiry time after a full handshake, and queues a report if it
+    /// changed.
     fn note_certificate(&mut self) {
         if let (Some(session), Some(memory)) = (&self.flight.tls, &mut self.entry.tls)
             && !session.is_resumed()
@@ -226,14 +226,14 @@ impl Probe<'_> {
         }
     }
 
-    /// What follows from a kind's word.
+    /// Translates the exchange's result `next` into an action for the dispatcher.
     #[inline]
     fn follow(&mut self, next: Next) -> Then {
         match next {
             Next::More => {
                 let has_to_send = match &self.flight.tls {
                     Some(session) => !session.outgoing().is_empty(),
-                    // An origin that speaks first waits for the header.
+                    // An origin that sends first still waits for the PROXY header.
                     None => self.flight.headed,
                 };
                 if has_to_send {
@@ -266,7 +266,7 @@ impl Probe<'_> {
         }
     }
 
-    /// The kind has something to say.
+    /// Prepares the exchange's outgoing bytes for sending, behind the PROXY header or through TLS.
     fn send(&mut self) -> Then {
         self.flight.sending = true;
         let Some(exchange) = &self.flight.exchange else {
@@ -291,7 +291,7 @@ impl Probe<'_> {
         Then::Exchange
     }
 
-    /// The origin closed its side.
+    /// Handles the end of the stream from the origin.
     pub(super) fn ended(&mut self) -> Then {
         if self.flight.reused && self.flight.first_byte_us == NONE {
             return Then::Reopen;
@@ -317,7 +317,7 @@ impl Probe<'_> {
         }
     }
 
-    /// Sending or receiving failed.
+    /// Handles an error from sending or receiving.
     pub(super) fn broke(&mut self, during: During, errno: i32) -> Then {
         let is_tls = self.step() == Syscall::Tls;
         let begun = self.flight.first_byte_us != NONE;
@@ -340,12 +340,12 @@ impl Probe<'_> {
         }
     }
 
-    /// Its time is up. What we spent looking elsewhere is given back to
-    /// the origin first, within bounds; a probe that has still not ended when
-    /// they are used up measured nothing. But a thread that is late in every turn must
-    /// still find an origin that hangs: it goes on to give back what that can have lost.
-    /// This turn's own lateness excuses nothing here, short of a stall: whatever had come
-    /// was told before.
+    /// Decides whether a probe whose deadline has passed has timed out.
+    ///
+    /// The timeout is first extended by the thread's own delays, up to a limit at which the probe
+    /// is not measured. A thread that stalls repeatedly must still detect a hanging origin, so it
+    /// uses a higher limit and counts only the delay that can have cost the origin time. A delay of
+    /// the current turn counts only if it is a stall, because all completions were handled first.
     pub(super) fn time_is_up(&mut self) -> TimeUp {
         let flight = &*self.flight;
         let timeout = self.entry.spec.timeout;
@@ -375,10 +375,10 @@ impl Probe<'_> {
         }
     }
 
-    /// What it comes to that no more datagrams are waited for.
+    /// Returns the outcome of a datagram probe that stops waiting without a valid response.
     fn waited(&mut self) -> Outcome {
         if self.flight.stage == Stage::Opening {
-            // A socket that sends nothing waits for nobody but us.
+            // Nothing was sent yet, so the delay is local.
             return Outcome::NotMeasured(Unmeasured::Late);
         }
         let kind = &self.entry.spec.kind;
@@ -390,7 +390,8 @@ impl Probe<'_> {
         }
     }
 
-    /// What a kind makes of a stream that ends without an end.
+    /// Returns the outcome that the exchange derives from a partial response after a timeout or
+    /// reset, if any.
     fn broke_off(&self) -> Option<Outcome> {
         let exchange = self.flight.exchange.as_ref()?;
         match exchange.broke_off(&self.entry.spec.kind)? {
@@ -400,15 +401,15 @@ impl Probe<'_> {
         }
     }
 
-    /// Whether it is shaking hands in a way that is not the last one.
+    /// Returns `true` if the TLS handshake is in progress and has a fallback left.
     fn may_shake_again(&self) -> bool {
         let session = self.flight.tls.as_ref();
         session.is_some_and(|tls| tls.handshaking() && has_another_way(tls))
     }
 
-    /// The next handshake is one without the session that was offered, if one was, and
-    /// then one with the broad library, whose word counts, and with which the check stays
-    /// for a while.
+    /// Selects the fallback for a failed handshake and restarts the probe. The first fallback drops
+    /// the session that was offered for resumption. The last one uses OpenSSL, whose result is
+    /// final and which the check keeps using for a while.
     fn shake_again(&mut self) -> Then {
         let tls = self.flight.tls.as_ref();
         let offered = tls.is_some_and(|tls| tls.offered() && !tls.is_asked_anew());
@@ -422,7 +423,7 @@ impl Probe<'_> {
         Then::ShakeAgain
     }
 
-    /// What it is doing now.
+    /// Returns the step that the probe has reached.
     fn step(&self) -> Syscall {
         if self.flight.stage == Stage::Opening {
             Syscall::Connect
@@ -441,17 +442,18 @@ impl Probe<'_> {
     }
 }
 
-/// What a probe found.
+/// The final result of one probe.
 pub(super) struct Found {
-    /// What of its outcome counts.
+    /// The outcome, after failures that a local delay may have caused are discounted.
     pub(super) outcome: Outcome,
     pub(super) phases: Phases,
-    /// The origin asked to be Down at once.
+    /// Whether the response requests an immediate Down verdict.
     pub(super) at_once: bool,
 }
 
 impl Found {
-    /// The outcome of a probe is known.
+    /// Builds the result of a probe that ended with `outcome`, and updates the check's `SLOW` flag
+    /// and cached TLS session.
     #[inline]
     pub(super) fn of(
         flight: &Flight,
@@ -461,7 +463,7 @@ impl Found {
     ) -> Self {
         let outcome = excuse(outcome, flight.credit.us(), entry.spec.timeout);
         if let (Outcome::Fail(_), Some(memory)) = (outcome, &mut entry.tls) {
-            // No fail counts twice because of what we remember.
+            // Discard the session, so that a bad cached session cannot cause a second failure.
             memory.forget();
         }
         let mut phases = flight.phases(now);
@@ -487,7 +489,7 @@ impl Found {
         }
     }
 
-    /// A due probe was not started.
+    /// Returns the result for a due probe that was not started.
     pub(super) fn nothing(unmeasured: Unmeasured) -> Self {
         Self {
             outcome: Outcome::NotMeasured(unmeasured),
@@ -497,21 +499,22 @@ impl Found {
     }
 }
 
-/// Hears what an origin says, with or without TLS around it, and takes down what is to be
-/// told of it.
+/// Feeds plaintext from the origin to the exchange, and captures it for the recorder and the
+/// history.
 struct Ear<'a> {
     recorder: Option<&'a Recorder>,
-    /// Since the probe's start.
+    /// The time since the probe started, in microseconds.
     elapsed_us: u32,
     first_byte_us: &'a mut u32,
-    /// The beginning of what comes, if somebody remembers probes.
+    /// The buffer for the first bytes of the response, or `None` if the history is disabled.
     heard: Option<&'a mut Vec<u8>>,
-    /// The next outcome may turn the check's verdict.
+    /// Whether this probe can change the check's verdict.
     on_edge: bool,
 }
 
 impl Ear<'_> {
-    /// What a kind makes of the next bytes.
+    /// Passes `bytes` to `exchange`, records the time of the first byte, and returns the exchange's
+    /// result.
     fn hear(&mut self, exchange: &mut AnyExchange, kind: &Kind, bytes: &[u8]) -> Next {
         if let Some(recorder) = self.recorder {
             tape::received(recorder, bytes);
@@ -530,8 +533,7 @@ impl Ear<'_> {
     }
 }
 
-/// What two words of a kind in one go come to: what is to be sent stays to be
-/// sent until the kind has nothing more to ask.
+/// Combines two consecutive results of an exchange. A pending `Send` survives a later `More`.
 const fn further(before: Next, after: Next) -> Next {
     match (before, after) {
         (Next::Send, Next::More) => Next::Send,
@@ -539,14 +541,14 @@ const fn further(before: Next, after: Next) -> Next {
     }
 }
 
-/// Whether a handshake that fails may be tried in another way.
+/// Returns `true` if a failed handshake can be retried without resumption or with OpenSSL.
 fn has_another_way(session: &Session) -> bool {
     session.offered() || session.side() == Side::Modern
 }
 
-/// A fail while we were not looking for half of the timeout may be the origin
-/// losing patience with us. A refusal is its own word whenever we read it, and
-/// a timeout was judged by our lateness already.
+/// Turns a failure into "not measured" if the thread was delayed by more than half of `timeout`,
+/// because the origin may have given up waiting. Refusals do not depend on the delay, and timeouts
+/// have already been extended for it, so both remain failures.
 fn excuse(outcome: Outcome, late_us: u32, timeout: Duration) -> Outcome {
     let spoiled = u128::from(late_us) > timeout.as_micros() / 2;
     match outcome {
@@ -565,8 +567,8 @@ fn excuse(outcome: Outcome, late_us: u32, timeout: Duration) -> Outcome {
     }
 }
 
-/// Whether a check's own way was refused before anything left this host: it
-/// lacks the address, the interface, or the right to them.
+/// Returns `true` if the error means that this host lacks the check's source address or interface,
+/// or the permission to use its egress settings.
 const fn lacks_way(during: During, errno: i32) -> bool {
     matches!(during, During::Open)
         && matches!(
@@ -582,7 +584,8 @@ const fn outcome_of(fault: Blame) -> Outcome {
     }
 }
 
-/// The step of a probe that failed during `during`.
+/// Maps the failed operation `during` to a probe step. `tls` is set during the handshake, and
+/// `begun` once the response has started.
 const fn step_of(during: During, tls: bool, begun: bool) -> Syscall {
     match (during, tls, begun) {
         (During::Open | During::Route, ..) => Syscall::Open,

@@ -4,59 +4,58 @@ use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict, Vote};
 
 use crate::outcome::{Outcome, Phases};
 
-/// One report.
+/// A notification from the engine about one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Of which check.
+    /// The id of the check.
     pub check: CheckId,
-    /// Of which start; 0 for an opinion.
+    /// The generation that the check was started with, or 0 for a second opinion.
     pub generation: u32,
-    /// What happened.
+    /// The event that is reported.
     pub kind: ReportKind,
-    /// One of the last few passes showed a sign of trouble all the same.
+    /// Whether one of the last few passing probes matched a `degraded_*` condition.
     pub degraded: bool,
 }
 
-/// What a report says.
+/// The event that a [`Report`] describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportKind {
-    /// A probe was measured: reported for the first one after a start, after
-    /// an attend and after unmeasured ones, and for every one that changed the
-    /// verdict, whether the last outcome contradicts it, or whether it is
-    /// degraded.
+    /// A probe passed or failed. The first such probe after a start, after
+    /// [`Engine::attend`](super::Engine::attend) or after unmeasured probes is always reported.
+    /// Others are reported if they change the verdict, start or end a run of contradicting
+    /// outcomes, or change the degraded state.
     Measured {
-        /// After rise and fall.
+        /// The verdict after the health rule was applied.
         verdict: Verdict,
-        /// The last outcome's.
+        /// The reason for the last outcome.
         reason: Reason,
-        /// Outcomes contrary to the verdict, in a row.
+        /// The number of consecutive outcomes that contradict the verdict.
         contrary: u8,
-        /// What the last probe took, microseconds.
+        /// The duration of the last probe, in microseconds.
         latency_us: u32,
     },
-    /// So many probes in a row measured nothing: reported for the first few,
-    /// and then each time their number has doubled.
+    /// One or more consecutive probes were not measured. The first few are reported, and then each
+    /// doubling of their number.
     Unmeasured {
-        /// The last one's.
+        /// The reason why the last probe was not measured.
         reason: Unmeasured,
-        /// How many in a row.
+        /// The number of consecutive probes that were not measured.
         in_a_row: u32,
     },
-    /// A full TLS handshake showed a certificate that ends at another time than
-    /// the last one's.
+    /// A full TLS handshake presented a certificate with a new expiry time.
     Certificate {
-        /// Its last second, since 1970.
+        /// The certificate's expiry time, in seconds since the Unix epoch.
         not_after_s: u64,
     },
-    /// The answer to a question.
+    /// A second-opinion probe has finished.
     Opinion {
-        /// The question's.
+        /// The request id that was passed to [`Engine::ask`](super::Engine::ask).
         ask: u64,
-        /// What the probe found, in one word.
+        /// The vote that follows from the outcome.
         answer: Vote,
-        /// What it found.
+        /// The outcome of the probe.
         outcome: Outcome,
-        /// What it took.
+        /// The timings of the probe.
         phases: Phases,
     },
 }
@@ -69,7 +68,7 @@ impl Report {
         phases: Phases,
     ) -> Self {
         let answer = match outcome {
-            // That nothing came refutes nobody who heard that the origin is gone.
+            // A pass by silence must not outvote a member that saw the origin fail.
             Outcome::Pass if phases.silent => Vote::Silent,
             Outcome::Pass => Vote::Pass,
             Outcome::Fail(_) => Vote::Fail,

@@ -8,7 +8,7 @@ use super::entry::{CheckFlags, RunningCheck};
 use crate::outcome::Outcome;
 use crate::stream::tls::{Session, TlsClient, TlsContext, TlsMemory};
 
-/// The TLS of one engine.
+/// The TLS client of one engine, if TLS is configured.
 #[derive(Debug)]
 pub(super) struct Sessions {
     client: Option<TlsClient>,

@@ -1,5 +1,5 @@
-//! The slots: connections that are open, opened or kept, the deadlines of their probes, and
-//! what the driver is to do with them.
+//! The concurrency slots of an engine, the deadlines of their probes, and the pending socket
+//! actions.
 
 use core::ops::{Index, IndexMut};
 
@@ -25,7 +25,7 @@ pub(super) struct Slots {
     deadlines: Wheel,
     actions: Vec<SocketAction>,
     turn: Turn,
-    /// Who holds slots, and which due checks wait for one.
+    /// The slot usage of each tenant, and the due checks that wait for a slot.
     pub(super) places: Places,
 }
 
@@ -46,7 +46,7 @@ impl IndexMut<Slot> for Slots {
 }
 
 impl Slots {
-    /// So many slots, none of them in use.
+    /// Creates a pool of up to `max` slots, all of which are free.
     pub(super) fn new(max: u32, pacing: Pacing, now: Time) -> Self {
         let max = max.clamp(1, SLOTS);
         Self {
@@ -57,8 +57,8 @@ impl Slots {
             parked: 0,
             parked_max: match pacing {
                 Pacing::Scheduled => max * PARKED_PERCENT / 100,
-                // No connection idles: each is taken up again in the next turn. One
-                // slot is left for a check that has none to take up.
+                // Each connection is reused in the next turn. Reserve one slot for checks that have
+                // no keep-alive connection.
                 Pacing::Closed => max - 1,
             },
             deadlines: Wheel::new(now),
@@ -68,23 +68,23 @@ impl Slots {
         }
     }
 
-    /// Slots that hold a connection or are about to close one.
+    /// Returns the number of slots that hold a connection, including those that are closing.
     pub(super) const fn in_use(&self) -> u32 {
         self.in_use
     }
 
-    /// Slots that hold none.
+    /// Returns the number of free slots.
     #[inline]
     pub(super) const fn left(&self) -> u32 {
         self.max - self.in_use
     }
 
-    /// Connections that are kept for a next probe.
+    /// Returns the number of idle keep-alive connections.
     pub(super) const fn parked(&self) -> u32 {
         self.parked
     }
 
-    /// Takes a free slot for a check. The caller saw that there is one.
+    /// Allocates a slot for the check at `index`. The caller must ensure that one is free.
     #[inline]
     pub(super) fn occupy(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -103,7 +103,7 @@ impl Slots {
         slot
     }
 
-    /// A slot's connection is gone.
+    /// Frees `slot` after its connection has been closed.
     #[inline]
     pub(super) fn vacate(&mut self, slot: Slot, entry: &mut RunningCheck) {
         let flight = &mut self.flights[slot as usize];
@@ -118,13 +118,14 @@ impl Slots {
         self.places.give(entry.destination);
     }
 
-    /// Whether one more connection of a check may be kept.
+    /// Returns `true` if the keep-alive limits allow the check `entry` to keep a connection open.
     pub(super) fn may_park(&self, entry: &RunningCheck) -> bool {
         let room = self.parked_max.saturating_sub(self.parked);
         self.places.may_park(entry.destination, room)
     }
 
-    /// A connection stays for its check's next probe.
+    /// Keeps the connection on `slot` open for the next probe of `entry`, and watches it for
+    /// events.
     pub(super) fn park(&mut self, slot: Slot, entry: &mut RunningCheck) {
         self.flights[slot as usize].stage = Stage::Parked;
         entry.parked = slot;
@@ -133,7 +134,8 @@ impl Slots {
         self.actions.push(SocketAction::Watch(slot));
     }
 
-    /// A check's kept connection, if it has one, is kept no longer: it is taken up, or goes.
+    /// Removes and returns the idle connection of `entry`, if any. The caller must reuse or close
+    /// it.
     #[inline]
     pub(super) fn unpark(&mut self, entry: &mut RunningCheck) -> Option<Slot> {
         let parked = core::mem::replace(&mut entry.parked, NONE);
@@ -145,13 +147,14 @@ impl Slots {
         Some(parked)
     }
 
-    /// The driver is to do this.
+    /// Queues `action` for the driver.
     #[inline]
     pub(super) fn act(&mut self, action: SocketAction) {
         self.actions.push(action);
     }
 
-    /// Closes a connection.
+    /// Queues the close of `slot`. `reset` requests a TCP reset and is ignored for datagram
+    /// sockets.
     #[inline]
     pub(super) fn close(&mut self, slot: Slot, reset: bool) {
         let flight = &mut self.flights[slot as usize];
@@ -160,14 +163,14 @@ impl Slots {
         self.actions.push(SocketAction::Close { slot, reset });
     }
 
-    /// Ends what is in progress on a slot: nobody waits for it any more.
+    /// Cancels the pending operation and the deadline of `slot`.
     pub(super) fn cancel(&mut self, slot: Slot) {
         self.flights[slot as usize].stage = Stage::Ending;
         self.deadlines.disarm(slot);
         self.actions.push(SocketAction::Cancel(slot));
     }
 
-    /// Ends every probe.
+    /// Cancels every probe in progress.
     pub(super) fn cancel_all(&mut self) {
         for slot in 0..self.flights.len() as Slot {
             if self[slot].in_progress() {
@@ -176,34 +179,35 @@ impl Slots {
         }
     }
 
-    /// A slot's probe has time until then.
+    /// Sets the deadline of the probe on `slot` to `until`.
     #[inline]
     pub(super) fn arm(&mut self, slot: Slot, until: Time) {
         self.deadlines.arm(slot, until);
     }
 
-    /// A slot's probe has ended.
+    /// Removes the deadline of the probe on `slot`.
     #[inline]
     pub(super) fn disarm(&mut self, slot: Slot) {
         self.deadlines.disarm(slot);
     }
 
-    /// Calls `fire` with each slot whose time is up.
+    /// Calls `fire` with each slot whose deadline has passed at `now`.
     pub(super) fn expire(&mut self, now: Time, fire: impl FnMut(Slot)) {
         self.deadlines.expire(now, fire);
     }
 
-    /// When a slot's time may be up next.
+    /// Returns a lower bound on the next probe deadline, or `None` if there is no deadline.
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.deadlines.next()
     }
 
-    /// Begins a turn of the driver, which was not looking for so long.
+    /// Begins a turn of the driver that was delayed by `late_us`, and credits the affected probes.
     pub(super) fn begin_turn(&mut self, late_us: u64) {
         self.turn.begin(late_us, &mut self.flights);
     }
 
-    /// Something happened to a slot, which we may be late to see.
+    /// Credits the current turn's delay to the probe on `slot`, which has an event, and returns its
+    /// state.
     #[inline]
     pub(super) fn look_at(&mut self, slot: Slot) -> &mut Flight {
         let flight = &mut self.flights[slot as usize];
@@ -211,7 +215,7 @@ impl Slots {
         flight
     }
 
-    /// What the driver is to do, in order.
+    /// Replaces the contents of `into` with the queued actions, in order.
     pub(super) fn take_actions(&mut self, into: &mut Vec<SocketAction>) {
         into.clear();
         core::mem::swap(&mut self.actions, into);

@@ -21,7 +21,7 @@ use crate::limits::{BACKLOG_MAX, SLOT_WAIT_INTERVALS};
 use crate::schedule::Schedule;
 use crate::wheel::Wheel;
 
-/// The timers of all checks, or the round in which they take turns.
+/// The timers and the backlog of all checks, or their round-robin queue with [`Pacing::Closed`].
 #[derive(Debug)]
 pub(super) struct Timetable {
     pacing: Pacing,
@@ -35,9 +35,9 @@ pub(super) struct Timetable {
     /// Checks whose timers have fired, oldest first. Each timer adds one entry, so the length is
     /// bounded by the number of checks. A check that stops leaves its entry behind.
     backlog: VecDeque<Fired>,
-    /// All checks in turn, with [`Pacing::Closed`].
+    /// The round-robin queue of all checks, used with [`Pacing::Closed`].
     round: VecDeque<u32>,
-    /// How often all checks are due in 1,000 seconds, at their base intervals.
+    /// The total number of probes per 1,000 seconds, at the checks' base intervals.
     per_1000_s: u64,
     /// Whether a check whose verdict is in doubt is probed at its fast interval.
     hurry: bool,
@@ -81,7 +81,7 @@ impl Timetable {
         self.hurry = hurry;
     }
 
-    /// Returns `true` if checks have due times, and `false` if they take turns.
+    /// Returns `true` if checks have due times, and `false` if they are probed round-robin.
     pub(super) const fn is_scheduled(&self) -> bool {
         matches!(self.pacing, Pacing::Scheduled)
     }
@@ -127,24 +127,24 @@ impl Timetable {
         self.schedule.gather(self.per_1000_s);
     }
 
-    /// Appends a check to the round.
+    /// Appends a check to the round-robin queue.
     pub(super) fn line_up(&mut self, index: u32, entry: &mut RunningCheck, due: Time) {
         entry.due = due;
         entry.flags.set(CheckFlags::WAITING);
         self.round.push_back(index);
     }
 
-    /// Returns the number of checks in the round.
+    /// Returns the number of checks in the round-robin queue.
     pub(super) fn in_line(&self) -> usize {
         self.round.len()
     }
 
-    /// Returns the first check of the round.
+    /// Returns the first check in the round-robin queue.
     pub(super) fn first_in_line(&self) -> Option<u32> {
         self.round.front().copied()
     }
 
-    /// Removes the first check of the round.
+    /// Removes the first check from the round-robin queue.
     pub(super) fn take_first(&mut self) {
         self.round.pop_front();
     }
@@ -266,9 +266,8 @@ impl Timetable {
         next.skipped
     }
 
-    /// Moves a capped check's next probe off its phase, by another part of its
-    /// step each time: the cap has a phase of its own, and would let the same
-    /// checks pass for ever.
+    /// Moves the next probe of a throttled check off its phase, by a different offset each time.
+    /// With fixed phases, a rate limit would always admit the same checks.
     pub(super) fn shift(&mut self, index: u32, entry: &mut RunningCheck) {
         if !self.timers.is_armed(index) {
             return;
@@ -276,7 +275,7 @@ impl Timetable {
         let (step, _) = entry.step(self.hurry);
         let step_us = u64::try_from(step.as_micros()).unwrap_or(u64::MAX).max(1);
         let part = entry.id.prefix().rotate_left(entry.unmeasured_in_a_row) % step_us;
-        // Between half a step and one and a half from now: a step on average.
+        // The delay is between 0.5 and 1.5 intervals, so the average rate is unchanged.
         entry.due = Time(entry.due.0.saturating_sub(step_us / 2).saturating_add(part));
         entry.flags.clear(CheckFlags::ON_PHASE);
         self.timers.arm(index, entry.due);

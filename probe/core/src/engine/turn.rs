@@ -1,27 +1,28 @@
-//! How late a turn of the driver is: what we spend looking elsewhere is no origin's fault.
+//! Credits the delay of each driver turn to the affected probes, so that it is not held against
+//! their origins.
 
 use super::boundary::{Slot, SocketAction};
 use super::flight::Flight;
 use crate::limits::{PUNCTUAL_US, STALL_US};
 
-/// The driver's turn, and whom its lateness concerns.
+/// The current iteration of the driver's loop, with its delay and the slots that the delay affects.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     number: u32,
-    /// How late its look at the events was.
+    /// The delay of this turn's poll, in microseconds, or 0 if it was on time.
     late_us: u32,
-    /// Slots whose operation was handed to the driver in the last turn.
+    /// The slots whose operation was passed to the driver in the previous turn.
     submitted: Vec<Slot>,
 }
 
 impl Turn {
-    /// A turn begins after we were not looking for so long. What the last one handed over
-    /// may have waited for that long before it began.
+    /// Begins a turn that was delayed by `late_us`. Credits the delay to the operations of the
+    /// previous turn, which may have started that much later, and to all probes if it is a stall.
     pub(super) fn begin(&mut self, late_us: u64, flights: &mut [Flight]) {
         let late = u32::try_from(late_us).unwrap_or(u32::MAX);
         self.late_us = if late_us > PUNCTUAL_US { late } else { 0 };
         self.number = self.number.wrapping_add(1);
-        // However short: a long response takes many turns.
+        // Count even short delays, because they add up over the many turns of a long response.
         for slot in self.submitted.drain(..) {
             flights[slot as usize].credit.needed(self.number, late);
         }
@@ -32,13 +33,13 @@ impl Turn {
         }
     }
 
-    /// Something happened to a flight that we may be late to see.
+    /// Credits this turn's delay to a probe that has an event, which may have been seen late.
     #[inline]
     pub(super) const fn credit(&self, flight: &mut Flight) {
         flight.credit.needed(self.number, self.late_us);
     }
 
-    /// The driver is handed these.
+    /// Remembers the slots of `actions`, so that the next turn's delay is credited to them.
     pub(super) fn hand_over(&mut self, actions: &[SocketAction]) {
         for action in actions {
             if let SocketAction::Open(slot)

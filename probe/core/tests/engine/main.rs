@@ -1,4 +1,4 @@
-//! The engine in virtual time: schedule, health, truthfulness, reports, slots.
+//! Tests of the engine in virtual time: scheduling, verdicts, error attribution, reports and slots.
 
 mod expedite;
 mod long_timeouts;
@@ -49,8 +49,8 @@ fn one_probe_per_check_and_interval_evenly_spread() {
     );
 }
 
-/// A thread with little to do is woken for a dozen probes at once: 120 checks of a
-/// second are started at ten instants of it, each check once, none late.
+/// A lightly loaded thread batches its starts: 120 checks with a 1 s interval start at ten instants
+/// per second, and none is late.
 #[test]
 fn few_checks_start_together() {
     let mut world = World::new(512);
@@ -65,8 +65,8 @@ fn few_checks_start_together() {
     let stats = world.engine.stats();
     assert_eq!((stats.skipped, stats.failed()), (0, 0));
     assert!(stats.lateness_us.max() <= 1_010);
-    // As they go, so does the grid: who is left is moved by less than a tenth of a
-    // second, and misses nothing.
+    // Stopping checks can change the grid, but the remaining checks move by less than 100 ms and
+    // miss no probe.
     let started = world.starts.len();
     for n in 60..120 {
         world.engine.stop(http(n).id());
@@ -80,11 +80,11 @@ fn verdicts_follow_rise_and_fall_and_only_news_is_reported() {
     let mut world = World::new(16);
     world.start(&tcp(1), None);
     world.run(SECOND * 5);
-    // The first measured outcome, and the rise.
+    // The first measured outcome and the transition to Up are reported.
     assert_eq!(world.verdicts(), [Verdict::Unknown, Verdict::Up]);
     world.net = Net::Refuses;
     world.run(SECOND * 10);
-    // The first outcome that contradicts a verdict is news too.
+    // The first outcome that contradicts a verdict is reported too.
     assert_eq!(world.verdicts()[2..], [Verdict::Up, Verdict::Down]);
     world.net = Net::Answers;
     world.run(SECOND * 10);
@@ -177,7 +177,7 @@ fn our_own_trouble_is_never_a_fail_and_is_reported_by_name() {
         })
         .collect();
     assert_eq!(in_a_row, [1, 2, 3, 4, 5, 6, 7, 8, 16]);
-    // Whoever heard of the trouble hears of its end.
+    // The first measured outcome after the errors is reported.
     world.net = Net::Answers;
     world.reports.clear();
     world.run(SECOND * 2);
@@ -312,7 +312,7 @@ fn a_taker_whose_phase_has_passed_probes_when_told() {
     world.run(Duration::from_millis(50));
     assert_eq!(world.starts.len(), 1);
     assert!(world.starts[0].since(first) <= Duration::from_millis(1));
-    // From then on it keeps to its phase.
+    // Later probes follow the check's phase.
     world.run(SECOND * 4);
     let gaps: Vec<u64> = world
         .starts
@@ -335,7 +335,7 @@ fn a_kept_connection_serves_the_next_probe() {
     assert_eq!(world.starts.len(), 1);
     assert!(world.engine.stats().passed() >= 9);
     assert_eq!(world.engine.slots_in_use(), 1);
-    // The origin closes it between two probes: not a fail, a new connection.
+    // If the origin closes the idle connection, the probe reconnects and does not fail.
     world.net = Net::Resets;
     while world.engine.stats().reopened == 0 {
         world.run(Duration::from_micros(100));
@@ -349,7 +349,7 @@ fn a_kept_connection_serves_the_next_probe() {
     assert_eq!(world.engine.slots_in_use(), 0);
 }
 
-/// Firewalls and translators of addresses forget what idles, and say nothing of it.
+/// Firewalls and NATs silently drop the state of idle connections.
 #[test]
 fn a_kept_connection_that_went_silent_is_no_fail() {
     let mut world = World::new(16);
@@ -364,7 +364,7 @@ fn a_kept_connection_that_went_silent_is_no_fail() {
     world.run(SECOND * 3);
     let stats = world.engine.stats();
     assert_eq!((stats.reopened, stats.failed()), (1, 0));
-    // An origin that hangs is told by a new connection.
+    // An origin that really hangs fails on the new connection.
     world.net = Net::Hangs;
     world.run(SECOND * 3);
     assert!(world.engine.stats().failed() > 0);
@@ -373,7 +373,6 @@ fn a_kept_connection_that_went_silent_is_no_fail() {
     assert_eq!(world.engine.slots_in_use(), 0);
 }
 
-/// Anything that can happen to an engine from outside.
 #[test]
 fn who_remembers_probes_is_told_of_each_and_of_what_came_when_it_turned() {
     let mut world = World::new(16);
@@ -399,7 +398,7 @@ fn who_remembers_probes_is_told_of_each_and_of_what_came_when_it_turned() {
     world.engine.take_probed(&mut told);
     assert_eq!(told.len(), world.starts.len(), "each is told once");
 
-    // A question is nobody's history, and what was never started is one's.
+    // A second-opinion probe is not recorded in the history.
     let spec = Arc::new(http(2).build().unwrap());
     let now = world.now;
     world.engine.ask(spec.id(), &spec, 7, Caps::default(), now);

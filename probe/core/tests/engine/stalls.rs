@@ -23,7 +23,7 @@ fn what_came_while_we_were_stopped_is_no_timeout() {
                 }),
             );
         }
-        // One fail is enough to turn each: a stop must not be that one.
+        // One more failure would mark each check Down, so a stall must not cause one.
         for _ in 0..20 {
             world.run(Duration::from_millis(137));
             world.stall(SECOND * 3);
@@ -76,7 +76,7 @@ fn silence_during_a_stall_is_asked_again_before_it_counts() {
         world.run(Duration::from_millis(1));
     }
     world.run(Duration::from_millis(100));
-    // Stopped over the deadline, but not for long: the time is given again.
+    // The stall spans the deadline but is short enough for the timeout to be extended.
     world.stall(Duration::from_millis(450));
     assert_eq!(world.engine.stats().failed(), 0);
     world.run(Duration::from_millis(470));
@@ -84,8 +84,8 @@ fn silence_during_a_stall_is_asked_again_before_it_counts() {
     assert_eq!((stats.failed(), stats.not_measured()), (1, 0));
 }
 
-/// A probe is wanted, and the thread stalls before the operation reaches the
-/// kernel: the origin has its whole timeout from then on, and no more.
+/// If the thread stalls before an operation reaches the kernel, the origin gets exactly its full
+/// timeout from the end of the stall.
 #[test]
 fn a_stall_before_the_submission_is_given_back_to_the_origin() {
     for http_check in [false, true] {
@@ -96,8 +96,8 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
                 let plain = if http_check { http(1) } else { tcp(1) };
                 let timeout = timeout.max(rtt);
                 world.start(&CheckDraft { timeout, ..plain }, None);
-                // Up to the turn that wants the operation in question: the
-                // open of a half-open check, the exchange of another.
+                // Run until the engine emits the operation under test: the open of a half-open
+                // check, or the exchange of an HTTP check.
                 let (slot, wanted) = loop {
                     world.now += Duration::from_millis(1);
                     world.engine.begin_turn(0);
@@ -136,8 +136,7 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
     }
 }
 
-/// Being busy in every turn is no stall: an origin that hangs meanwhile is
-/// found at its timeout.
+/// Short delays in every turn are not a stall, so a hanging origin is detected at its timeout.
 #[test]
 fn a_busy_thread_still_finds_an_origin_that_hangs() {
     let mut world = World::new(16);
@@ -154,10 +153,11 @@ fn a_busy_thread_still_finds_an_origin_that_hangs() {
     assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
 }
 
-/// One stall may have kept a request back and the last an answer; those between cannot.
+/// Of several stalls, only two extend the timeout: one may have delayed the request, and the last
+/// may have hidden the response.
 #[test]
 fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
-    // Stalls, and the failed and unmeasured probes after them.
+    // Each case lists the stalls and the expected numbers of failed and unmeasured probes.
     for (stalls_ms, expected) in [
         (&[150; 6][..], (0, 0)),
         (&[150; 7], (1, 0)),
@@ -195,7 +195,7 @@ fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
     }
 }
 
-/// An event and the deadline share one late turn: its time is given once.
+/// If an event and the deadline fall into the same late turn, its delay is credited only once.
 #[test]
 fn a_late_turn_is_given_back_once() {
     let mut world = World::new(16);
@@ -206,7 +206,7 @@ fn a_late_turn_is_given_back_once() {
         world.now += Duration::from_millis(1);
         world.turn(Duration::ZERO);
     }
-    // Let the connect be found in the very turn that finds the deadline.
+    // Deliver the connect in the same turn in which the deadline passes.
     world.now += Duration::from_millis(480);
     world.engine.begin_turn(0);
     world.now += Duration::from_millis(30);

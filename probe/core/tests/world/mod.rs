@@ -1,4 +1,4 @@
-//! The engine in virtual time, driven by a script: a second costs nothing.
+//! A test harness that runs the engine in virtual time against a scripted network.
 
 #![allow(dead_code, unreachable_pub, reason = "each test uses its share")]
 
@@ -17,20 +17,20 @@ use watchfire_wire::{CheckId, Time, Verdict};
 
 pub const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-/// What the scripted network does with an operation.
+/// The behaviour of the scripted network and its origins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Net {
-    /// Connects, and answers with 200.
+    /// The origin accepts the connection and responds with status 200.
     Answers,
-    /// Refuses to connect.
+    /// The origin refuses the connection.
     Refuses,
-    /// Connects and says nothing.
+    /// The origin never responds. A half-open probe does not even connect.
     Hangs,
-    /// The host has no descriptor left.
+    /// Creating the socket fails, because the host is out of file descriptors.
     NoFiles,
-    /// Resets after the request.
+    /// The origin resets the connection after the request.
     Resets,
-    /// Answers that it has waited too long for a request.
+    /// The origin responds with status 408 (Request Timeout).
     Expires,
 }
 
@@ -42,19 +42,19 @@ pub struct World {
     pub engine: Engine,
     pub now: Time,
     pub net: Net,
-    /// Each operation's end: when, and what.
+    /// The pending completions, ordered by time.
     due: BTreeMap<(Time, u64), (Slot, End)>,
     doing: BTreeMap<Slot, (Time, u64)>,
     next: u64,
-    /// How long the network takes.
+    /// The latency of each network operation.
     pub delay: Duration,
-    /// Starts of probes.
+    /// The times at which connections were opened.
     pub starts: Vec<Time>,
     pub reports: Vec<Report>,
     pub peak: u32,
-    /// Connects and says nothing, whatever the others do.
+    /// An address that never responds, regardless of `net`.
     pub silent: Option<SocketAddr>,
-    /// Where probes went, in order.
+    /// The addresses to which connections were opened, in order.
     pub targets: Vec<SocketAddr>,
 }
 
@@ -113,8 +113,8 @@ impl World {
             .unwrap();
     }
 
-    /// A hundred checks of one second behind one address, which is capped at
-    /// twenty probes a second.
+    /// Starts 100 checks with a 1 s interval at one address that is limited to 20 probes per
+    /// second.
     pub fn start_capped(&mut self, inherit: Option<Inherited>) {
         let share = Arc::new(Share::new(Arc::new(Pace::new(20))));
         let caps = Caps {
@@ -137,7 +137,7 @@ impl World {
         self.doing.insert(slot, key);
     }
 
-    /// Does what the engine wants.
+    /// Performs the engine's pending socket actions on the scripted network.
     pub fn act(&mut self) {
         let mut actions = Vec::new();
         self.engine.take_actions(&mut actions);
@@ -186,7 +186,8 @@ impl World {
         }
     }
 
-    /// One turn: everything that had happened by `now`, then the engine.
+    /// Runs one driver turn that is delayed by `late`: delivers the due completions, then advances
+    /// the engine.
     pub fn turn(&mut self, late: Duration) {
         self.engine.begin_turn(late.as_micros() as u64);
         while let Some((&key, &(slot, end))) = self.due.first_key_value() {
@@ -217,7 +218,7 @@ impl World {
         }
     }
 
-    /// Lets time pass, a millisecond or a network event at a time.
+    /// Advances time by `span`, with a turn for each millisecond and each network event.
     pub fn run(&mut self, span: Duration) {
         let until = self.now + span;
         while self.now < until {
@@ -235,7 +236,8 @@ impl World {
         }
     }
 
-    /// Lets time pass on a thread that needs `cost` of CPU time for each probe that it starts.
+    /// Advances time by `span` on a thread that needs `cost` of CPU time for each probe that it
+    /// starts.
     pub fn run_at_cost(&mut self, span: Duration, cost: Duration) {
         let (until, mut busy) = (self.now + span, Duration::ZERO);
         while self.now < until {
@@ -246,7 +248,7 @@ impl World {
         }
     }
 
-    /// Lets time pass without looking, then looks.
+    /// Simulates a stall: advances time by `span` without polling, then runs one turn.
     pub fn stall(&mut self, span: Duration) {
         self.now += span;
         self.turn(span);
@@ -278,7 +280,7 @@ pub fn http(n: u16) -> CheckDraft {
     CheckDraft::http(([192, 0, 2, 7], 1_000 + n).into(), "/")
 }
 
-/// The same on a connection that is kept from probe to probe.
+/// Returns HTTP check number `n` with keep-alive enabled.
 pub fn keeping(n: u16) -> CheckDraft {
     let mut spec = http(n);
     if let Kind::Http(http) = &mut spec.kind {
