@@ -1,5 +1,5 @@
-//! What a kind of check is made of: what its keys are, what bytes name it, what it wants
-//! of the network, and what it says to what comes.
+//! The traits that every check kind implements: [`CheckKind`] for its settings, and [`Exchange`]
+//! for the protocol state of one probe.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -10,184 +10,184 @@ use crate::check::encoding::Canonical;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
-/// What a kind of check is made of.
+/// The settings of one kind of check, with their parser, encoding and request builder.
 pub(crate) trait CheckKind: Sized {
-    /// Its name in a configuration, in metrics and in JSON, without TLS and, where it
-    /// has a stream, with it.
+    /// The names of the kind in configuration, metrics and JSON: the plain name, followed by the
+    /// TLS name if the kind supports TLS.
     const NAMES: &'static [&'static str];
-    /// The byte that tells it apart in canonical bytes; never used again.
+    /// The byte that identifies the kind in check ids. A value must never be reused.
     const TAG: u8;
-    /// The keys that it takes from a configuration, in groups.
+    /// The configuration keys that the kind accepts, in groups that kinds can share.
     const KEYS: &'static [&'static [&'static str]];
-    /// Whether its stream carries bytes of its own, be it in TLS or not.
+    /// Whether the kind sends or receives application data over a TCP stream.
     const CARRIES_BYTES: bool = true;
-    /// The port where none is written, if that is not HTTP's. 0: it knows no ports.
+    /// The default port, if it differs from that of HTTP. `Some(0)` means that the kind has no
+    /// ports.
     const PORT: Option<u16> = None;
-    /// The protocol that it speaks, where TLS is to agree to it: what is offered (ALPN)
-    /// unless the check says otherwise.
+    /// The ALPN protocol that the kind requires. It is offered unless the check sets `alpn`.
     const ALPN: Option<&'static str> = None;
-    /// Whether what it says and hears begins with a head of HTTP's, once it is
-    /// [legible](Self::legible).
+    /// Whether the kind's messages, in [readable form](Self::to_readable), begin with HTTP headers.
     const HAS_HEADS: bool = false;
-    /// What it remembers of one probe.
+    /// The protocol state of one probe.
     type Exchange: Exchange<Spec = Self>;
 
-    /// Takes its keys; `target` is the origin's address.
+    /// Parses the kind's settings from `keys`. `target` is the origin's address, which some
+    /// defaults use.
     fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError>;
 
-    /// Whether it can be probed and means what it says.
+    /// Validates the settings as a whole and enforces their limits.
     fn validate(&self) -> Result<(), KeyError> {
         Ok(())
     }
 
-    /// Its canonical bytes after the tag, those of the stream's TLS included.
+    /// Writes the part of the canonical encoding that follows the kind's tag, including `tls`.
     fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical);
 
-    /// What it wants of the network, its stream in TLS or not.
+    /// Returns the transport that a probe needs. `tls` is set if the check uses TLS.
     fn transport(&self, tls: bool) -> Transport;
 
-    /// What it has to say in one probe, its stream in TLS or not, built once.
+    /// Builds the request bytes that all probes of the check send. It is called once per check.
     fn prepare(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
         Box::default()
     }
 
-    /// A probe begins.
+    /// Creates the protocol state for a new probe.
     fn begin(&self, fresh: Fresh) -> Self::Exchange;
 
-    /// For people, with the target as it is shown.
+    /// Formats the check as one line without secrets. `target` is the origin's address for display.
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
-    /// The head of what it sends, as people may see it; nothing where secrets could
-    /// stand anywhere in it.
+    /// Returns the head of the request for display, with secrets redacted. Returns `None` if
+    /// secrets could be anywhere in the request.
     fn sent(&self, _prepared: &[u8]) -> Option<String> {
         None
     }
 
-    /// The beginning of what was sent or came on a connection as lines for people;
-    /// nothing where it is that already. Secrets are still in it.
+    /// Converts the first bytes that were sent or received into lines of text, without redacting
+    /// secrets. Returns `None` if the bytes should be shown as they are.
     fn legible(_bytes: &[u8]) -> Option<Vec<u8>> {
         None
     }
 
-    /// The name that a certificate must bear, unless it is configured; the
-    /// target's address if there is none.
+    /// Returns the default TLS server name. If it is `None`, the target's address is used.
     fn server_name(&self) -> Option<&str> {
         None
     }
 
-    /// How much of a body one probe reads at most, bytes of its content.
+    /// Returns the maximum amount of a response body that one probe reads, in bytes.
     fn body_bytes(&self) -> u64 {
         0
     }
 }
 
-/// One probe of a kind: bytes in, bytes out, a verdict.
+/// The protocol state machine of one probe. It consumes received bytes and produces requests and a
+/// result.
 pub(crate) trait Exchange {
-    /// What it is a probe of.
+    /// The settings of the check that is probed.
     type Spec;
 
-    /// The stream stands, anew or still.
+    /// Returns the first action on a new or reused connection.
     fn connected(&mut self, spec: &Self::Spec) -> Next;
 
-    /// Bytes that came, all of which it takes.
+    /// Consumes all of the received `bytes`, and returns the next action or the result.
     fn receive(&mut self, spec: &Self::Spec, bytes: &[u8]) -> Next;
 
-    /// The origin ended its side, which datagrams have none of.
+    /// Returns the result if the origin closes the stream. It is never called for datagrams.
     fn ended(&mut self, _spec: &Self::Spec) -> Next {
         Next::Fail(Reason::ClosedEarly)
     }
 
-    /// No more is waited for: time is up, or more came than any answer needs. Asked
-    /// where answers are datagrams.
+    /// Returns the result of a datagram probe that has timed out or reached its limit of datagrams
+    /// without a valid response.
     fn waited(&mut self, _spec: &Self::Spec) -> Next {
         Next::Fail(Reason::NoAnswer)
     }
 
-    /// What was to be sent has left.
+    /// Records that the outgoing bytes have been sent.
     fn flushed(&mut self) {}
 
-    /// What is to be sent now: part of the prepared bytes, or bytes of its own, which
-    /// stay where they are until they have left (so they are in memory of their own,
-    /// and only one that keeps no connection has any). What it says first is always the
-    /// beginning of those prepared.
+    /// Returns the bytes to send now: a part of `prepared`, or bytes that the exchange owns.
+    ///
+    /// Owned bytes must not move until they are sent, so they must be on the heap, and only an
+    /// exchange without keep-alive may have any. If there are prepared bytes, the first message
+    /// must be a prefix of them.
     fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
 
-    /// Whether anything of the answer is among the bytes that came.
+    /// Returns `true` if the received bytes include the beginning of the response.
     fn has_answered(&self) -> bool {
         true
     }
 
-    /// Time is up, or the connection was reset: the result to go by in place of the plain
-    /// timeout or reset, if there is one.
+    /// Returns the result that replaces a timeout or a connection reset, if the data received so
+    /// far determines one.
     fn broke_off(&self, _spec: &Self::Spec) -> Option<Next> {
         None
     }
 
-    /// A status of the answer, for people.
+    /// Returns the status code of the response for display, if there is one.
     fn status(&self) -> Option<u16> {
         None
     }
 
-    /// Whether an origin that passed is degraded all the same; its first byte
-    /// came after so many microseconds.
+    /// Returns `true` if a passing response matches a `degraded_*` condition. `first_byte_us` is
+    /// the time to its first byte.
     fn is_degraded(&self, _spec: &Self::Spec, _first_byte_us: u32) -> bool {
         false
     }
 
-    /// Whether the origin asked to be Down at once.
+    /// Returns `true` if the response matches a `down_at_once_*` condition.
     fn is_down_at_once(&self) -> bool {
         false
     }
 }
 
-/// What makes one probe unlike any other.
+/// The values that an exchange needs for one particular probe.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fresh {
-    /// What nobody can guess: an answer brings it back. Only where answers are
-    /// datagrams.
+    /// An unpredictable value that the response must echo. It is zero for stream probes.
     pub(crate) nonce: u128,
-    /// The origin's address is of IPv6.
+    /// Whether the origin has an IPv6 address.
     pub(crate) v6: bool,
 }
 
-/// What an exchange says to what came.
+/// The next action or the final result of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// More is to come.
+    /// The exchange needs more input.
     More,
-    /// Something is to be sent.
+    /// The exchange has bytes to send.
     Send,
-    /// It passed.
+    /// The probe passed.
     Pass {
-        /// The connection may carry another probe.
+        /// Whether the connection can be reused for another probe.
         keep: bool,
     },
-    /// The origin was about to end a kept connection, which is its right: the
-    /// probe begins again on a new one. On a new one it is this fail.
+    /// The response indicates that the origin was closing an idle connection. On a reused
+    /// connection, the probe restarts on a new one. Otherwise, it fails with this reason.
     Stale(Reason),
-    /// It failed.
+    /// The probe failed.
     Fail(Reason),
-    /// It says nothing of the origin.
+    /// The probe could not determine the origin's health.
     Unmeasured(Unmeasured),
 }
 
-/// What a kind wants of the network.
+/// The network transport that a kind needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
-    /// A connection, reset as soon as it stands: SYN, SYN-ACK, RST.
+    /// A TCP connection that is reset as soon as it is established: SYN, SYN-ACK, RST.
     HalfOpen,
-    /// A connection that carries bytes.
+    /// A TCP connection that carries data.
     Stream {
-        /// It is kept for the next probe where both sides like.
+        /// Whether the connection is kept alive for the next probe, if the origin allows it.
         keep: bool,
-        /// The first bytes are the origin's.
+        /// Whether the origin sends first.
         origin_first: bool,
-        /// It is closed with FIN after a probe that passed, not reset.
+        /// Whether a passing probe closes the connection with FIN instead of RST.
         fin: bool,
     },
-    /// Datagrams of UDP: one that is sent, a second time if nothing answers it by half
-    /// of the timeout, and whatever comes back.
+    /// A UDP request, which is retransmitted once if no response arrives within half of the
+    /// timeout.
     Udp,
-    /// The same with ICMP's echoes.
+    /// An ICMP echo request, which is retransmitted like a UDP request.
     Echo,
 }

@@ -1,7 +1,7 @@
-//! The kinds of checks: one folder each, and this registry.
+//! The registry of check kinds. Each kind has its own directory.
 //!
-//! The engine knows kinds by what `contract` has them say of themselves, and by nothing
-//! else. To add one, see `docs/development/extending.md`.
+//! The engine uses kinds only through the traits in `contract.rs`. To add a kind, see
+//! `docs/development/extending.md`.
 
 mod contract;
 pub mod dns;
@@ -24,16 +24,16 @@ use crate::check::encoding::Canonical;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
-/// Makes the registry: one line a kind.
+/// Generates [`Kind`], `AnyExchange` and [`KINDS`] from one entry per kind.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $module:ident,)*) => {
-        /// What a probe does.
+        /// The protocol of a check, with the settings for that protocol.
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub enum Kind {
             $($(#[$doc])* $name($module::Spec),)*
         }
 
-        /// A probe of whatever kind.
+        /// The protocol state of one probe of any kind.
         #[derive(Debug)]
         pub(crate) enum AnyExchange {
             $($name(<$module::Spec as CheckKind>::Exchange),)*
@@ -53,7 +53,7 @@ macro_rules! kinds {
             }
         };
 
-        /// What is known of a kind without a check of it.
+        /// The static properties of every kind, in registry order.
         pub const KINDS: &[About] = &[$(About {
             names: <$module::Spec as CheckKind>::NAMES,
             keys: <$module::Spec as CheckKind>::KEYS,
@@ -65,13 +65,12 @@ macro_rules! kinds {
         },)*];
 
         impl Kind {
-            /// Reads the kind of this name from its keys. The second value
-            /// says whether its stream is to be in TLS. Nothing if no kind has
-            /// the name.
+            /// Parses the settings of the kind called `name` from `keys`. Returns the kind and
+            /// whether `name` is its TLS variant, or `None` if `name` is unknown.
             ///
             /// # Errors
             ///
-            /// A key that is missing, or that means nothing.
+            /// Fails if a required key is missing or a value is invalid.
             pub fn read(
                 name: &str,
                 keys: &mut dyn Keys,
@@ -89,7 +88,7 @@ macro_rules! kinds {
                 None
             }
 
-            /// Its place in the registry.
+            /// Returns the index of this kind in [`KINDS`].
             const fn place(&self) -> usize {
                 enum Place { $($name,)* }
                 match self {
@@ -141,8 +140,9 @@ macro_rules! kinds {
                 }
             }
 
-            /// The head of what it sends, as people may see it: without secrets,
-            /// escaped, line by line. Nothing where secrets could stand anywhere.
+            /// Returns the head of the request for display, escaped and with secrets redacted.
+            /// Returns `None` if secrets could be anywhere in the request.
+            #[doc(alias = "redacted_request")]
             #[must_use]
             pub fn sent(&self, user_agent: &str, tls: bool) -> Option<String> {
                 match self {
@@ -152,8 +152,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// The name that a certificate must bear, as the kind's own keys
-            /// have it.
+            /// Returns the default TLS server name that follows from the kind's settings, if any.
             #[must_use]
             pub fn server_name(&self) -> Option<&str> {
                 match self {
@@ -161,7 +160,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// How much of a body one probe reads at most, bytes of its content.
+            /// Returns the maximum amount of a response body that one probe reads, in bytes.
             #[must_use]
             pub fn body_bytes(&self) -> u64 {
                 match self {
@@ -181,7 +180,7 @@ macro_rules! kinds {
             pub(crate) fn receive(&mut self, kind: &Kind, bytes: &[u8]) -> Next {
                 match (self, kind) {
                     $((Self::$name(exchange), Kind::$name(spec)) => exchange.receive(spec, bytes),)*
-                    // An exchange is of its check's own kind.
+                    // This arm is unreachable, because an exchange always has its check's kind.
                     $((Self::$name(_), _) => Next::More,)*
                 }
             }
@@ -250,28 +249,28 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A TCP connection, and nothing on it.
+    /// Opens a TCP connection without sending data.
     Tcp = tcp,
-    /// One HTTP request.
+    /// Sends one HTTP/1 request.
     Http = http,
-    /// Steps on a stream: send this, expect that.
+    /// Runs a script of send and expect steps on a TCP stream.
     SendExpect = send_expect,
-    /// One HTTP/2 request.
+    /// Sends one HTTP/2 request.
     H2 = h2,
-    /// gRPC's health check.
+    /// Calls the gRPC health checking service.
     Grpc = grpc,
-    /// One datagram, and what answers it.
+    /// Sends one UDP datagram and verifies the response.
     Udp = udp,
-    /// An ICMP echo.
+    /// Sends an ICMP echo request.
     Icmp = icmp,
-    /// One question of the DNS.
+    /// Sends one DNS query.
     Dns = dns,
-    /// Which versions of QUIC are spoken.
+    /// Requests a QUIC version negotiation.
     Quic = quic,
 }
 
-/// Every kind's names, without TLS and with it, in the registry's order: the places of
-/// [`Stats::kinds`](crate::Stats::kinds).
+/// The plain and TLS names of all kinds, in registry order. [`Stats::kinds`](crate::Stats::kinds)
+/// uses the same indexes.
 pub const KIND_KEYS: [&str; first_key(KINDS.len())] = {
     let mut keys = [""; first_key(KINDS.len())];
     let mut place = 0;
@@ -286,7 +285,7 @@ pub const KIND_KEYS: [&str; first_key(KINDS.len())] = {
     keys
 };
 
-/// How many names the kinds before this place have.
+/// Returns the index in [`KIND_KEYS`] of the first name of the kind `KINDS[index]`.
 const fn first_key(place: usize) -> usize {
     let (mut keys, mut at) = (0, 0);
     while at < place {
@@ -296,25 +295,27 @@ const fn first_key(place: usize) -> usize {
     keys
 }
 
-/// What is known of a kind without a check of it.
+/// The static properties of a check kind.
+#[doc(alias = "KindInfo")]
 #[derive(Clone, Copy, Debug)]
 pub struct About {
-    /// Its names, without TLS and, where it can be in TLS, with it.
+    /// The plain name of the kind, followed by its TLS name if it supports TLS.
     pub names: &'static [&'static str],
-    /// The keys that it takes, in groups.
+    /// The configuration keys that the kind accepts, in groups.
     pub keys: &'static [&'static [&'static str]],
-    /// Whether its stream carries bytes of its own.
+    /// Whether the kind sends or receives application data over a TCP stream.
     pub carries_bytes: bool,
     port: Option<u16>,
-    /// The protocol that TLS is to agree to.
+    /// The ALPN protocol that the kind requires, if any.
     pub(crate) alpn: Option<&'static str>,
-    /// Whether it begins with a head of HTTP's.
+    /// Whether the kind's messages begin with HTTP headers.
     pub has_heads: bool,
     legible: fn(&[u8]) -> Option<Vec<u8>>,
 }
 
-/// The port of the kind of this name where none is written; a Host header leaves it
-/// out. 0 if the kind knows no ports, nothing if it has none of its own.
+/// Returns the default port of the kind called `name`, which a `Host` header omits. Returns
+/// `Some(0)` if the kind has no ports, and `None` if it is unknown or has no default.
+#[doc(alias = "default_port")]
 #[must_use]
 pub fn usual_port(name: &str) -> Option<u16> {
     let about = KINDS.iter().find(|about| about.names.contains(&name))?;
@@ -324,13 +325,14 @@ pub fn usual_port(name: &str) -> Option<u16> {
 }
 
 impl Kind {
-    /// One word for metrics and JSON, like `http`, or `https` with TLS.
+    /// Returns the name of the kind for metrics and JSON, such as `http`, or `https` if `tls` is
+    /// set.
     #[must_use]
     pub fn key(&self, tls: bool) -> &'static str {
         KIND_KEYS[self.index(tls)]
     }
 
-    /// Its place in [`KIND_KEYS`].
+    /// Returns the index of the kind's plain or TLS name in [`KIND_KEYS`].
     #[must_use]
     pub const fn index(&self, tls: bool) -> usize {
         let place = self.place();
@@ -338,45 +340,48 @@ impl Kind {
         first_key(place) + in_tls as usize
     }
 
-    /// Whether its origins have ports.
+    /// Returns `true` if the kind's protocol has port numbers.
+    #[doc(alias = "uses_ports")]
     #[must_use]
     pub const fn knows_ports(&self) -> bool {
         !matches!(KINDS[self.place()].port, Some(0))
     }
 
-    /// Whether it can be in TLS.
+    /// Returns `true` if the kind has a TLS variant.
     pub(crate) const fn knows_tls(&self) -> bool {
         KINDS[self.place()].names.len() > 1
     }
 
-    /// Whether anything is sent on its connections: a header may stand before
-    /// that.
+    /// Returns `true` if a probe exchanges data over a TCP stream, so that a PROXY header can
+    /// precede it.
     #[must_use]
     pub const fn carries_bytes(&self, tls: bool) -> bool {
         tls || KINDS[self.place()].carries_bytes
     }
 
-    /// The protocol that TLS is to agree to, if any.
+    /// Returns the ALPN protocol that the kind requires, if any.
     pub(crate) const fn alpn(&self) -> Option<&'static str> {
         KINDS[self.place()].alpn
     }
 
-    /// Whether what is said and heard begins with a head of HTTP's, once it is
-    /// [legible](Self::legible).
+    /// Returns `true` if the kind's messages, in [readable form](Self::legible), begin with HTTP
+    /// headers.
+    #[doc(alias = "has_http_headers")]
     #[must_use]
     pub const fn has_heads(&self) -> bool {
         KINDS[self.place()].has_heads
     }
 
-    /// The beginning of what was sent or came on a connection, as lines for people.
-    /// Secrets are still in it.
+    /// Converts the first `bytes` that were sent or received into lines of text. Secrets are not
+    /// redacted.
+    #[doc(alias = "to_readable")]
     #[must_use]
     pub fn legible<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         let legible = KINDS[self.place()].legible;
         legible(bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
     }
 
-    /// Whether a connection is kept from one probe to the next.
+    /// Returns `true` if the check keeps its connection alive from one probe to the next.
     #[must_use]
     pub fn keeps_connection(&self) -> bool {
         matches!(self.transport(false), Transport::Stream { keep: true, .. })

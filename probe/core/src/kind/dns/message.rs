@@ -1,18 +1,18 @@
-//! Messages of the DNS (RFC 1035), as far as a check looks at them: header, question and
-//! answers. Whatever counts, lengths and pointers say, the work is bounded.
+//! Builds DNS queries, and parses the header, question and answers of a response (RFC 1035).
+//! Parsing takes bounded time for any counts, lengths and compression pointers.
 
 use core::fmt::Write as _;
 use core::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::limits::{DNS_ANSWER_BYTES, DNS_JUMPS, DNS_RECORDS, LABEL_BYTES};
 
-/// Longest name, bytes, with its lengths and its end.
+/// The maximum length of a name in wire format, in bytes.
 const NAME_BYTES: usize = 255;
 
-/// The class of everything that is asked for: the Internet.
+/// The class `IN`, which all queries use.
 const INTERNET: u16 = 1;
 
-/// Types of records that can be asked for.
+/// The record types that a check can query.
 pub(super) const TYPES: [(&str, u16); 9] = [
     ("A", 1),
     ("AAAA", 28),
@@ -37,12 +37,12 @@ pub(super) const RCODES: [(&str, u8); 6] = [
     ("REFUSED", 5),
 ];
 
-/// A name in lower case, each label after its length.
+/// A DNS name in uncompressed wire format, in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct DnsName(pub(super) Vec<u8>);
 
 impl DnsName {
-    /// Reads what people write; nothing if no question can be about it.
+    /// Parses a dotted name. Returns `None` if `text` is not a valid DNS name.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut name = Vec::new();
         let text = text.strip_suffix('.').unwrap_or(text);
@@ -58,7 +58,8 @@ impl DnsName {
         (name.len() <= NAME_BYTES).then_some(Self(name))
     }
 
-    /// Reads a name of a message and moves behind it. Pointers lead backwards only.
+    /// Reads the name at offset `at` of `message`, and advances `at` past it. Compression pointers
+    /// must point backwards.
     pub(super) fn read(message: &[u8], at: &mut usize) -> Option<Self> {
         let mut name = Vec::new();
         let (mut place, mut before, mut jumps) = (*at, *at, 0);
@@ -96,7 +97,7 @@ impl DnsName {
         Some(Self(name))
     }
 
-    /// For people, without the dot at the end.
+    /// Returns the name in dotted form, without the trailing dot.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         let mut rest = &self.0[..];
@@ -122,10 +123,10 @@ impl DnsName {
     }
 }
 
-/// A question with the id that its answer has.
+/// Builds a query for `name` and `record_type` with the transaction id `id`.
 pub(super) fn question(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
     let mut message = id.to_be_bytes().to_vec();
-    // A query that wishes for recursion, as resolvers expect it; one question.
+    // Set the RD (recursion desired) flag, which resolvers expect, and a question count of 1.
     message.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     message.extend_from_slice(&name.0);
     message.extend_from_slice(&record_type.to_be_bytes());
@@ -133,12 +134,13 @@ pub(super) fn question(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
     message
 }
 
-/// The same question by another id, with room for an answer of [`DNS_ANSWER_BYTES`].
+/// Returns a copy of the query `question` with a new `id` and an EDNS record that advertises
+/// [`DNS_ANSWER_BYTES`].
 pub(super) fn with_room(question: &[u8], id: u16) -> Vec<u8> {
     let mut message = question.to_vec();
     message[..2].copy_from_slice(&id.to_be_bytes());
-    // One additional record: OPT, of the root, with the room in place of a class; version
-    // 0, no flags and no options.
+    // Add one OPT record for the root name. Its class is the payload size, and it has version 0, no
+    // flags and no options.
     message[11] = 1;
     message.extend_from_slice(&[0, 0, 41]);
     message.extend_from_slice(&DNS_ANSWER_BYTES.to_be_bytes());
@@ -146,31 +148,31 @@ pub(super) fn with_room(question: &[u8], id: u16) -> Vec<u8> {
     message
 }
 
-/// A message that was read.
+/// A parsed DNS message.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) id: u16,
     pub(super) is_response: bool,
-    /// It was too long for a datagram (TC).
+    /// Whether the message is truncated (the TC flag).
     pub(super) is_cut: bool,
     pub(super) rcode: u8,
-    /// Name and type.
+    /// The name and record type of the question, if there is one.
     pub(super) asked: Option<(DnsName, u16)>,
-    /// The answers, as far as they were looked at.
+    /// The records of the answer section, up to the limit.
     pub(super) records: Vec<DnsRecord>,
 }
 
-/// A record of an answer.
+/// A resource record from the answer section.
 #[derive(Debug)]
 pub(super) struct DnsRecord {
     owner: DnsName,
     record_type: u16,
-    /// As people write it; nothing for a type that is not asked for.
+    /// The record data in presentation format, or `None` if it is unsupported or malformed.
     pub(super) data: Option<String>,
 }
 
 impl Message {
-    /// Reads a message; nothing if it is broken.
+    /// Parses a message. Returns `None` if it is malformed or its opcode is not QUERY.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let (header, _) = bytes.split_first_chunk::<12>()?;
         let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
@@ -205,12 +207,12 @@ impl Message {
         })
     }
 
-    /// What the records of this type say of a name, aliases followed. What is said of
-    /// other names is no answer.
+    /// Returns the data of the `record_type` records of `name`, following CNAME records. Records of
+    /// unrelated names are ignored.
     pub(super) fn data_of(&self, name: &DnsName, record_type: u16) -> Vec<&str> {
         let mut name = name;
         let mut aliases = Vec::new();
-        // Each step is a record of its own, so that a ring of aliases ends.
+        // Each step uses one record, so the number of records bounds a CNAME loop.
         for _ in 0..self.records.len() {
             let of_name = |record: &&DnsRecord| record.owner == *name;
             let found = self.records.iter().filter(of_name);
@@ -232,7 +234,7 @@ impl Message {
         Vec::new()
     }
 
-    /// Lines for people.
+    /// Formats the message as lines of text for display.
     pub(super) fn lines(&self) -> String {
         let word = |words: &[(&'static str, u16)], code: u16| {
             let known = words.iter().find(|(_, number)| *number == code);
@@ -261,7 +263,7 @@ impl DnsRecord {
     fn read(message: &[u8], at: &mut usize) -> Option<Self> {
         let owner = DnsName::read(message, at)?;
         let (record_type, class) = (take(message, at)?, take(message, at)?);
-        // The time to live.
+        // Skip the TTL.
         *at += 4;
         let length = usize::from(take(message, at)?);
         let (from, until) = (*at, *at + length);
@@ -280,14 +282,14 @@ impl DnsRecord {
     }
 }
 
-/// Reads a number and moves behind it.
+/// Reads the big-endian integer at offset `at`, and advances `at` past it.
 fn take(message: &[u8], at: &mut usize) -> Option<u16> {
     let bytes = message.get(*at..*at + 2)?;
     *at += 2;
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
 }
 
-/// A record's data, from `at` to the end of `message`, as people write it.
+/// Converts the record data from offset `at` to the end of `message` into presentation format.
 fn data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
     let name = |at: &mut usize| Some(DnsName::read(message, at)?.text());
     let rest = &message[at..];
@@ -313,13 +315,13 @@ fn data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
             }
             Some(text)
         }
-        // A name: of SOA the first one.
+        // The remaining types start with a name. For SOA, this is the primary name server.
         _ => name(&mut at),
     }
 }
 
-/// An expected answer as [`Message::data_of`] has it; nothing if no record of the type
-/// can hold it.
+/// Normalizes the expected answer `text` to the format of [`Message::data_of`]. Returns `None` if
+/// it is invalid for `record_type`.
 pub(super) fn expected(record_type: u16, text: &str) -> Option<String> {
     match TYPES.iter().find(|(_, code)| *code == record_type)?.0 {
         "A" => Some(text.parse::<Ipv4Addr>().ok()?.to_string()),

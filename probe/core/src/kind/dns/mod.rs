@@ -1,9 +1,8 @@
-//! One question of the DNS, by UDP: whether it is answered, with which response code, and
-//! whether the answer holds what it should.
+//! The `dns` check, which sends one query over UDP and verifies the response code and the answers.
 //!
-//! The question is the plain one of RFC 1035, which every server understands. Where the
-//! answer is cut before what is expected, it is asked once more with room for a longer one
-//! (EDNS, RFC 6891). What is longer still would need TCP, and is not measured.
+//! The first query is plain RFC 1035, which every server supports. If the response is truncated
+//! before an expected answer, the probe repeats the query with a larger EDNS payload size (RFC
+//! 6891). A response that is still truncated would need TCP, so the probe is not measured.
 
 mod message;
 
@@ -19,13 +18,13 @@ use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;
 
-/// What is asked, and what is to be answered.
+/// The query of a DNS check and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
     query: DnsName,
     record_type: u16,
     rcode: u8,
-    /// Each must be among the answers.
+    /// The record data that the response must contain, all of it.
     answers: Vec<String>,
 }
 
@@ -116,7 +115,7 @@ impl CheckKind for Spec {
     }
 }
 
-/// The answers that are expected: one text or several.
+/// Parses the key `expect_answer`, which is a string or a list of strings.
 fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyError> {
     let error = |what: String| {
         let hint = "use the data of a record of the queried type, such as \"192.0.2.10\" or \"10 \
@@ -144,25 +143,25 @@ fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyErro
     read.collect()
 }
 
-/// One question.
+/// The state of one DNS probe.
 #[derive(Debug)]
 pub(crate) struct DnsExchange {
     id: u16,
-    /// Of the question with more room, so that a late answer to the first is none to it.
+    /// The transaction id of the EDNS retry, so that a late response to the first query is ignored.
     next_id: u16,
     question: Box<[u8]>,
-    /// The question with more room, once that was needed. The first one stays beside it,
-    /// for the kernel may still be sending it.
+    /// The EDNS retry, if one was needed. The first query stays allocated, because the kernel may
+    /// still be sending it.
     roomy: Option<Box<[u8]>>,
-    /// What the server said first.
+    /// The response code of the first matching response.
     rcode: Option<u8>,
-    /// Something came that answers another question, or none.
+    /// Whether a datagram arrived that was not a response to the query.
     heard_else: bool,
 }
 
 impl DnsExchange {
-    /// The message that answers the question. One that reports an error may leave the
-    /// question out, for the server may not have understood it.
+    /// Parses `datagram` and returns it if it is the response to the query. An error response may
+    /// omit the question, because the server may not have understood it.
     fn answer(&self, spec: &Spec, datagram: &[u8]) -> Option<Message> {
         let message = Message::read(datagram)?;
         let repeats = match &message.asked {
@@ -187,7 +186,7 @@ impl Exchange for DnsExchange {
         };
         self.rcode.get_or_insert(message.rcode);
         if message.rcode != spec.rcode {
-            // One that answered well before may know nothing of EDNS.
+            // The first response had the expected code, so the server may just lack EDNS support.
             return match self.roomy {
                 Some(_) => Next::Unmeasured(Unmeasured::CutShort),
                 None => Next::Fail(Reason::DnsRcode),
@@ -201,7 +200,7 @@ impl Exchange for DnsExchange {
         } else if self.roomy.is_some() {
             Next::Unmeasured(Unmeasured::CutShort)
         } else {
-            // It may be in the part that did not come.
+            // The expected answer may be in the truncated part.
             self.id = self.next_id;
             self.roomy = Some(message::with_room(&self.question, self.id).into());
             Next::Send
@@ -210,7 +209,8 @@ impl Exchange for DnsExchange {
 
     fn waited(&mut self, _spec: &Spec) -> Next {
         if self.roomy.is_some() {
-            // It did answer; longer datagrams get lost where short ones do not.
+            // The server responded to the first query, so the network may be dropping larger
+            // datagrams.
             return Next::Unmeasured(Unmeasured::CutShort);
         }
         Next::Fail(if self.heard_else {
@@ -229,7 +229,7 @@ impl Exchange for DnsExchange {
     }
 
     fn status(&self) -> Option<u16> {
-        // 0 is no error, and no status that anybody has to see.
+        // NOERROR is not worth displaying.
         self.rcode.map(u16::from).filter(|&rcode| rcode > 0)
     }
 }

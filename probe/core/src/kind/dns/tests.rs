@@ -22,8 +22,8 @@ fn ask(spec: &Spec) -> DnsExchange {
     })
 }
 
-/// An answer to what `ask` asks: flags, and records of which each names its owner by a
-/// pointer or in full.
+/// Builds a response to the test query with `flags` and `records`, each of which is an owner name,
+/// a type and data.
 fn answer(spec: &Spec, flags: u16, records: &[(&[u8], u16, &[u8])]) -> Vec<u8> {
     let mut message = message::question(0x1234, &spec.query, spec.record_type);
     message[2..4].copy_from_slice(&(0x8000 | flags).to_be_bytes());
@@ -38,7 +38,7 @@ fn answer(spec: &Spec, flags: u16, records: &[(&[u8], u16, &[u8])]) -> Vec<u8> {
     message
 }
 
-/// Points to the question's name.
+/// A compression pointer to the name in the question.
 const ASKED: &[u8] = &[0xc0, 12];
 const PASS: Next = Next::Pass { keep: false };
 
@@ -51,7 +51,7 @@ fn an_answer_holds_what_is_expected() {
     let other = answer(&one, 0, &[(ASKED, 1, &[192, 0, 2, 8])]);
     let lacks = Next::Fail(Reason::DnsAnswer);
     assert_eq!(ask(&one).receive(&one, &other), lacks);
-    // What is said of somebody else's name is no answer, whatever it says.
+    // A record for an unrelated name does not count, even if its data matches.
     let poisoned = answer(&one, 0, &[(b"\x04evil\0", 1, &here)]);
     assert_eq!(ask(&one).receive(&one, &poisoned), lacks);
     let alias = answer(&one, 0, &[(b"\x01a\0", 1, &here), (ASKED, 5, b"\x01A\0")]);
@@ -92,8 +92,8 @@ fn only_the_answer_to_the_question_counts() {
     let mut probe = ask(&spec);
     assert_eq!(probe.waited(&spec), Next::Fail(Reason::NoAnswer));
     for other in [
-        // Another id, a question, another name, another type, two questions, more
-        // answers than there are, less than a header.
+        // The cases are a wrong id, a query, a wrong name, a wrong type, two questions, a wrong
+        // answer count, and incomplete headers.
         changed(1, 0),
         changed(2, 0),
         changed(13, b'x'),
@@ -139,12 +139,12 @@ fn what_was_cut_off_is_held_against_nobody() {
     let again = |message: &[u8]| [&[0x56, 0x78], &message[2..]].concat();
     let here = |data| answer(&one, 0, &[(ASKED, 1, data)]);
     for (message, next) in [
-        // The first answer once more, which the repeated question brings.
+        // A duplicate of the first response, as a retransmission would cause, is ignored.
         (half.clone(), Next::More),
         (again(&here(&[192, 0, 2, 7])), PASS),
         (again(&here(&[192, 0, 2, 8])), Next::Fail(Reason::DnsAnswer)),
         (again(&half), unmeasured),
-        // A server that knows no EDNS.
+        // A server without EDNS support responds with FORMERR.
         (again(&answer(&one, 1, &[])), unmeasured),
     ] {
         let mut probe = ask(&one);

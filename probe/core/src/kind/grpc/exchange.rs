@@ -1,4 +1,4 @@
-//! One question after a service's health, and the answer: a message, and then a status.
+//! The state machine of one gRPC health check call, which receives a message and then a status.
 
 use watchfire_wire::Reason;
 
@@ -8,8 +8,8 @@ use crate::kind::contract::{Exchange, Next};
 use crate::kind::http::is_late;
 use crate::limits::GRPC_MESSAGE_BYTES;
 
-/// A probe of a gRPC service. It is in a box: what it sends of its own must stay where
-/// it is while it is being sent.
+/// The state of one gRPC probe. It is boxed, because its outgoing bytes must not move while they
+/// are being sent.
 #[derive(Debug)]
 pub(crate) struct GrpcExchange(Box<State>);
 
@@ -19,17 +19,16 @@ struct State {
     heard: Heard,
 }
 
-/// What came so far.
+/// The parts of the gRPC response that have been received so far.
 #[derive(Debug, Default)]
 struct Heard {
-    /// The head says that it is gRPC.
+    /// Whether the `content-type` header indicates gRPC.
     is_grpc: bool,
-    /// The status that ends the call.
+    /// The value of `grpc-status`, once it has been received.
     status: Option<u32>,
-    /// The status was none that could be read, or there were two; or the message is
-    /// longer than any.
+    /// Whether `grpc-status` was malformed or repeated, or the message exceeded its size limit.
     broken: bool,
-    /// Messages with their heads: never more than one of the largest, and one byte.
+    /// The length-prefixed message data, up to one byte more than the largest allowed message.
     message: Vec<u8>,
 }
 
@@ -79,7 +78,7 @@ impl Exchange for GrpcExchange {
         self.0.client.has_answered()
     }
 
-    /// That of HTTP, or, if that is as it should be, that of a call that went wrong.
+    /// Returns the gRPC error status if the HTTP status is 200, and the HTTP status otherwise.
     fn status(&self) -> Option<u16> {
         let http = self.0.client.status();
         match self.0.heard.status {
@@ -93,15 +92,15 @@ impl Exchange for GrpcExchange {
     }
 }
 
-/// Every answer of gRPC's has this status.
+/// The HTTP status of every valid gRPC response.
 const HTTP_OK: u16 = 200;
 
-/// Statuses of a call (gRPC, `statuscodes.md`).
+// The gRPC status codes, from gRPC's `statuscodes.md`.
 const OK: u32 = 0;
 const NOT_FOUND: u32 = 5;
 const UNIMPLEMENTED: u32 = 12;
 
-/// Bytes before a message: whether it is compressed, and its length.
+/// The size of a gRPC message prefix: a compression flag and a four-byte length.
 const MESSAGE_HEAD: usize = 5;
 
 impl Heard {
@@ -115,14 +114,14 @@ impl Heard {
         }
     }
 
-    /// What the whole answer comes to.
+    /// Evaluates the complete response. Succeeds only if the service is SERVING.
     fn judge(&self) -> Result<(), Reason> {
         if self.broken {
             return Err(Reason::GrpcBroken);
         }
         match self.status {
             Some(OK) => {}
-            // So the protocol has it say that it does not know a service.
+            // The health checking protocol uses NOT_FOUND for an unknown service.
             Some(NOT_FOUND) => return Err(Reason::GrpcServiceUnknown),
             Some(UNIMPLEMENTED) => return Err(Reason::GrpcUnimplemented),
             Some(_) => return Err(Reason::GrpcStatus),
@@ -175,7 +174,7 @@ impl Hears for Heard {
         let room = most - self.message.len();
         self.message
             .extend_from_slice(&content[..content.len().min(room)]);
-        // A longer one is broken whatever follows: what says so need not come.
+        // An oversized message fails the probe, so there is no need to wait for the trailers.
         if self.message.len() == most {
             self.broken = true;
         }
@@ -187,8 +186,8 @@ impl Hears for Heard {
     }
 }
 
-/// The status in a `HealthCheckResponse` (field 1, a number; 0 if it is left out, as
-/// protobuf has it); nothing if it cannot be read.
+/// Parses the status (field 1) of a `HealthCheckResponse`, which defaults to 0. Returns `None` if
+/// the message is malformed.
 fn serving_status(message: &[u8]) -> Option<u64> {
     let mut rest = message;
     let mut status = 0;
@@ -198,7 +197,7 @@ fn serving_status(message: &[u8]) -> Option<u64> {
             (0, _) => return None,
             (1, 0) => status = varint(&mut rest)?,
             (1, _) => return None,
-            // Fields that a later version may add.
+            // Skip unknown fields, which a later protocol version may add.
             (_, 0) => drop(varint(&mut rest)?),
             (_, 1) => rest = rest.get(8..)?,
             (_, 2) => {

@@ -1,5 +1,5 @@
-//! gRPC's own health check: `grpc.health.v1.Health/Check`, over HTTP/2, without TLS
-//! (prior knowledge) or with it (ALPN `h2`). It passes where the service is SERVING.
+//! The `grpc` check, which calls `grpc.health.v1.Health/Check` and passes if the service is
+//! SERVING. It uses HTTP/2 with prior knowledge, or TLS with the ALPN protocol `h2`.
 
 mod exchange;
 mod spec;

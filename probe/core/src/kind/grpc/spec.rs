@@ -1,4 +1,4 @@
-//! Which service's health is asked for, and the question as gRPC frames it.
+//! The settings of a gRPC health check, and the encoding of its request message.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -6,23 +6,24 @@ use core::time::Duration;
 use crate::kind::http::host_of;
 use crate::limits::GRPC_SERVICE_BYTES;
 
-/// Which service's health is asked for, and how.
+/// The settings of a gRPC health check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// The service; of an empty one the whole server's health.
+    /// The name of the service to check. An empty name checks the whole server.
     pub service: String,
-    /// The request's authority.
+    /// The `:authority` of the request.
     pub host: String,
-    /// Metadata that is sent, in this order.
+    /// The custom metadata of the request, in order.
     pub headers: Vec<(String, String)>,
-    /// A first byte that comes later makes a serving one degraded.
+    /// The time to the first byte above which a serving origin is degraded.
     pub degraded_after: Option<Duration>,
-    /// Close with FIN, for origins that mind a reset.
+    /// Whether to close with FIN, for origins that treat a TCP reset as an error.
     pub close_fin: bool,
 }
 
 impl Spec {
-    /// The whole server's health.
+    /// Creates a check of the overall health of the server at `target`.
+    #[doc(alias = "whole_server")]
     #[must_use]
     pub fn of_server(target: &SocketAddr) -> Self {
         Self {
@@ -34,7 +35,7 @@ impl Spec {
         }
     }
 
-    /// The request: a message with its head, and in it the service, if one is named.
+    /// Encodes the length-prefixed `HealthCheckRequest`. An empty service name is omitted.
     pub(super) fn message(&self) -> Vec<u8> {
         const SERVICE: u8 = 1 << 3 | 2;
         let mut message = Vec::new();

@@ -1,4 +1,4 @@
-//! What a health service may answer, each by its own name.
+//! Tests that each response of a gRPC health service maps to the right reason.
 
 use watchfire_wire::Reason;
 
@@ -47,7 +47,7 @@ fn grpc_health_is_told_apart() {
     let cases = [
         (serving(1), Ok(())),
         (in_two.headers(END_STREAM, &ok), Ok(())),
-        // A field of a later version before it.
+        // An unknown field precedes the status.
         (answer(&message(b"\x12\x03abc\x08\x01"), &ok), Ok(())),
         (serving(2), Err(Reason::GrpcNotServing)),
         (serving(0), Err(Reason::GrpcUnknown)),
@@ -63,7 +63,8 @@ fn grpc_health_is_told_apart() {
         ),
         (gateway, Err(Reason::BadStatus)),
         (html, broken),
-        // No status, two, none that is one; no message, two, half a one.
+        // The status is missing, repeated or malformed, or the message is missing, repeated or
+        // incomplete.
         (answer(&message(&[8, 1]), &[("a", "b")]), broken),
         (answer(&message(&[8, 1]), &[ok[0], ok[0]]), broken),
         (answer(&message(&[8, 1]), &[("grpc-status", "OK")]), broken),

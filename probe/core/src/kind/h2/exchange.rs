@@ -1,4 +1,4 @@
-//! One request over HTTP/2 and its response.
+//! The state machine of one HTTP/2 probe.
 
 use watchfire_wire::Reason;
 
@@ -7,25 +7,26 @@ use crate::http2::{Hears, Http2Client, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
 use crate::kind::http::{self, BodyPrefix, Expected, HeadMatches, Method, Plain, Wanted};
 
-/// A probe of an HTTP/2 check. It is in a box: what it sends of its own must stay where
-/// it is while it is being sent.
+/// The state of one HTTP/2 probe. It is boxed, because its outgoing bytes must not move while they
+/// are being sent.
 #[derive(Debug)]
 pub(crate) struct H2Exchange(Box<State>);
 
 #[derive(Debug)]
 struct State {
     client: Http2Client,
-    /// What was seen of the head, where the check looks at it.
+    /// The results of the header rules, or `None` if the check has only default settings.
     seen: Option<Box<HeadMatches>>,
     body: Body,
 }
 
-/// The content of a response.
+/// The state of the response body.
 #[derive(Debug)]
 struct Body {
     kept: BodyPrefix,
-    /// How much of it came, and is enough.
+    /// The number of content bytes received so far.
     length: u64,
+    /// The number of content bytes after which the probe stops reading.
     enough: u64,
 }
 
@@ -108,7 +109,7 @@ impl Exchange for H2Exchange {
     }
 }
 
-/// What a check wants of a head, and what it keeps of a body.
+/// Passes an HTTP/2 response to the check's head matcher and body collector.
 struct Hearing<'a, W> {
     wanted: W,
     body: &'a mut Body,

@@ -1,6 +1,5 @@
-//! One HTTP/2 request, and what is expected of its response: everything that `http`
-//! expects, over frames. Without TLS it speaks HTTP/2 at once (prior knowledge); in TLS
-//! it offers `h2` by ALPN, and takes no other answer.
+//! The `h2` check, which sends one HTTP/2 request and supports the same expectations as `http`.
+//! Without TLS, it uses prior knowledge. With TLS, it offers and requires the ALPN protocol `h2`.
 
 mod exchange;
 mod spec;
@@ -19,7 +18,7 @@ use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;
 use crate::trace::shown;
 
-/// The keys of `http`, without those that HTTP/1 alone has.
+/// A view of the configuration keys that hides those specific to HTTP/1.
 struct Shared<'a>(&'a mut dyn Keys);
 
 impl Keys for Shared<'_> {
@@ -105,7 +104,7 @@ impl CheckKind for Spec {
     }
 }
 
-/// Whether these headers may be sent over HTTP/2.
+/// Rejects the connection-specific headers that HTTP/2 forbids.
 pub(super) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyError> {
     let of_http1 = |name: &str| {
         let known = |known: &&str| name.eq_ignore_ascii_case(known);

@@ -1,16 +1,16 @@
-//! What one HTTP/2 request asks, and what is expected of its response.
+//! The settings of an HTTP/2 check.
 
 use crate::kind::http;
 
-/// An HTTP/2 request and what to expect of its response.
+/// The request of an HTTP/2 check and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// What `http` would ask and expect; its connection is never kept.
+    /// The request and expectations, shared with the `http` kind. Keep-alive is always disabled.
     pub(crate) http: http::Spec,
 }
 
 impl Spec {
-    /// HTTP/2 for what an `http` check asks and expects.
+    /// Creates an HTTP/2 check with the request and expectations of `http`, without keep-alive.
     #[must_use]
     pub fn new(http: http::Spec) -> Self {
         Self {
@@ -21,7 +21,7 @@ impl Spec {
         }
     }
 
-    /// The headers that it names.
+    /// Returns the custom request headers.
     pub(super) fn headers(&self) -> &[(String, String)] {
         let extra = self.http.extra.as_ref();
         extra.map_or(&[], |extra| &extra.headers)

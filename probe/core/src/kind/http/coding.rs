@@ -23,13 +23,13 @@ enum Coding {
 /// The codings that a response's `Content-Encoding` headers list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Codings {
-    /// In the order in which the origin applied them.
+    /// The codings in the order in which the origin applied them.
     applied: [Option<Coding>; BODY_CODINGS],
     has_unknown: bool,
     has_too_many: bool,
 }
 
-/// Why a decoder stopped.
+/// The reason why a decoder stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DecodeEnd {
     /// The stream ended, or the output reached its limit.

@@ -14,7 +14,7 @@ const FIRST_ATTEMPT_BYTES: u32 = 8 * 1_024;
 pub(crate) struct BodyPrefix {
     /// The body as it was received, without framing.
     bytes: Vec<u8>,
-    /// How many bytes are collected; 0 if no rule needs any.
+    /// The number of bytes to collect, or 0 if the check has no body rule.
     limit: u32,
     codings: Codings,
 }
@@ -67,7 +67,7 @@ impl BodyPrefix {
     ///
     /// # Errors
     ///
-    /// The content does not match, or cannot be decoded.
+    /// Fails if the content does not match or cannot be decoded.
     pub(crate) fn verify(&self, holds: impl FnOnce(&[u8]) -> bool) -> Result<(), Reason> {
         // A response to HEAD names the coding of a body that it does not have.
         if !self.codings.is_compressed() || self.bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! One request and its response.
+//! The state machine of one HTTP/1 probe.
 
 use watchfire_wire::Reason;
 
@@ -7,11 +7,11 @@ use super::response::{Progress, Response};
 use super::spec::{Method, Spec};
 use crate::kind::contract::{Exchange, Next};
 
-/// A probe of an HTTP check.
+/// The state of one HTTP/1 probe.
 #[derive(Debug)]
 pub(crate) struct HttpExchange {
     response: Response,
-    /// What was seen of the head, where the check looks at it.
+    /// The results of the header rules, or `None` if the check has only default settings.
     seen: Option<Box<HeadMatches>>,
 }
 
@@ -31,8 +31,7 @@ impl HttpExchange {
                 Ok(()) => Next::Pass { keep: keep_alive },
                 Err(reason) => Next::Fail(reason),
             },
-            // "Request Timeout": it was about to close the connection that it
-            // had waited on.
+            // Status 408 (Request Timeout) may mean that the origin was closing an idle connection.
             Progress::Failed(Reason::BadStatus) if self.response.status() == 408 => {
                 Next::Stale(Reason::BadStatus)
             }

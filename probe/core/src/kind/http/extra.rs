@@ -1,4 +1,4 @@
-//! What an HTTP check may say beside method, path, host and status.
+//! The optional settings of an HTTP check, beyond its method, path, host and expected status.
 
 use core::fmt;
 use core::time::Duration;
@@ -10,7 +10,7 @@ use crate::check::encoding::Canonical;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES};
 
-/// The keys that make it, but for `version`.
+/// The configuration keys of [`Extra`], except `version`, which only HTTP/1 has.
 pub(crate) const KEYS: &[&str] = &[
     "body",
     "headers",
@@ -27,35 +27,36 @@ pub(crate) const KEYS: &[&str] = &[
     "close",
 ];
 
-/// Everything that most checks leave at its default.
+/// The settings of an HTTP check that most checks leave at their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Extra {
-    /// Speak HTTP/1.0.
+    /// Whether to send HTTP/1.0 instead of HTTP/1.1.
     pub old_version: bool,
-    /// Sent after the head.
+    /// The request body.
     pub body: String,
-    /// Sent in the head, in this order.
+    /// The custom request headers, in order.
     pub headers: Vec<(String, String)>,
-    /// What the response's headers must be.
+    /// The rules that the response headers must all satisfy.
     pub expect_headers: Vec<HeaderRule>,
-    /// What the response's body must hold.
+    /// The rules that the response body must all satisfy.
     pub expect_body: Vec<BodyRule>,
-    /// What makes an origin that is Up degraded.
+    /// The conditions under which a passing origin is degraded.
     pub degraded: Signs,
-    /// A first byte that comes later makes it degraded too.
+    /// The time to the first byte above which a passing origin is degraded.
     pub degraded_after: Option<Duration>,
-    /// What makes it Down at once, whatever `fall` says.
+    /// The conditions that mark the origin Down immediately, regardless of `fall`.
     pub down_at_once: Signs,
-    /// Close with FIN, for origins that mind a reset.
+    /// Whether to close with FIN, for origins that treat a TCP reset as an error.
     pub close_fin: bool,
 }
 
-/// Signs in a response's head.
+/// Conditions on the status and headers of a response. One matching condition is enough.
+#[doc(alias = "Conditions")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Signs {
-    /// One of these statuses.
+    /// The status codes that match.
     pub status: Option<StatusSet>,
-    /// One of these headers.
+    /// The header rules, of which any one may match.
     pub headers: Vec<HeaderRule>,
 }
 
@@ -89,7 +90,7 @@ impl Signs {
     }
 }
 
-/// Reads a set of statuses from a key's text.
+/// Parses `text`, the value of `key`, as a set of status codes.
 pub(super) fn statuses(key: &'static str, text: &str) -> Result<StatusSet, KeyError> {
     text.parse().map_err(|error: StatusSetError| {
         KeyError::new(
@@ -101,11 +102,11 @@ pub(super) fn statuses(key: &'static str, text: &str) -> Result<StatusSet, KeyEr
 }
 
 impl Extra {
-    /// Takes its keys; nothing if none of them says anything.
+    /// Parses the optional settings from `keys`. Returns `None` if all have their defaults.
     ///
     /// # Errors
     ///
-    /// A key that means nothing.
+    /// Fails if the value of a key is invalid.
     pub(super) fn read(keys: &mut dyn Keys) -> Result<Option<Box<Self>>, KeyError> {
         let headers = read_headers(keys)?;
         let extra = Self {
@@ -157,20 +158,20 @@ impl Extra {
     }
 }
 
-/// Takes the headers that a check sends as its own.
+/// Parses the custom request headers from the keys `headers` and `headers_file`.
 pub(crate) fn read_headers(keys: &mut dyn Keys) -> Result<Vec<(String, String)>, KeyError> {
     let mut headers = keys::texts(keys, "headers")?.unwrap_or_default();
     headers.extend(keys::texts(keys, "headers_file")?.unwrap_or_default());
     Ok(headers)
 }
 
-/// Takes how a connection is closed: with FIN, or with a reset.
+/// Parses the key `close`. Returns `true` for FIN, and `false` for a reset, which is the default.
 pub(crate) fn read_close(keys: &mut dyn Keys) -> Result<bool, KeyError> {
     let close = keys::word(keys, "close", &[("reset", false), ("fin", true)])?;
     Ok(close.unwrap_or(false))
 }
 
-/// Whether a check may send these headers as its own.
+/// Validates the number, size and syntax of custom request headers, and rejects reserved names.
 pub(crate) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyError> {
     let bytes: usize = headers
         .iter()
@@ -193,7 +194,7 @@ pub(crate) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyEr
         if !is_header_name(name) || !is_header_value(value) {
             return Err(KeyError::new(
                 "headers",
-                // The value may be a secret.
+                // Omit the value, which may be a secret.
                 format!(
                     "the header {name:?} cannot be sent: its name or value contains an \
                      invalid character"
@@ -218,8 +219,8 @@ pub(crate) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyEr
 }
 
 impl fmt::Display for Extra {
-    /// For people: what is expected, but no header or body that is sent, for
-    /// those may be secrets.
+    /// Formats the expectations. The request headers and body are omitted, because they may contain
+    /// secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for rule in &self.expect_headers {
             write!(f, ", {rule}")?;

@@ -1,9 +1,8 @@
-//! The head of a response: its status line and headers.
+//! Parses the head of an HTTP/1 response: its status line and headers.
 //!
-//! What HAProxy forwards and curl takes is a head; what either of them refuses
-//! is none. So some of what the grammar forbids passes (folded headers, several
-//! spaces, control characters in a value), and some of what one of them lets
-//! through does not. docs/reference/verdicts.md has both lists.
+//! The parser accepts a head if both HAProxy and curl accept it. It therefore allows some input
+//! that the grammar forbids (folded headers, repeated spaces, control characters in a value), and
+//! rejects some that only one of the two accepts. `docs/reference/verdicts.md` lists both sets.
 
 use core::mem::MaybeUninit;
 
@@ -13,51 +12,53 @@ use super::header::is_token;
 use super::judge::Wanted;
 use crate::limits::{HEADER_NAME_BYTES, HEADERS};
 
-/// What every response starts with.
+/// The prefix of every HTTP/1 response.
 pub(super) const START: &[u8] = b"HTTP/";
 
-/// How a body ends.
+/// The method by which the end of a response body is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// There is none, or it is empty.
+    /// The body is absent or empty.
     None,
-    /// By its length.
+    /// The body has this `Content-Length`.
     Length(u64),
-    /// By its last chunk.
+    /// The body uses chunked transfer encoding.
     Chunked,
-    /// With the connection.
+    /// The body ends when the origin closes the connection.
     UntilClose,
 }
 
-/// What a head says.
+/// The status, framing and keep-alive information of a response head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResponseHead {
     pub(super) status: u16,
-    /// The version keeps connections open unless it says otherwise.
+    /// Whether the HTTP version defaults to keep-alive.
     persistent: bool,
     length: Option<u64>,
-    /// It names transfer codings, if only none: its length says nothing.
+    /// Whether a `Transfer-Encoding` header is present. Even an empty one overrides
+    /// `Content-Length`.
     transferred: bool,
     coded: bool,
     close: bool,
     keep: bool,
 }
 
-/// What a piece of bytes holds.
+/// The result of the strict parser.
 pub(super) enum HeadProgress {
-    /// A whole head, and how long it is.
+    /// The head is complete and valid, and has this length in bytes.
     Whole(ResponseHead, usize),
-    /// One that must be looked at to its end and then parsed with patience.
+    /// The head is incomplete or nonstandard, so it must be buffered and may need the lenient
+    /// parser.
     Unclear,
 }
 
 impl ResponseHead {
-    /// Looks for a head at the start of `bytes`: nearly always it is whole and
-    /// as the grammar wants it.
+    /// Parses a complete, well-formed head at the start of `bytes`, and passes its headers to
+    /// `matcher`. This fast path handles nearly all responses.
     ///
     /// # Errors
     ///
-    /// What the head says of its body makes no sense, or it is too large.
+    /// Fails if the status or the body framing is invalid, or a header name is too long.
     pub(super) fn quick(bytes: &[u8], wanted: &mut impl Wanted) -> Result<HeadProgress, Reason> {
         let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
         let mut parsed = httparse::Response::new(&mut []);
@@ -84,19 +85,18 @@ impl ResponseHead {
         Ok(HeadProgress::Whole(head, length))
     }
 
-    /// Parses a head that `bytes` hold to its last byte, with as much patience
-    /// as the proxies have.
+    /// Parses the complete head in `bytes` as leniently as HAProxy and curl do, and passes its
+    /// headers to `matcher`.
     ///
     /// # Errors
     ///
-    /// It is none, or what it says of its body makes no sense, or it is too
-    /// large.
+    /// Fails if the head is not HTTP, has invalid body framing, or exceeds a limit.
     pub(super) fn patient(bytes: &[u8], wanted: &mut impl Wanted) -> Result<Self, Reason> {
         let mut lines = bytes
             .split(|&byte| byte == b'\n')
             .map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let mut head = status_line(lines.next().unwrap_or_default()).ok_or(Reason::NotHttp)?;
-        // The header so far, for a next line that continues it.
+        // Hold back the current header, because a folded line may continue it.
         let mut header: Option<(&[u8], Vec<u8>)> = None;
         let mut count = 0;
         for line in lines {
@@ -134,9 +134,9 @@ impl ResponseHead {
         Err(Reason::NotHttp)
     }
 
-    /// Takes note of one header.
+    /// Validates one header, and records its effect on the body framing and on keep-alive.
     fn header(&mut self, name: &[u8], value: &[u8]) -> Result<(), Reason> {
-        // Lengths first: they tell nearly all headers apart.
+        // Compare the length first, because it rules out nearly all headers.
         match name.len() {
             HEADER_NAME_BYTES.. => return Err(Reason::HeadersTooLarge),
             14 if is(name, b"content-length") => {
@@ -152,7 +152,7 @@ impl ResponseHead {
                 }
                 self.transferred = true;
                 for token in tokens(value) {
-                    // No other coding is forwarded, and none twice.
+                    // HAProxy forwards only `chunked`, and only if it appears once.
                     if self.coded || !token.eq_ignore_ascii_case(b"chunked") {
                         return Err(Reason::BadBody);
                     }
@@ -170,12 +170,13 @@ impl ResponseHead {
         Ok(())
     }
 
-    /// Whether it is followed by another head.
+    /// Returns `true` for an interim (1xx) response, which is followed by another head.
     pub(super) const fn is_interim(&self) -> bool {
         matches!(self.status, 100 | 102..=199)
     }
 
-    /// How the body ends (RFC 9112, section 6.3).
+    /// Returns the framing of the body (RFC 9112, section 6.3). `head_only` is set for a HEAD
+    /// request.
     pub(super) const fn framing(&self, head_only: bool) -> Framing {
         if head_only || matches!(self.status, 101 | 204 | 304) {
             return Framing::None;
@@ -190,23 +191,23 @@ impl ResponseHead {
         }
     }
 
-    /// Whether the connection outlives the body.
+    /// Returns `true` if the connection can be reused after this response.
     pub(super) const fn keeps_alive(&self) -> bool {
         !self.close && (self.keep || self.persistent) && !(self.coded && self.length.is_some())
     }
 }
 
-/// The lowest status.
+/// The lowest valid status code.
 const LOWEST: u16 = 100;
 
-/// `HTTP/1.1 200 OK`, with any number of spaces.
+/// Parses a status line such as `HTTP/1.1 200 OK`, allowing repeated spaces.
 fn status_line(line: &[u8]) -> Option<ResponseHead> {
     if line.iter().any(|byte| matches!(byte, b'\0' | b'\r')) {
         return None;
     }
     let rest = line.strip_prefix(START)?;
     let persistent = match rest.get(..3)? {
-        // Some servers answer 1.1 with 2.0, and mean 1.1.
+        // Some servers respond with the version 2.0 but speak HTTP/1.1.
         b"1.1" | b"2.0" => true,
         b"1.0" => false,
         _ => return None,
@@ -231,7 +232,7 @@ fn is(name: &[u8], lower: &[u8]) -> bool {
     name.eq_ignore_ascii_case(lower)
 }
 
-/// The value of a Content-Length; a list of equal values counts as one.
+/// Parses a `Content-Length` value. A list of equal values counts as one value.
 fn content_length(value: &[u8]) -> Option<u64> {
     let mut length = None;
     for token in value.split(|&byte| byte == b',') {
@@ -261,7 +262,7 @@ fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 mod tests {
     use super::*;
 
-    /// Takes every header and every status.
+    /// A matcher that accepts every header and every status.
     struct Anything;
 
     impl Wanted for Anything {

@@ -1,22 +1,22 @@
-//! What headers may look like, in requests and in responses.
+//! The syntax of HTTP header names and values.
 
-/// Headers that follow from other keys.
+/// The headers that a check cannot set directly, because they are generated from other keys.
 pub(super) const FORBIDDEN: &[&str] =
     &["host", "connection", "content-length", "transfer-encoding"];
 
-/// Whether a text may be a header's name.
+/// Returns `true` if `name` is a valid header name.
 pub(super) fn is_header_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_token)
 }
 
-/// Whether a text may be a header's value in a request.
+/// Returns `true` if `value` is allowed as the value of a request header.
 pub(super) fn is_header_value(value: &str) -> bool {
     value
         .bytes()
         .all(|byte| byte == b' ' || byte == b'\t' || byte.is_ascii_graphic())
 }
 
-/// Whether a byte may be part of a header's name.
+/// Returns `true` if `byte` is a token character, which may appear in a header name.
 pub(crate) const fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(

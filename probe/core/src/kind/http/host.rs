@@ -1,12 +1,12 @@
-//! The Host header: what it is of a target, and what it may be.
+//! Builds and validates the `Host` header.
 
 use core::net::{Ipv6Addr, SocketAddr};
 
 use crate::keys::KeyError;
 use crate::limits::HOST_BYTES;
 
-/// A target as a Host header has it: with its port, and without the zone, which
-/// means something on this host alone (RFC 6874).
+/// Formats `target` as a `Host` header with a port. An IPv6 zone is omitted, because it is
+/// meaningful only on this host (RFC 6874).
 pub(crate) fn host_of(target: &SocketAddr) -> String {
     match target {
         SocketAddr::V4(v4) => v4.to_string(),
@@ -14,19 +14,19 @@ pub(crate) fn host_of(target: &SocketAddr) -> String {
     }
 }
 
-/// A Host header's host alone, an address without its brackets.
+/// Returns the `Host` header value `host` without its port and without IPv6 brackets.
 pub(crate) fn without_port(host: &str) -> &str {
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address;
     }
     match host.rsplit_once(':') {
-        // More than one colon: an address of IPv6 without brackets.
+        // A value with several colons is an IPv6 address without brackets.
         Some((name, _)) if !name.contains(':') => name,
         _ => host,
     }
 }
 
-/// Whether a Host header, or an authority, may be this.
+/// Validates `host` as a `Host` header or `:authority`: a name or address with an optional port.
 pub(crate) fn validate_host(host: &str) -> Result<(), KeyError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);

@@ -1,4 +1,4 @@
-//! What a check wants of a response, whichever version of HTTP it came in.
+//! Matches a response's status and headers against a check's expectations, for any HTTP version.
 
 use core::time::Duration;
 
@@ -8,16 +8,17 @@ use super::coding::Codings;
 use super::extra::{Extra, Signs};
 use super::spec::Spec;
 
-/// What a check wants of a head.
+/// Evaluates the head of a response while it is parsed.
 pub(crate) trait Wanted {
-    /// A header, in the order in which they come. A head may be read twice.
+    /// Handles one header. After a [`reset`](Self::reset), the same header may be passed again.
     fn header(&mut self, name: &[u8], value: &[u8]);
 
-    /// What was told of headers so far was of an interim head, or is told
+    /// Discards the headers so far, because they belong to an interim response or will be parsed
     /// again.
     fn again(&mut self);
 
-    /// The final status, after its headers.
+    /// Evaluates the final `status` together with the preceding headers. Returns the reason if the
+    /// probe fails.
     fn judge(&mut self, status: u16) -> Result<(), Reason>;
 
     /// Returns the content codings among the headers, if the check has body rules.
@@ -26,10 +27,10 @@ pub(crate) trait Wanted {
     }
 }
 
-/// What was seen of a head.
+/// The results of matching a check's rules against a response head.
 #[derive(Debug, Default)]
 pub(crate) struct HeadMatches {
-    /// Which of the expected headers came; more are never configured.
+    /// A bitmap of the `expect_headers` rules that have matched. A check has fewer than 64 rules.
     expected: u64,
     degraded: bool,
     down_at_once: bool,
@@ -37,7 +38,7 @@ pub(crate) struct HeadMatches {
 }
 
 impl HeadMatches {
-    /// What is to be seen of a response, where a check looks at more than its status.
+    /// Creates empty results, or returns `None` if `spec` has no optional settings.
     pub(crate) fn of(spec: &Spec) -> Option<Box<Self>> {
         spec.extra.as_ref().map(|_| Box::default())
     }
@@ -47,18 +48,18 @@ impl HeadMatches {
     }
 }
 
-/// Whether a response that passed shows a sign of trouble.
+/// Returns `true` if a passing response was too slow or matched a `degraded_*` rule.
 pub(crate) fn is_degraded(spec: &Spec, seen: Option<&HeadMatches>, first_byte_us: u32) -> bool {
     let most = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
     is_late(most, first_byte_us) || seen.is_some_and(|seen| seen.degraded)
 }
 
-/// Whether a first byte after so many microseconds came later than it should.
+/// Returns `true` if the time to the first byte exceeds `limit`.
 pub(crate) fn is_late(most: Option<Duration>, first_byte_us: u32) -> bool {
     most.is_some_and(|most| u128::from(first_byte_us) > most.as_micros())
 }
 
-/// A check that looks at the status alone.
+/// The matcher for a check that inspects only the status code.
 pub(crate) struct Plain<'a>(pub(crate) &'a Spec);
 
 impl Wanted for Plain<'_> {
@@ -75,7 +76,7 @@ impl Wanted for Plain<'_> {
     }
 }
 
-/// A check that looks at headers too.
+/// The matcher for a check that has optional rules for the status and headers.
 pub(crate) struct Expected<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) extra: &'a Extra,
@@ -118,7 +119,7 @@ impl Wanted for Expected<'_> {
         if self.seen.down_at_once {
             return Err(Reason::DownAtOnce);
         }
-        // A sign of trouble is one of an origin that is up.
+        // A status in `degraded_status` passes even if `expect` does not list it.
         if !is_sign && !self.spec.expect.contains(status) {
             return Err(Reason::BadStatus);
         }

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 request, and what is expected of its response.
+//! The `http` check, which sends one HTTP/1 request and verifies the response.
 
 mod coding;
 mod content;
@@ -34,13 +34,13 @@ use crate::limits::{BODY_SENT_KEPT_BYTES, PATH_BYTES};
 use crate::stream::TlsSpec;
 use crate::trace::shown;
 
-/// The keys of a request, in whichever version of HTTP.
+/// The request keys that all HTTP versions share.
 pub(crate) const REQUEST_KEYS: &[&str] = &["method", "path", "host", "expect"];
 
-/// The keys that HTTP/1 alone has.
+/// The keys that apply only to HTTP/1.
 pub(crate) const OWN_KEYS: &[&str] = &["connection", "version"];
 
-/// Statuses that pass unless configured.
+/// The default value of the key `expect`.
 const EXPECT: &str = "200-399";
 
 impl CheckKind for Spec {
@@ -67,7 +67,7 @@ impl CheckKind for Spec {
     fn validate(&self) -> Result<(), KeyError> {
         validate_path(&self.path)?;
         let is_old = self.extra.as_ref().is_some_and(|extra| extra.old_version);
-        // HTTP/1.0 knows requests without one.
+        // HTTP/1.0 allows a request without a `Host` header.
         if !(self.host.is_empty() && is_old) {
             validate_host(&self.host)?;
         }
@@ -95,7 +95,7 @@ impl CheckKind for Spec {
         }
         out.byte(u8::from(self.reuse));
         out.tls(tls);
-        // Written only where there is one: names are to stay.
+        // Write nothing for the defaults, so that existing check ids do not change.
         if let Some(extra) = &self.extra {
             out.byte(1);
             extra.canonical(out);
@@ -104,8 +104,8 @@ impl CheckKind for Spec {
 
     fn transport(&self, _tls: bool) -> Transport {
         Transport::Stream {
-            // A long body may still be leaving when the answer is whole: the next
-            // probe's request would stand in the midst of it.
+            // The response may be complete while a large body is still being sent. The next probe's
+            // request would then be mixed into that body.
             keep: self.reuse && self.body_sent_bytes() <= BODY_SENT_KEPT_BYTES,
             origin_first: false,
             fin: self.extra.as_ref().is_some_and(|extra| extra.close_fin),
@@ -224,7 +224,7 @@ mod tests {
         }
     }
 
-    /// Its last bytes may still leave when an answer to its first ones is whole.
+    /// A large body may still be in transit when the response is complete.
     #[test]
     fn a_long_body_keeps_no_connection() {
         let target = "192.0.2.7:80".parse().unwrap();

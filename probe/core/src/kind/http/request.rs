@@ -1,12 +1,12 @@
-//! The bytes of a check's request, built once.
+//! Builds the HTTP/1 request of a check.
 
 use core::fmt::Write as _;
 
 use super::spec::{Method, Spec};
 use crate::limits::USER_AGENT_BYTES;
 
-/// The whole request of `spec`. What `user_agent` holds beyond its limit, and
-/// bytes that no header value may hold, are left out.
+/// Serializes the request of `spec`. `user_agent` is truncated to its limit, and its invalid
+/// characters are removed.
 #[must_use]
 pub(super) fn build(spec: &Spec, user_agent: &str) -> Box<[u8]> {
     let agent: String = user_agent

@@ -1,8 +1,7 @@
-//! Reads one HTTP/1.x response: its status, and where it ends.
+//! An incremental parser for one HTTP/1.x response.
 //!
-//! Bytes come in as they arrive, in pieces of any size; the result does not
-//! depend on where they were cut. The body is measured; of its content only as
-//! much is kept as a check looks at.
+//! The input may arrive in chunks of any size, and the result does not depend on their boundaries.
+//! The parser stores only the part of the body that the check's rules inspect.
 
 use watchfire_wire::Reason;
 
@@ -13,77 +12,76 @@ use crate::limits::{
     BODY_BYTES, CHUNK_LINE_BYTES, HEAD_BYTES, INTERIM_HEADS, TRAILER_BYTES, TRAILER_LINE_BYTES,
 };
 
-/// What is known after some bytes.
+/// The state of a response after some input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// The response goes on.
+    /// The response is incomplete.
     More,
-    /// The response ended.
+    /// The response is complete, or enough of it has been read.
     Done {
         /// The final status.
         status: u16,
-        /// Whether the connection may carry another request.
+        /// Whether the connection can be reused for another request.
         keep_alive: bool,
     },
-    /// It is not a response, or not one that ends well.
+    /// The response is malformed or does not meet the check's expectations.
     Failed(Reason),
 }
 
-/// A response being read.
+/// The incremental parser of one HTTP/1.x response.
 #[derive(Debug)]
 pub(super) struct Response {
     state: State,
-    /// The request was HEAD: there is no body whatever the head says.
+    /// Whether the request was HEAD, so that the response has no body regardless of its headers.
     head_only: bool,
     keep_alive: bool,
     interim: u8,
     status: u16,
-    /// Bytes of the body so far, framing included.
+    /// The number of body bytes read so far, including framing.
     body: u64,
-    /// The current head's bytes, if it did not come in one piece.
+    /// The buffered bytes of a head that arrives in several chunks.
     partial: Vec<u8>,
     kept: BodyPrefix,
-    /// A body of so many bytes, framing included, is read no further.
+    /// The number of body bytes, including framing, after which the parser stops reading.
     enough: u64,
 }
 
-/// Where in the response the next byte belongs.
+/// The part of the response that the parser is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// In a head, with so many bytes in its current line.
+    /// In a head. `line` is the number of bytes in its current line.
     Head { line: u32 },
-    /// In a body of known length, with so many bytes to come.
+    /// In a body of known length, with this many bytes remaining.
     Length(u64),
-    /// In a body that the connection's end will end.
+    /// In a body that ends when the connection closes.
     UntilClose,
-    /// In a chunk's size.
+    /// In the hexadecimal size of a chunk.
     Size { value: u64, digits: u8 },
-    /// In the space after a chunk's size.
+    /// In the whitespace after a chunk's size.
     Padding { value: u64 },
-    /// In what follows a chunk's size on its line.
+    /// In the extensions after a chunk's size.
     Extension { value: u64, length: u32 },
-    /// Between the two bytes of that line's end.
+    /// Between the CR and the LF that end a chunk's size line.
     SizeEnd { value: u64 },
-    /// In a chunk, with so many bytes to come.
+    /// In the data of a chunk, with this many bytes remaining.
     Chunk(u64),
-    /// In the line end after a chunk.
+    /// In the line ending after a chunk's data.
     ChunkEnd { cr: bool },
-    /// In the trailer: bytes so far, bytes in the current line, whether a colon was
-    /// among them, and whether the last byte began a line's end.
+    /// In the trailers. The fields are their total length, the length of the current line, whether
+    /// that line has a colon, and whether the last byte was a CR.
     Trailer {
         total: u32,
         line: u32,
         colon: bool,
         cr: bool,
     },
-    /// Over.
+    /// The response has ended or failed.
     Ended,
 }
 
 impl Response {
-    /// A response to a request whose method was HEAD, or another. So many
-    /// bytes of its content are kept, and then, or after so many bytes of its
-    /// body, the rest is not read.
+    /// Creates a parser. `head_only` is set for a HEAD request. The parser stops reading the body
+    /// once it has stored `keep` bytes of content (unless `keep` is 0) or has read `enough` bytes.
     #[must_use]
     pub(super) fn new(head_only: bool, keep: u32, enough: u64) -> Self {
         Self {
@@ -99,7 +97,7 @@ impl Response {
         }
     }
 
-    /// Takes the next bytes. After `Done` or `Failed` nothing more is read.
+    /// Parses the next `bytes`. After `Done` or `Failed`, further input is ignored.
     pub(super) fn feed(&mut self, bytes: &[u8], wanted: &mut impl Wanted) -> Progress {
         let mut rest = bytes;
         loop {
@@ -113,7 +111,7 @@ impl Response {
                 return match self.body(&mut rest) {
                     Progress::Done { status, keep_alive } => Progress::Done {
                         status,
-                        // Bytes after the end belong to no request of ours.
+                        // Extra bytes after the response make the connection unusable.
                         keep_alive: keep_alive && rest.is_empty(),
                     },
                     other => other,
@@ -122,7 +120,7 @@ impl Response {
         }
     }
 
-    /// The origin closed its side.
+    /// Handles the end of the stream, which completes only a body that is delimited by the close.
     pub(super) fn eof(&mut self) -> Progress {
         let state = core::mem::replace(&mut self.state, State::Ended);
         if state == State::UntilClose {
@@ -134,10 +132,10 @@ impl Response {
         Progress::Failed(Reason::ClosedEarly)
     }
 
-    /// Reads (the rest of) one head. `More` with bytes left means that it
-    /// ended and that the next state reads on.
+    /// Parses head bytes from `rest`. If the result is `More` and input remains, the head has ended
+    /// and the next state continues.
     fn head(&mut self, rest: &mut &[u8], wanted: &mut impl Wanted) -> Progress {
-        // Nearly always the whole head is here in one piece.
+        // Use the fast path if the whole head is in one chunk, which is nearly always the case.
         if self.partial.is_empty() && rest.starts_with(START) {
             match ResponseHead::quick(rest, wanted) {
                 Ok(HeadProgress::Whole(head, length)) => {
@@ -152,8 +150,7 @@ impl Response {
                 Err(reason) => return self.fail(reason),
             }
         }
-        // Otherwise its end is looked for byte by byte, and only then is it
-        // parsed: once, however many pieces it came in.
+        // Otherwise, scan for the end of the head, so that it is parsed only once it is complete.
         let State::Head { mut line } = self.state else {
             return Progress::More;
         };
@@ -172,7 +169,7 @@ impl Response {
                     return self.whole_head(wanted, rest.is_empty());
                 }
                 b'\n' => line = 0,
-                // A bare CR within a line is the parser's to refuse.
+                // The head parser rejects a bare CR within a line.
                 b'\r' => {}
                 _ => line += 1,
             }
@@ -183,7 +180,7 @@ impl Response {
         Progress::More
     }
 
-    /// Parses the head that `partial` holds to its last byte.
+    /// Parses the complete head in `partial`. `last` is set if no input follows it.
     fn whole_head(&mut self, wanted: &mut impl Wanted, last: bool) -> Progress {
         let bytes = core::mem::take(&mut self.partial);
         let parsed = match ResponseHead::quick(&bytes, wanted) {
@@ -198,7 +195,7 @@ impl Response {
         self.after_head(next, last)
     }
 
-    /// Judges a parsed head: what state follows it.
+    /// Evaluates a parsed `head`, and returns the parser's next state.
     fn begin(&mut self, head: &ResponseHead, wanted: &mut impl Wanted) -> Result<State, Reason> {
         if head.is_interim() {
             self.interim += 1;
@@ -209,7 +206,7 @@ impl Response {
             return Ok(State::Head { line: 0 });
         }
         self.status = head.status;
-        // What an unwanted response looks like further on does not matter.
+        // If the head fails the check, the body does not matter.
         wanted.judge(head.status)?;
         self.kept.set_codings(wanted.codings());
         self.keep_alive = head.keeps_alive();
@@ -244,7 +241,7 @@ impl Response {
         }
     }
 
-    /// Reads the body as far as it came.
+    /// Parses as much of the body as `rest` contains.
     fn body(&mut self, rest: &mut &[u8]) -> Progress {
         while let Some((&byte, after)) = rest.split_first() {
             if self.has_enough() {
@@ -284,13 +281,13 @@ impl Response {
         Progress::More
     }
 
-    /// What is to come would change nothing.
+    /// Returns `true` if the rest of the body cannot change the result.
     fn has_enough(&self) -> bool {
         self.body >= self.enough || self.kept.is_full()
     }
 
-    /// Passes over at most `left` bytes of `rest`, never more than the limit
-    /// allows; returns what is left of `left`.
+    /// Consumes up to `left` content bytes from `rest`, within the read limit. Returns how many of
+    /// the `left` bytes remain.
     fn skip(&mut self, rest: &mut &[u8], left: u64) -> u64 {
         let most = BODY_BYTES.min(self.enough) - self.body;
         let count = left.min(rest.len() as u64).min(most);
@@ -301,7 +298,7 @@ impl Response {
         left - count
     }
 
-    /// The part of the body's content that was kept.
+    /// Returns the stored beginning of the body.
     pub(super) const fn kept(&self) -> &BodyPrefix {
         &self.kept
     }
@@ -319,18 +316,17 @@ impl Response {
         Progress::Failed(reason)
     }
 
-    /// The final status, once its head came; 0 before.
+    /// Returns the final status code, or 0 if it has not been received yet.
     #[must_use]
     pub(super) const fn status(&self) -> u16 {
         self.status
     }
 }
 
-/// Hex digits of a chunk's size, which cannot overflow with so many.
+/// The maximum number of hexadecimal digits in a chunk size, which keeps it within a `u64`.
 const SIZE_DIGITS: u8 = 16;
 
-/// The state after one byte of a chunked body's framing; nothing if the byte
-/// is not allowed there.
+/// Returns the state after one framing `byte` of a chunked body, or `None` if the byte is invalid.
 fn chunk_byte(state: State, byte: u8) -> Option<State> {
     Some(match (state, byte) {
         (State::Size { value, digits }, _) if byte.is_ascii_hexdigit() => {
@@ -367,7 +363,7 @@ fn chunk_byte(state: State, byte: u8) -> Option<State> {
             digits: 0,
         },
         (State::Trailer { line: 0, .. }, b'\n') => State::Ended,
-        // A line that is no header.
+        // A trailer line needs a name and a colon.
         (State::Trailer { colon: false, .. }, b'\n') => return None,
         (State::Trailer { line: 0, .. }, b':') => return None,
         (State::Trailer { cr: true, .. }, byte) if byte != b'\n' => return None,
@@ -384,7 +380,7 @@ fn chunk_byte(state: State, byte: u8) -> Option<State> {
                 _ if line >= TRAILER_LINE_BYTES => return None,
                 _ => line + 1,
             },
-            // A line that begins with space continues the one before it.
+            // A line that begins with whitespace continues the previous line.
             colon: byte != b'\n'
                 && (colon
                     || byte == b':'

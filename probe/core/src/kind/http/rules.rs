@@ -1,4 +1,4 @@
-//! What a response must hold beside its status: headers and content.
+//! The rules for the headers and the body of a response.
 
 use core::fmt;
 
@@ -7,10 +7,10 @@ use crate::keys::{KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::pattern::Pattern;
 
-/// What some put before a text, and means nothing there (RFC 8259, 8.1).
+/// The UTF-8 byte order mark, which a JSON parser may ignore (RFC 8259, section 8.1).
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// What a header must be.
+/// A rule that a response header must be present, equal a value, or match a regular expression.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeaderRule {
     name: String,
@@ -25,13 +25,12 @@ enum Want {
 }
 
 impl HeaderRule {
-    /// Reads rules: a table of header names, each with `true` for a header
-    /// that must be there, a text that it must equal, or a regular expression
-    /// behind a `~`.
+    /// Parses the header rules in `key`. Its table maps each header name to `true` (present), to a
+    /// string (equal), or to a regular expression with the prefix `~`.
     ///
     /// # Errors
     ///
-    /// It is no such table, or a name or expression is none.
+    /// Fails if the value is not such a table, or if a name or an expression is invalid.
     pub(super) fn read(keys: &mut dyn Keys, key: &'static str) -> Result<Vec<Self>, KeyError> {
         let hint = "use a table such as { \"X-Ready\" = \"yes\", \"X-Build\" = true, \"Server\" = \
             \"~^nginx\" }";
@@ -74,7 +73,7 @@ impl HeaderRule {
             .collect()
     }
 
-    /// Whether this header is what the rule wants.
+    /// Returns `true` if the header with `name` and `value` satisfies this rule.
     pub(super) fn holds(&self, name: &[u8], value: &[u8]) -> bool {
         name.eq_ignore_ascii_case(self.name.as_bytes())
             && match &self.want {
@@ -110,28 +109,28 @@ impl fmt::Display for HeaderRule {
     }
 }
 
-/// What a body must hold, within the part of it that is looked at.
+/// A rule for the inspected beginning of a response body.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum BodyRule {
-    /// This text.
+    /// The body contains this string.
     Contains(String),
-    /// Something that this matches.
+    /// The body matches this regular expression.
     Matches(Pattern),
-    /// It is JSON with this value at this place.
+    /// The body is JSON and has a given value at a given location.
     Json {
-        /// The place (RFC 6901), like `/status`.
+        /// The JSON pointer (RFC 6901), such as `/status`.
         pointer: String,
-        /// The value as JSON writes it.
+        /// The expected value, serialized as JSON.
         value: String,
     },
 }
 
 impl BodyRule {
-    /// Reads the rules of all keys about the body.
+    /// Parses the keys `expect_body`, `expect_body_regex` and `expect_json`.
     ///
     /// # Errors
     ///
-    /// A key means nothing.
+    /// Fails if the value of one of these keys is invalid.
     pub(super) fn read(keys: &mut dyn Keys) -> Result<Vec<Self>, KeyError> {
         let mut rules = Vec::new();
         let some = |text: String, key| {
@@ -181,7 +180,7 @@ impl BodyRule {
         Ok(rules)
     }
 
-    /// Whether a body holds it.
+    /// Returns `true` if `body` satisfies this rule.
     pub(super) fn holds(&self, body: &[u8]) -> bool {
         match self {
             Self::Contains(text) => contains(body, text.as_bytes()),

@@ -1,4 +1,4 @@
-//! What one request asks, and what is expected of its response.
+//! The settings of an HTTP check.
 
 use core::net::SocketAddr;
 
@@ -10,46 +10,46 @@ use super::host::host_of;
 use super::status::StatusSet;
 use crate::limits::{BODY_READ_BYTES, BODY_READ_KEPT_BYTES, BODY_SEEN_BYTES};
 
-/// An HTTP/1.1 request and what to expect of its response.
+/// The request of an HTTP check and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// The request's method.
+    /// The HTTP method of the request.
     pub method: Method,
-    /// The request's target in origin form: starts with `/`.
+    /// The request target in origin form, which starts with `/`.
     pub path: String,
-    /// The Host header.
+    /// The value of the `Host` header.
     pub host: String,
     /// The expected status codes.
     pub expect: StatusSet,
-    /// Keep the connection open from one probe to the next.
+    /// Whether to keep the connection alive from one probe to the next.
     pub reuse: bool,
-    /// What most checks leave at its default.
+    /// The optional settings, or `None` if all have their defaults.
     pub extra: Option<Box<Extra>>,
 }
 
-/// Methods that a health check may use. Only GET, HEAD and OPTIONS are safe by
-/// their definition; what the others do is the origin's business.
+/// The HTTP methods that a check may use. Only GET, HEAD and OPTIONS are defined as safe; the
+/// others may have side effects at the origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Method {
-    /// GET.
+    /// The `GET` method, which is the default.
     #[default]
     Get,
-    /// HEAD; there is no body.
+    /// The `HEAD` method, whose response has no body.
     Head,
-    /// OPTIONS.
+    /// The `OPTIONS` method.
     Options,
-    /// POST.
+    /// The `POST` method.
     Post,
-    /// PUT.
+    /// The `PUT` method.
     Put,
-    /// PATCH.
+    /// The `PATCH` method.
     Patch,
-    /// DELETE.
+    /// The `DELETE` method.
     Delete,
 }
 
 impl Method {
-    /// Every method; its place is its number in canonical bytes.
+    /// All methods. The index of a method is its value in the canonical encoding of a check.
     pub const ALL: [Self; 7] = [
         Self::Get,
         Self::Head,
@@ -60,7 +60,7 @@ impl Method {
         Self::Delete,
     ];
 
-    /// As it is written in a request.
+    /// Returns the method's name as it appears in a request.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -76,12 +76,13 @@ impl Method {
 }
 
 impl Spec {
-    /// How long a body it sends.
+    /// Returns the length of the request body, in bytes.
     pub(super) fn body_sent_bytes(&self) -> usize {
         self.extra.as_ref().map_or(0, |extra| extra.body.len())
     }
 
-    /// GET `path`, expecting 200 to 299; the Host is the target's address.
+    /// Creates a `GET` request for `path` that expects a 2xx status. The `Host` header is the
+    /// address `target`.
     #[must_use]
     pub fn get(target: &SocketAddr, path: &str) -> Self {
         Self {
@@ -94,13 +95,14 @@ impl Spec {
         }
     }
 
-    /// What it expects beyond a status, for people.
+    /// Formats the header and body expectations for display.
     pub(crate) fn extra_words(&self) -> String {
         let extra = self.extra.as_ref();
         extra.map(ToString::to_string).unwrap_or_default()
     }
 
-    /// How much of a body's content is kept, and how much of it is enough.
+    /// Returns the number of content bytes to store for body rules, and the number of body bytes
+    /// after which a probe stops reading.
     pub(crate) fn reads(&self) -> (u32, u64) {
         match &self.extra {
             Some(extra) if !extra.expect_body.is_empty() => (BODY_SEEN_BYTES, u64::MAX),

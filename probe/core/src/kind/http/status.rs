@@ -1,5 +1,4 @@
-//! Sets of HTTP status codes, as people write them: `200-299, 304`, `2xx`,
-//! `2xx, !204`.
+//! Sets of HTTP status codes, parsed from text such as `200-299, 304` or `2xx, !204`.
 
 use core::fmt;
 use core::str::FromStr;
@@ -7,42 +6,42 @@ use std::borrow::Cow;
 
 use crate::limits::STATUS_RANGES;
 
-/// A set of HTTP status codes: sorted, disjoint ranges that do not touch, so
-/// that equal sets are equal values.
+/// A set of HTTP status codes. It is stored as sorted, merged ranges, so equal sets compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StatusSet {
-    /// Borrowed for [`SUCCESS`], which saves most checks an allocation.
+    /// The inclusive ranges. They borrow [`SUCCESS`] if possible, which saves most checks an
+    /// allocation.
     ranges: Cow<'static, [(u16, u16)]>,
 }
 
 const SUCCESS: &[(u16, u16)] = &[(200, 299)];
 
-/// Why a text is not a [`StatusSet`].
+/// An error from parsing a [`StatusSet`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StatusSetError {
-    /// There is nothing in it.
+    /// The text is empty.
     #[error("the list of status codes is empty; use a list such as \"200-299,304\"")]
     Empty,
-    /// A part is neither a code nor a range.
+    /// An entry is not a status code, a range or a class.
     #[error(
         "\"{0}\" is neither a status code nor a range; use a value such as \"200-299\", \"304\", \"2xx\" or \"!204\""
     )]
     Malformed(String),
-    /// A code outside 100 to 999.
+    /// A status code is outside the range 100 to 999.
     #[error("{0} is not a valid status code; use a code from 100 to 999")]
     OutOfRange(u16),
-    /// Its end is before its start.
+    /// A range ends before it starts.
     #[error("the range {0}-{1} ends before it starts; put the lower code first")]
     Reversed(u16, u16),
-    /// Nothing is left that could end a response.
+    /// The set contains only interim status codes, so no final response could match.
     #[error(
         "\"{0}\" contains only interim status codes, which are never final; expect 101, or 200 or above"
     )]
     Interim(String),
-    /// What is excluded is all that there was.
+    /// The exclusions remove every status code from the set.
     #[error("\"{0}\" excludes every status code that it includes; allow at least one")]
     Nothing(String),
-    /// Too many ranges.
+    /// The set has more ranges than the limit allows.
     #[error(
         "the list has more than {STATUS_RANGES} separate ranges of status codes; merge some ranges"
     )]
@@ -50,7 +49,7 @@ pub enum StatusSetError {
 }
 
 impl StatusSet {
-    /// 200 to 299.
+    /// Returns the set of the status codes 200 to 299.
     #[must_use]
     pub fn success() -> Self {
         Self {
@@ -58,7 +57,7 @@ impl StatusSet {
         }
     }
 
-    /// Whether `status` is in the set.
+    /// Returns `true` if `status` is in the set.
     #[must_use]
     pub fn contains(&self, status: u16) -> bool {
         self.ranges
@@ -66,7 +65,7 @@ impl StatusSet {
             .any(|&(low, high)| (low..=high).contains(&status))
     }
 
-    /// The ranges, sorted, both ends included.
+    /// Returns the inclusive ranges of the set, in ascending order.
     #[must_use]
     pub fn ranges(&self) -> &[(u16, u16)] {
         &self.ranges
@@ -82,9 +81,9 @@ impl Default for StatusSet {
 impl FromStr for StatusSet {
     type Err = StatusSetError;
 
-    /// Reads a list of codes, ranges and classes; those after a `!` are taken
-    /// out of all the others, wherever they stand. Exclusions alone are taken
-    /// out of all statuses.
+    /// Parses a comma-separated list of codes, ranges and classes. Entries with the prefix `!` are
+    /// excluded, regardless of their position. A list of only exclusions starts from all status
+    /// codes.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.trim().is_empty() {
             return Err(StatusSetError::Empty);
@@ -144,12 +143,11 @@ impl fmt::Display for StatusSet {
     }
 }
 
-/// The lowest and the highest status: any three digits that do not begin with
-/// a zero.
+// A status code is any three-digit number.
 const LOWEST: u16 = 100;
 const HIGHEST: u16 = 999;
 
-/// Sorts ranges, and makes one of those that overlap or touch.
+/// Sorts `ranges` and merges those that overlap or are adjacent.
 fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     ranges.sort_unstable();
     let mut merged: Vec<(u16, u16)> = Vec::with_capacity(ranges.len());
@@ -162,7 +160,7 @@ fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     merged
 }
 
-/// What `hole` leaves of a range: nothing, one or two.
+/// Removes `hole` from a range, and returns the zero to two ranges that remain.
 fn without((low, high): (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
     let below = (low < hole.0).then(|| (low, high.min(hole.0 - 1)));
     let above = (high > hole.1).then(|| (low.max(hole.1 + 1), high));

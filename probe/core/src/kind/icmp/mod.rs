@@ -1,7 +1,7 @@
-//! An ICMP echo: the origin's host is there, whatever runs on it.
+//! The `icmp` check, which sends an echo request to test whether the origin's host is reachable.
 //!
-//! The kernel writes the identifier of the probe's own socket and the checksum, and hands
-//! over echo replies that bear that identifier.
+//! The kernel fills in the checksum and the socket's identifier, and delivers only the echo replies
+//! that carry this identifier.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -11,10 +11,11 @@ use crate::check::encoding::Canonical;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
-/// Type, code, checksum, identifier, sequence number (RFC 792, RFC 4443).
+/// The size of an echo header: type, code, checksum, identifier and sequence number (RFC 792, RFC
+/// 4443).
 const HEADER_BYTES: usize = 8;
 
-/// An echo has no keys of its own.
+/// An ICMP echo check, which has no settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Spec;
 
@@ -64,7 +65,7 @@ impl CheckKind for Spec {
     }
 }
 
-/// One echo.
+/// The state of one ICMP echo probe.
 #[derive(Debug)]
 pub(crate) struct Echo {
     request: Box<[u8; HEADER_BYTES + size_of::<u128>()]>,
@@ -73,7 +74,7 @@ pub(crate) struct Echo {
 }
 
 impl Echo {
-    /// Whether this is the reply to the request: it brings its data back.
+    /// Returns `true` if `datagram` is an echo reply that carries this probe's nonce.
     fn is_reply(&self, datagram: &[u8]) -> bool {
         let data = datagram.get(HEADER_BYTES..);
         datagram.starts_with(&[self.reply_type, 0]) && data == Some(&self.request[HEADER_BYTES..])
@@ -116,7 +117,7 @@ mod tests {
             let mut reply = probe.outgoing(&[]).to_vec();
             let request = reply.clone();
             reply[0] = reply_type;
-            // The kernel's own: checksum and identifier.
+            // The kernel sets the checksum and the identifier.
             reply[2..6].copy_from_slice(&[1, 2, 3, 4]);
             let mut of_another = reply.clone();
             *of_another.last_mut().unwrap() ^= 1;

@@ -1,5 +1,5 @@
-//! Which versions of QUIC are spoken: a server that is asked in one that does not exist
-//! answers with those that it knows, before any handshake (RFC 9000, section 6).
+//! The `quic` check, which sends a packet with a reserved version. A QUIC server responds with a
+//! version negotiation packet, without any handshake (RFC 9000, section 6).
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -11,13 +11,13 @@ use crate::check::encoding::Canonical;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
-/// What a datagram must have for a server to answer it (RFC 9000, section 14.1).
+/// The minimum size of a datagram to which a server responds (RFC 9000, section 14.1).
 const ASKED_BYTES: usize = 1_200;
 
-/// Versions of this form are reserved to ask in (RFC 9000, section 15).
+/// A version that is reserved for triggering version negotiation (RFC 9000, section 15).
 const RESERVED: u32 = 0x1a2a_3a4a;
 
-/// A check of QUIC has no keys of its own.
+/// A QUIC version negotiation check, which has no settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Spec;
 
@@ -42,7 +42,7 @@ impl CheckKind for Spec {
     fn begin(&self, fresh: Fresh) -> QuicExchange {
         let nonce = fresh.nonce.to_be_bytes();
         let (destination, source) = nonce.split_at(nonce.len() / 2);
-        // A long header: all that every version has in common (RFC 8999).
+        // Build a long header with only the version-independent fields (RFC 8999).
         let mut datagram = vec![0b1100_0000];
         datagram.extend_from_slice(&RESERVED.to_be_bytes());
         for id in [destination, source] {
@@ -77,15 +77,15 @@ impl CheckKind for Spec {
     }
 }
 
-/// One question for versions.
+/// The state of one QUIC probe.
 #[derive(Debug)]
 pub(crate) struct QuicExchange {
     datagram: Box<[u8]>,
-    /// Something came that is no answer.
+    /// Whether a datagram arrived that was not a valid response.
     heard_else: bool,
 }
 
-/// A packet with a long header, as far as all versions agree (RFC 8999, section 5.1).
+/// The version-independent fields of a long-header packet (RFC 8999, section 5.1).
 #[derive(Debug)]
 struct Packet<'a> {
     version: u32,
@@ -114,15 +114,15 @@ impl<'a> Packet<'a> {
 }
 
 impl QuicExchange {
-    /// Whether this answers the question: it has its ids, each in the other's place, and
-    /// names a version that can be spoken (RFC 9000, section 17.2.1).
+    /// Returns `true` if `datagram` is a version negotiation packet that swaps the request's
+    /// connection ids and lists a usable version (RFC 9000, section 17.2.1).
     fn is_answer(&self, datagram: &[u8]) -> bool {
         let (Some(asked), Some(answer)) = (Packet::read(&self.datagram), Packet::read(datagram))
         else {
             return false;
         };
         let (versions, odd) = answer.rest.as_chunks::<4>();
-        // Those that are reserved are there to be ignored.
+        // Reserved versions must be ignored.
         let is_real = |version: &[u8; 4]| version.iter().any(|byte| byte & 0x0f != 0x0a);
         answer.version == 0
             && (answer.destination, answer.source) == (asked.source, asked.destination)

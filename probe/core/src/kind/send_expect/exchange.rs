@@ -1,35 +1,34 @@
-//! One talk: steps taken in order as bytes come.
+//! Runs a list of send and expect steps in order, as the origin's data arrives.
 
 use watchfire_wire::Reason;
 
 use super::steps::Step;
 use crate::kind::contract::{Exchange, Next};
 
-/// Bytes that are kept for a step that they do not answer yet. More fail the
-/// probe: what is expected is not there.
+/// The maximum amount of unmatched data that is buffered for an expect step. More fails the probe.
 const HEARD_BYTES: usize = 16 * 1_024;
 
-/// Bytes that are looked through in one probe, those that are looked through
-/// again with each further piece among them. More fail the probe: an origin that
-/// drips its bytes one by one must not cost the time of all others.
+/// The maximum number of bytes that one probe scans, including rescans after each chunk. More fails
+/// the probe, so that an origin that sends single bytes cannot monopolize the thread.
 const SCANNED_BYTES: usize = 1_024 * 1_024;
 
-/// A probe by steps.
+/// The state of one probe that runs a list of steps.
 #[derive(Debug, Default)]
 pub(crate) struct StepsExchange {
-    /// The step to take next.
+    /// The index of the next step.
     at: usize,
-    /// What came and answered no step yet.
+    /// The received data that no step has matched yet.
     heard: Vec<u8>,
-    /// How much of the prepared bytes has left, and is to leave.
+    /// The number of prepared bytes that have been sent.
     sent: usize,
+    /// The offset in the prepared bytes up to which sending is due.
     due: usize,
-    /// How many bytes were looked through.
+    /// The total number of bytes that expect steps have scanned.
     scanned: usize,
 }
 
 impl StepsExchange {
-    /// Takes steps as far as what was heard allows.
+    /// Runs as many of `steps` as the received data allows, and returns the next action.
     fn go_on(&mut self, steps: &[Step]) -> Next {
         loop {
             if matches!(steps.get(self.at), Some(Step::Expect(_) | Step::Matches(_))) {
@@ -39,8 +38,8 @@ impl StepsExchange {
                 }
             }
             let found = match steps.get(self.at) {
-                // What was said last is answered by anything, by the end, or by nothing in time:
-                // who says goodbye waits, and all that was expected has come.
+                // All expectations are met. After a final send step, the probe waits and passes on
+                // any data, on EOF or at the timeout.
                 None if self.due > self.sent => return Next::Send,
                 None => return Next::Pass { keep: false },
                 Some(Step::Send(bytes)) => {
@@ -48,7 +47,7 @@ impl StepsExchange {
                     self.at += 1;
                     continue;
                 }
-                // An answer comes after what was said.
+                // Send the pending bytes before matching their response.
                 Some(_) if self.due > self.sent => return Next::Send,
                 Some(step) => step.end_in(&self.heard),
             };
@@ -72,7 +71,7 @@ impl Exchange for StepsExchange {
     }
 
     fn receive(&mut self, steps: &Vec<Step>, bytes: &[u8]) -> Next {
-        // One piece beyond the limit is enough to know that it was reached.
+        // One byte beyond the limit is enough to detect that it was exceeded.
         let room = (HEARD_BYTES + 1).saturating_sub(self.heard.len());
         self.heard
             .extend_from_slice(&bytes[..bytes.len().min(room)]);
@@ -88,7 +87,7 @@ impl Exchange for StepsExchange {
         if self.at == steps.len() {
             Some(Next::Pass { keep: false })
         } else {
-            // It said something else, and waits or has gone.
+            // Unmatched data means that the origin sent the wrong response.
             (!self.heard.is_empty()).then_some(Next::Fail(Reason::BadContent))
         }
     }
@@ -119,8 +118,8 @@ mod tests {
         ]
     }
 
-    /// What comes of these answers, each cut at `cut`; a talk that wants to
-    /// send has sent before the next one comes.
+    /// Runs the steps in `spec` against `answers`, each of which is split at `cut`, followed by
+    /// EOF. Pending sends complete before each chunk.
     fn talk(spec: &[Step], answers: &[&[u8]], cut: usize) -> Next {
         let spec = &spec.to_vec();
         let mut talk = StepsExchange::default();

@@ -10,17 +10,18 @@ use crate::check::encoding::Canonical;
 use crate::kind::contract::{Exchange, Next};
 use crate::stream::tls::OpportunisticTls;
 
-/// Bytes that a server may send in one probe, including a TLS handshake. More fail the probe.
+/// The maximum number of bytes that a server may send in one probe, including a TLS handshake. More
+/// fail the probe.
 const RECEIVED_BYTES: usize = 64 * 1_024;
 
 const PASS: Next = Next::Pass { keep: false };
 
-/// The protocol of a login.
+/// The database protocol that a login recipe uses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Login {
-    /// MySQL and MariaDB.
+    /// The protocol of MySQL and MariaDB.
     Mysql(MysqlOptions),
-    /// PostgreSQL.
+    /// The PostgreSQL protocol.
     Postgres,
 }
 
@@ -56,7 +57,7 @@ impl Login {
     }
 }
 
-/// One login.
+/// The state of one database login probe.
 #[derive(Debug, Default)]
 pub(crate) struct LoginExchange {
     mysql: MysqlLogin,
@@ -65,9 +66,9 @@ pub(crate) struct LoginExchange {
     /// Plain text that the protocol has not consumed yet.
     received: Vec<u8>,
     received_bytes: usize,
-    /// Bytes to send. While it is empty, the first request is sent.
+    /// The bytes to send. While this buffer is empty, the prepared first request is sent.
     out: Vec<u8>,
-    /// The probe has passed, and waits for the server to close the connection.
+    /// Whether the probe has passed and is only waiting for the server to close the connection.
     has_passed: bool,
 }
 
@@ -137,7 +138,7 @@ impl Exchange for LoginExchange {
             Some(Ok(())) if !self.out.is_empty() => Next::Send,
             Some(Ok(())) if !self.has_passed => Next::More,
             Some(Ok(())) => PASS,
-            // The check did not ask for TLS, and the server has answered the protocol.
+            // The check does not require TLS, and the server has already responded as PostgreSQL.
             None if *login == Login::Postgres => PASS,
             None => Next::Fail(Reason::TlsHandshake),
         }

@@ -1,5 +1,5 @@
-//! Ordered steps on a stream: send this, expect that. For everything that
-//! speaks first or speaks no HTTP. `recipes` has the usual ones, ready-made.
+//! The `send-expect` check, which runs a script of send and expect steps on a TCP stream, for
+//! protocols other than HTTP. `recipes.rs` has built-in scripts for common servers.
 
 mod action;
 mod exchange;

@@ -12,10 +12,10 @@ use crate::keys::{self, KeyError, Keys};
 /// The account that is tried unless the check names one.
 const DEFAULT_USER: &str = "watchfire";
 
-/// Longest user name, in characters: MariaDB's limit. A longer one is refused.
+/// The maximum length of a user name, in characters (MariaDB's limit). A longer name is rejected.
 const USER_CHARS: usize = 128;
 
-/// Authentication requests that one probe answers. One more fails the probe.
+/// The maximum number of authentication requests that one probe answers. More fail the probe.
 const AUTH_ROUNDS: u8 = 8;
 
 const CLIENT_LONG_PASSWORD: u32 = 1;
@@ -34,10 +34,11 @@ const AUTH_MORE_DATA: u8 = 0x01;
 const AUTH_SWITCH: u8 = 0xfe;
 const ERR: u8 = 0xff;
 
-/// `ER_CON_COUNT_ERROR` and `ER_SERVER_SHUTDOWN`: the server has no session for any account.
+/// The errors `ER_CON_COUNT_ERROR` and `ER_SERVER_SHUTDOWN`, which mean that the server accepts no
+/// session for any account.
 const UNAVAILABLE: [u16; 2] = [1_040, 1_053];
 
-/// The keys of the recipe.
+/// The settings of the `mysql` recipe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct MysqlOptions {
     /// An account without a password that the server must accept. Without one, a refused login
@@ -66,10 +67,10 @@ impl MysqlOptions {
     }
 }
 
-/// The client's state.
+/// The client's state during the MySQL connection phase.
 #[derive(Debug, Default)]
 pub(super) struct MysqlLogin {
-    /// Packets that were answered, including the greeting.
+    /// The number of server packets that have been handled, including the greeting.
     answered: u8,
 }
 

@@ -7,10 +7,10 @@ use watchfire_wire::Reason;
 
 use super::action::LoginAction;
 
-/// Asks whether the server supports TLS.
+/// The `SSLRequest` message, which asks whether the server supports TLS.
 pub(super) const SSL_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
 
-/// Starts a session of protocol 3.0.
+/// The `StartupMessage` for protocol version 3.0.
 pub(super) const STARTUP: &[u8] = b"\0\0\0\x2a\0\x03\0\0user\0watchfire\0database\0postgres\0\0";
 const _: () = assert!(STARTUP.len() == STARTUP[3] as usize);
 
@@ -20,7 +20,7 @@ const TERMINATE: &[u8] = b"X\0\0\0\x04";
 /// stopping or full reports that first.
 const REFUSALS: [&[u8]; 3] = [b"28", b"3D", b"42"];
 
-/// The client's state.
+/// The client's state during the PostgreSQL start-up phase.
 #[derive(Debug, Default)]
 pub(super) struct PostgresLogin {
     is_negotiated: bool,

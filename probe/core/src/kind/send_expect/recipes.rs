@@ -12,7 +12,7 @@ use crate::pattern::Pattern;
 /// Builds a recipe's script.
 pub(super) type Recipe = fn() -> Result<Script, KeyError>;
 
-/// Every recipe, by the name of what it is for.
+/// All recipes, by their value of the key `recipe`.
 pub(super) const ALL: [(&str, Recipe); 8] = [
     ("redis", redis),
     ("memcached", memcached),
@@ -36,8 +36,8 @@ fn matches(pattern: &str) -> Result<Step, KeyError> {
     Ok(Step::Matches(Pattern::new("recipe", pattern)?))
 }
 
-/// PING, PONG, in the form that its proxies know too, and no farewell, which Sentinel
-/// does not know.
+/// Returns a script that sends `PING` in RESP format, which Redis proxies also support. It sends no
+/// `QUIT`, because Sentinel lacks that command.
 fn redis() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         send(b"*1\r\n$4\r\nPING\r\n"),
@@ -45,7 +45,7 @@ fn redis() -> Result<Script, KeyError> {
     ]))
 }
 
-/// Its version.
+/// Returns a script that requests the server's version and quits.
 fn memcached() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         send(b"version\r\n"),
@@ -54,7 +54,7 @@ fn memcached() -> Result<Script, KeyError> {
     ]))
 }
 
-/// A greeting, an answer to EHLO, a farewell.
+/// Returns a script that waits for the greeting, sends `EHLO` and quits.
 fn smtp() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         matches("220( [^\r\n]*)?\r\n")?,
@@ -65,7 +65,7 @@ fn smtp() -> Result<Script, KeyError> {
     ]))
 }
 
-/// A greeting and a farewell.
+/// Returns a script that waits for the greeting and logs out.
 fn imap() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         matches("^\\* (OK|PREAUTH)")?,
@@ -74,8 +74,8 @@ fn imap() -> Result<Script, KeyError> {
     ]))
 }
 
-/// An anonymous bind and an unbind. A length may be written in one byte or in up to five, as
-/// Active Directory does (X.690, section 8.1.3).
+/// Returns a script that binds anonymously and unbinds. It accepts BER lengths of one to five
+/// bytes, because Active Directory uses the long form (X.690, section 8.1.3).
 fn ldap() -> Result<Script, KeyError> {
     const LENGTH: &str = "(?:[\\x00-\\x7f]|\\x81.|\\x82.{2}|\\x83.{3}|\\x84.{4})";
     // success, strongerAuthRequired, confidentialityRequired, inappropriateAuthentication
@@ -88,14 +88,14 @@ fn ldap() -> Result<Script, KeyError> {
     ]))
 }
 
-/// Logs in without a password. The server may refuse the login.
+/// Returns a script that logs in without a password. A refused login also passes.
 fn mysql() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Mysql(MysqlOptions::default())))
 }
 
-/// Asks whether the server supports GSSAPI encryption. It answers without a session, also while
-/// it is starting or full, and logs nothing when the client then disconnects. That is not true
-/// of the request for TLS. Versions before 12 reject the request as an unknown protocol.
+/// Returns a script that asks whether the server supports GSSAPI encryption. The server responds
+/// without a session, even while it is starting or full. Unlike with a TLS request, it logs nothing
+/// when the client then disconnects. Versions before 12 reject the request as an unknown protocol.
 fn postgresql() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         send(b"\x00\x00\x00\x08\x04\xd2\x16\x30"),
@@ -103,7 +103,7 @@ fn postgresql() -> Result<Script, KeyError> {
     ]))
 }
 
-/// Starts a login, which fails only if the server has no session to give.
+/// Returns a script that starts a login. It fails if the server cannot accept any session.
 fn postgresql_login() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Postgres))
 }

@@ -9,7 +9,7 @@ pub struct Spec {
     pub(super) script: Script,
 }
 
-/// A list of steps, or a protocol that branches.
+/// The script of a check: a fixed list of steps, or a login protocol that depends on the responses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Script {
     Steps(Vec<Step>),

@@ -1,25 +1,26 @@
-//! The steps themselves: what they are, how they are written, and what answers one.
+//! The steps of a send/expect script, with their parser and matcher.
 
 use crate::check::encoding::Canonical;
 use crate::keys::{KeyError, KeyValue};
 use crate::pattern::Pattern;
 
-/// Longest text of one step, bytes. A longer one is refused.
+/// The maximum length of one step's data, in bytes. A longer step is rejected.
 const STEP_BYTES: usize = 4 * 1_024;
 
-/// One step.
+/// One step of a send/expect script.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {
-    /// These bytes are sent.
+    /// Send these bytes.
     Send(Vec<u8>),
-    /// These bytes come, after whatever else.
+    /// Wait for these bytes, skipping any data before them.
     Expect(Vec<u8>),
-    /// Something that this matches comes.
+    /// Wait for data that matches this regular expression.
     Matches(Pattern),
 }
 
 impl Step {
-    /// Where what came next answers this step, the place after that.
+    /// Returns the offset just past the first match of this step in `received`. A send step never
+    /// matches.
     pub(crate) fn end_in(&self, heard: &[u8]) -> Option<usize> {
         match self {
             Self::Send(_) => None,

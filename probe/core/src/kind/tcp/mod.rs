@@ -1,4 +1,4 @@
-//! A TCP connection, and nothing on it.
+//! The `tcp` and `tls` checks, which establish a connection and send no application data.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -8,12 +8,12 @@ use crate::check::encoding::Canonical;
 use crate::keys::{self, KeyError, Keys};
 use crate::stream::TlsSpec;
 
-/// A TCP check.
+/// The settings of a TCP check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// Reset the connection as soon as it stands, so that the origin's
-    /// application does not see it: SYN, SYN-ACK, RST. Otherwise the handshake
-    /// is completed and the application may accept the connection.
+    /// Whether to reset the connection before the handshake completes (SYN, SYN-ACK, RST), so that
+    /// the origin's application does not see it. Otherwise, the application may accept the
+    /// connection.
     pub half_open: bool,
 }
 
@@ -37,8 +37,7 @@ impl CheckKind for Spec {
     }
 
     fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
-        // Nothing was written before there was a choice, and nothing is
-        // written for what there was then: names are to stay.
+        // A plain half-open check writes nothing, so that existing check ids do not change.
         if !self.half_open || tls.is_some() {
             out.byte(u8::from(self.half_open));
             out.tls(tls);
@@ -71,7 +70,7 @@ impl CheckKind for Spec {
     }
 }
 
-/// It passes as soon as the stream stands.
+/// An exchange that passes as soon as the connection is established.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Connected;
 

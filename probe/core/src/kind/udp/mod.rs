@@ -1,4 +1,4 @@
-//! One datagram of UDP, and what answers it: send this, expect that.
+//! The `udp` check, which sends one datagram and matches the response against expect steps.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -12,13 +12,13 @@ use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{DATAGRAM_BYTES, RULES};
 use crate::stream::TlsSpec;
 
-/// What to send, and what is to come back.
+/// The request of a UDP check and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
     send: Vec<u8>,
-    /// What one datagram must hold, in order.
+    /// The expect steps that a single datagram must match, in order.
     expect: Vec<Step>,
-    /// It is well if nothing comes back at all.
+    /// Whether the probe passes if no datagram arrives at all.
     silence_passes: bool,
 }
 
@@ -110,10 +110,10 @@ impl CheckKind for Spec {
     }
 }
 
-/// A probe by one datagram.
+/// The state of one UDP probe.
 #[derive(Debug, Default)]
 pub(crate) struct UdpExchange {
-    /// Something came that is not what is expected.
+    /// Whether a datagram arrived that did not match the expect steps.
     heard_else: bool,
 }
 

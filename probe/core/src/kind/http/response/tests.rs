@@ -1,11 +1,11 @@
-//! Responses of all shapes, whole and in pieces.
+//! Tests of the response parser with complete and fragmented input.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::limits::HEADERS;
 
-/// Wants some statuses.
+/// A matcher that accepts the status codes for which its predicate holds.
 struct Only(fn(u16) -> bool);
 
 impl Wanted for Only {
@@ -22,7 +22,7 @@ impl Wanted for Only {
     }
 }
 
-/// The result of feeding `bytes` in pieces that end at `cuts`, then EOF.
+/// Feeds `bytes` in chunks that end at `cuts`, followed by EOF, and returns the result.
 fn read(bytes: &[u8], cuts: &[usize], head_only: bool) -> Progress {
     let mut response = Response::new(head_only, 0, u64::MAX);
     let mut from = 0;
@@ -112,7 +112,7 @@ fn a_body_is_read_no_further_than_it_tells_anything() {
         assert_eq!(ended, Some(done(false)), "{cut}");
         assert!(read <= head.len() + 16_384 + cut, "{cut}");
     }
-    // What breaks off before that is broken.
+    // A framing error before the read limit fails the probe.
     let mut response = Response::new(false, 0, 16_384);
     let text = format!("{head}{}zz", "1\r\nx\r\n".repeat(1_000));
     let progress = response.feed(text.as_bytes(), &mut Only(|_| true));
@@ -122,7 +122,7 @@ fn a_body_is_read_no_further_than_it_tells_anything() {
     assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
     let is_kept = |content: &[u8]| content.starts_with(b"01234567");
     assert_eq!(response.kept().verify(is_kept), Ok(()));
-    // How long it says it is changes nothing.
+    // The read limit applies regardless of the declared length.
     let mut response = Response::new(false, 0, 8);
     let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n0123456789";
     assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
@@ -230,7 +230,7 @@ fn every_fault_has_its_reason() {
     }
 }
 
-/// Responses, near-responses and junk.
+/// Generates valid responses, nearly valid ones and garbage.
 fn any_response() -> impl Strategy<Value = Vec<u8>> {
     let line = prop_oneof![
         Just("HTTP/1.1 200 OK\r\n".to_owned()),
@@ -263,7 +263,7 @@ proptest! {
     ) {
         cuts.sort_unstable();
         let all: Vec<usize> = (0..bytes.len()).collect();
-        // Bytes behind the end are seen only if they come with it.
+        // Ignore `keep_alive`, because trailing bytes are seen only if they are in the last chunk.
         let verdict = |progress| match progress {
             Progress::Done { status, .. } => Progress::Done { status, keep_alive: false },
             other => other,
