@@ -1,10 +1,8 @@
-//! One request's stream on a connection of its own, and all that an origin may say
-//! beside it.
+//! The HTTP/2 client state machine for one request on a dedicated connection.
 //!
-//! It is a pure state machine over whole frames, so that where the bytes were cut
-//! decides nothing. What breaks the rules of RFC 9113 ends it with the reason that the
-//! rules name; what is allowed but never ends (SETTINGS, PING, empty DATA and their
-//! like) ends at a number of frames.
+//! The client handles only complete frames, so chunk boundaries do not affect the result. A
+//! violation of RFC 9113 fails the probe with the corresponding reason. Frames that are valid but
+//! make no progress, such as SETTINGS, PING and empty DATA, are limited in number.
 
 use watchfire_wire::Reason;
 
@@ -15,101 +13,102 @@ use crate::limits::{
     HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
 };
 
-/// What is known after some bytes.
+/// The state of the response after some input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamProgress {
-    /// The response goes on.
+    /// The response is incomplete.
     More,
-    /// It ended, or enough of it came.
+    /// The response is complete, or enough of it has been read.
     Done,
-    /// It is none, or not one that ends well.
+    /// The response is malformed or does not meet the check's expectations.
     Failed(Reason),
 }
 
-/// What a kind hears of its response, in order.
+/// The callbacks through which a check kind receives the parts of a response, in order.
 pub(crate) trait Hears {
-    /// A field of a head.
+    /// Handles one response header.
     fn header(&mut self, name: &[u8], value: &[u8]);
 
-    /// The head so far was an interim one.
+    /// Discards the headers so far, because they belong to an interim response.
     fn again(&mut self);
 
-    /// The final status, after the head's fields.
+    /// Handles the final `status`, after all of its headers.
     ///
     /// # Errors
     ///
-    /// The response is not the one that is wanted.
+    /// Fails if the status or the headers do not meet the check's expectations.
     fn head(&mut self, status: u16) -> Result<(), Reason>;
 
-    /// Content of the body; whether that is enough.
+    /// Handles a part of the body. Returns `true` if no more of the body is needed.
     fn content(&mut self, content: &[u8]) -> bool;
 
-    /// A field after the body.
+    /// Handles one trailer field.
     fn trailer(&mut self, _name: &[u8], _value: &[u8]) {}
 }
 
-/// A client's side of one connection.
+/// The client side of one HTTP/2 connection, which carries a single request.
 #[derive(Debug)]
 pub(crate) struct Http2Client {
     frames: Frames,
     stream: Stream,
-    /// What left, or is leaving.
+    /// The data that is currently being sent.
     sending: Sending,
 }
 
-/// What is on its way to the origin.
+/// The data that the client sends next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sending {
-    /// Nothing: the connection does not stand yet.
+    /// Nothing is sent, because the connection is not established yet.
     Nothing,
-    /// The request.
+    /// The prepared request is being sent.
     Request,
-    /// Acknowledgements.
+    /// The request has been sent, and only acknowledgements follow.
     Acks,
 }
 
-/// Where in the response the next frame of the stream belongs.
+/// The part of the response that the stream's next frame belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Head,
     Body,
 }
 
-/// The stream and the connection around it.
+/// The state of the request's stream and of its connection.
 #[derive(Debug)]
 struct Stream {
     decoder: Decoder,
     stage: Stage,
-    /// The request was HEAD: there is no content whatever the head says.
+    /// Whether the request was HEAD, so that the response has no body regardless of its headers.
     head_only: bool,
-    /// The origin's first SETTINGS came.
+    /// Whether the origin's initial SETTINGS frame has been received.
     greeted: bool,
-    /// The first frame of a head came.
+    /// Whether a HEADERS frame has been received.
     answered: bool,
-    /// A block of headers that goes on in the next frame, and whether the stream ends
-    /// with it.
+    /// The fragments of a header block that continues in a CONTINUATION frame.
     block: Vec<u8>,
+    /// The END_STREAM flag of the incomplete header block, or `None` if there is no such block.
     unfinished: Option<bool>,
     interim: u8,
     status: u16,
-    /// The content's length as the head says it.
+    /// The value of the `content-length` header, if any.
     length: Option<u64>,
-    /// Content so far.
+    /// The number of content bytes received so far.
     body: u64,
-    /// What came of that, padding included, and counts against the window.
+    /// The number of DATA bytes that count against the receive window, including padding.
     flow: u32,
-    /// What we might send, on the connection and on the stream, and what the origin
-    /// lets a stream begin with.
+    /// The send windows of the connection and of the stream, in that order.
     windows: [i64; 2],
+    /// The origin's `SETTINGS_INITIAL_WINDOW_SIZE`.
     initial_window: i64,
-    /// Frames that brought no content.
+    /// The number of frames without content, which is limited to detect floods.
     spent: u32,
-    /// Acknowledgements that have not left.
+    /// The encoded acknowledgements that have not been sent yet.
     acks: Vec<u8>,
 }
 
 impl Http2Client {
-    /// A client whose request is HEAD or another, with so many bytes of body.
+    /// Creates a client whose request has `body_sent` bytes of body. `head_only` is set for a HEAD
+    /// request.
     pub(crate) const fn new(head_only: bool, body_sent: usize) -> Self {
         let left = FIRST_WINDOW - body_sent as i64;
         Self {
@@ -138,12 +137,12 @@ impl Http2Client {
         }
     }
 
-    /// The connection stands: the request is to be sent.
+    /// Makes the request the outgoing data, once the connection is established.
     pub(crate) const fn connected(&mut self) {
         self.sending = Sending::Request;
     }
 
-    /// What was to be sent has left.
+    /// Records that the outgoing bytes have been sent.
     pub(crate) fn flushed(&mut self) {
         if self.sending == Sending::Acks {
             self.stream.acks.clear();
@@ -151,7 +150,7 @@ impl Http2Client {
         self.sending = Sending::Acks;
     }
 
-    /// What is to be sent now, `prepared` being the request.
+    /// Returns the bytes to send now: the request `prepared`, or pending acknowledgements.
     pub(crate) fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         match self.sending {
             Sending::Nothing => &[],
@@ -160,12 +159,13 @@ impl Http2Client {
         }
     }
 
-    /// Whether anything is to be sent now.
+    /// Returns `true` if acknowledgements are waiting to be sent.
     pub(crate) fn has_to_send(&self) -> bool {
         self.sending == Sending::Acks && !self.stream.acks.is_empty()
     }
 
-    /// Takes the next bytes. After anything but `More` nothing is read.
+    /// Parses the next `bytes` and passes the response to `handler`. Any result other than `More`
+    /// is final.
     pub(crate) fn feed(&mut self, bytes: &[u8], hears: &mut impl Hears) -> StreamProgress {
         let mut conversation = Conversation {
             stream: &mut self.stream,
@@ -178,28 +178,28 @@ impl Http2Client {
         }
     }
 
-    /// Whether a head came, an interim one too: that two sides greet each other is no
-    /// answer.
+    /// Returns `true` once a response head has begun, even an interim one. The SETTINGS exchange
+    /// does not count.
     pub(crate) const fn has_answered(&self) -> bool {
         self.stream.answered
     }
 
-    /// The final status, once its head came; 0 before.
+    /// Returns the final status code, or 0 if it has not been received yet.
     pub(crate) const fn status(&self) -> u16 {
         self.stream.status
     }
 }
 
-/// What a stream's window is at first (RFC 9113, section 6.9.2).
+/// The initial size of a flow control window (RFC 9113, section 6.9.2).
 const FIRST_WINDOW: i64 = 65_535;
 
-/// What no window may be above.
+/// The maximum size of a flow control window.
 const LARGEST_WINDOW: i64 = (1 << 31) - 1;
 
-/// The end of it, one way or another; nothing while it goes on.
+/// The final result of the stream, or `None` while the response is incomplete.
 type End = Option<Result<(), Reason>>;
 
-/// A stream, and who hears what it says.
+/// Applies incoming frames to the stream state, and forwards the response to a handler.
 struct Conversation<'a, H> {
     stream: &'a mut Stream,
     hears: &'a mut H,
@@ -220,12 +220,13 @@ impl<H: Hears> Take<Result<(), Reason>> for Conversation<'_, H> {
 }
 
 impl Stream {
-    /// Whether a frame may come now, and be as long as it says.
+    /// Verifies that a frame with the header `head` is allowed now and is within the size and flood
+    /// limits.
     fn begins(&mut self, head: &FrameHeader) -> Result<(), Reason> {
         if !self.greeted {
             match head.kind {
                 frame::SETTINGS if head.stream == 0 && !head.has(frame::ACK) => {}
-                // It may say that it does not want us before it says hello.
+                // A server may reject the connection before it sends its settings.
                 frame::GOAWAY if head.stream == 0 => {}
                 frame::DATA..=frame::CONTINUATION if head.length <= HTTP2_FRAME_BYTES => {
                     return Err(Reason::Http2Protocol);
@@ -264,7 +265,7 @@ impl Stream {
         for &[a, b, c, d, e, f] in settings {
             let value = u32::from_be_bytes([c, d, e, f]);
             match u16::from_be_bytes([a, b]) {
-                // Nobody but a client may ask for pushes.
+                // A server must not enable push.
                 ENABLE_PUSH => allowed(value == 0)?,
                 INITIAL_WINDOW_SIZE => {
                     let value = i64::from(value);
@@ -293,7 +294,8 @@ impl Stream {
         Ok(())
     }
 
-    /// The origin takes no more requests; it may end this one.
+    /// Handles a GOAWAY frame. It fails the probe unless it reports no error and lets this request
+    /// complete.
     fn goaway(head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         allowed(head.stream == 0)?;
         let (numbers, _) = payload.as_chunks::<4>();
@@ -319,12 +321,13 @@ impl Stream {
         Ok(())
     }
 
-    /// Whether a response of this status to this request has content.
+    /// Returns `true` if the request method and the status code allow a response body.
     const fn has_content(&self) -> bool {
         !self.head_only && !matches!(self.status, 204 | 304)
     }
 
-    /// The stream ended: whether it is as long as it said.
+    /// Handles the end of the stream. Returns `Ok(true)` unless the body contradicts
+    /// `content-length`.
     fn end(&self) -> Result<bool, Reason> {
         match self.length {
             Some(length) if self.has_content() && length != self.body => Err(Reason::BadBody),
@@ -334,7 +337,7 @@ impl Stream {
 }
 
 impl<H: Hears> Conversation<'_, H> {
-    /// Takes a frame; whether that was all.
+    /// Handles one complete frame. Returns `true` if no more of the response is needed.
     fn take(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         match head.kind {
@@ -358,7 +361,7 @@ impl<H: Hears> Conversation<'_, H> {
                 return Err(Reason::Http2Reset);
             }
             frame::PUSH_PROMISE => return Err(Reason::Http2Protocol),
-            // What is not known is to be passed over.
+            // Unknown frame types must be ignored.
             _ => {}
         }
         Ok(false)
@@ -394,7 +397,8 @@ impl<H: Hears> Conversation<'_, H> {
         self.block(head, block, head.has(frame::END_STREAM))
     }
 
-    /// A piece of a block of headers.
+    /// Handles one fragment of a header block, and decodes the block once it is complete. `ends` is
+    /// the END_STREAM flag.
     fn block(&mut self, head: &FrameHeader, piece: &[u8], ends: bool) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         if stream.block.len() + piece.len() > HEAD_BYTES {
@@ -414,7 +418,7 @@ impl<H: Hears> Conversation<'_, H> {
         self.fields(&block, ends)
     }
 
-    /// A whole block of headers: a head, or what follows the body.
+    /// Decodes and validates a complete header block, which holds response headers or trailers.
     fn fields(&mut self, block: &[u8], ends: bool) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         let in_head = stream.stage == Stage::Head;
@@ -429,7 +433,7 @@ impl<H: Hears> Conversation<'_, H> {
                 return Err(Reason::HeadersTooLarge);
             }
             if name.first() == Some(&b':') {
-                // Nothing but one status, and before all else.
+                // The only pseudo-header allowed is a single `:status` before all other fields.
                 allowed(in_head && count == 1 && name == b":status")?;
                 status = Some(status_of(value).ok_or(Reason::Http2Protocol)?);
                 return Ok(());
@@ -455,7 +459,7 @@ impl<H: Hears> Conversation<'_, H> {
         }
         let status = status.ok_or(Reason::Http2Protocol)?;
         if status < 200 {
-            // Nothing is switched here, and an interim head ends nothing.
+            // HTTP/2 has no status 101, and an interim response must not end the stream.
             allowed(status != 101 && !ends)?;
             stream.interim += 1;
             if stream.interim > INTERIM_HEADS {
@@ -472,8 +476,7 @@ impl<H: Hears> Conversation<'_, H> {
     }
 }
 
-/// Names that mean something of a connection of HTTP/1.1 alone (RFC 9113, section
-/// 8.2.2).
+/// The connection-specific header names that HTTP/2 forbids (RFC 9113, section 8.2.2).
 pub(super) const OF_CONNECTIONS: [&str; 5] = [
     "connection",
     "keep-alive",
@@ -482,8 +485,8 @@ pub(super) const OF_CONNECTIONS: [&str; 5] = [
     "upgrade",
 ];
 
-/// Whether a field may stand in a response: its name is in small letters and its value
-/// breaks no line (RFC 9113, section 8.2.1).
+/// Returns `true` if a field has a valid lower-case name that is not connection-specific, and a
+/// value without NUL, CR or LF (RFC 9113, section 8.2.1).
 fn is_field(name: &[u8], value: &[u8]) -> bool {
     let small = |&byte: &u8| crate::kind::http::is_token(byte) && !byte.is_ascii_uppercase();
     !name.is_empty()
@@ -510,7 +513,7 @@ fn content_length(value: &[u8]) -> Option<u64> {
     text.parse().ok()
 }
 
-/// A rule of the protocol.
+/// Fails with a protocol error unless `holds` is true.
 const fn allowed(holds: bool) -> Result<(), Reason> {
     if holds {
         Ok(())
@@ -519,7 +522,7 @@ const fn allowed(holds: bool) -> Result<(), Reason> {
     }
 }
 
-/// A rule about a frame's length.
+/// Fails with a frame size error unless `holds` is true.
 const fn fits(holds: bool) -> Result<(), Reason> {
     if holds {
         Ok(())

@@ -1,19 +1,18 @@
-//! What every connection of ours has in common: how it begins, what we announce on it,
-//! and its one stream.
+//! The fixed parameters of every HTTP/2 connection: the preface, the settings and the stream id.
 
 use crate::limits::{HEAD_BYTES, HTTP2_WINDOW_BYTES};
 
-/// What a client says first.
+/// The client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What our table of header fields may hold: nothing, for each connection asks once.
+/// The size of the HPACK dynamic table. It is zero, because each connection carries one request.
 pub(super) const TABLE_BYTES: u32 = 0;
 
-/// The stream of the one request.
+/// The id of the only stream on a connection.
 pub(super) const STREAM: u32 = 1;
 
-/// What we announce: no table, no pushes, room for what a check reads, and how large
-/// a head may be.
+/// Returns the payload of the client's SETTINGS frame. It disables the dynamic table and push, and
+/// sets the initial window and the maximum header list size.
 pub(super) fn settings() -> Vec<u8> {
     let pairs: [(u16, u32); 4] = [
         (1, TABLE_BYTES),

@@ -1,10 +1,10 @@
-//! Frames (RFC 9113, section 4): told whole, however the bytes were cut.
+//! Encodes HTTP/2 frames, and reassembles them from chunks of any size (RFC 9113, section 4).
 
 use watchfire_wire::Reason;
 
 use crate::limits::HTTP2_FRAME_BYTES;
 
-/// Bytes before a frame's payload.
+/// The size of a frame header, in bytes.
 pub(super) const HEAD_BYTES: usize = 9;
 
 pub(super) const DATA: u8 = 0;
@@ -24,7 +24,7 @@ pub(super) const END_HEADERS: u8 = 4;
 pub(super) const PADDED: u8 = 8;
 pub(super) const WITH_PRIORITY: u8 = 0x20;
 
-/// What stands before a frame's payload.
+/// The header of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) length: usize,
@@ -48,11 +48,11 @@ impl FrameHeader {
         self.flags & flag != 0
     }
 
-    /// A payload without its padding, if it has any.
+    /// Returns `payload` without its padding, if the frame is padded.
     ///
     /// # Errors
     ///
-    /// The padding is longer than what it stands in.
+    /// Fails if the pad length is missing or exceeds the payload.
     pub(super) fn unpadded<'a>(&self, payload: &'a [u8]) -> Result<&'a [u8], Reason> {
         if !self.has(PADDED) {
             return Ok(payload);
@@ -63,7 +63,7 @@ impl FrameHeader {
     }
 }
 
-/// Appends a frame.
+/// Encodes a frame and appends it to `out`.
 pub(super) fn put(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
     let [_, length @ ..] = (payload.len() as u32).to_be_bytes();
     out.extend(length);
@@ -72,26 +72,26 @@ pub(super) fn put(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Ve
     out.extend_from_slice(payload);
 }
 
-/// What takes frames. What it answers to one is told on, and ends the reading if it
-/// is not nothing.
+/// The callbacks of a frame reader. A result of `Some` stops the reader and is returned to its
+/// caller.
 pub(super) trait Take<T> {
-    /// A frame begins: its payload comes next, if this does not refuse it.
+    /// Handles a frame header before the payload is buffered, so that the frame can be rejected
+    /// early.
     fn begins(&mut self, head: &FrameHeader) -> Option<T>;
 
-    /// A frame is whole.
+    /// Handles a complete frame.
     fn whole(&mut self, head: &FrameHeader, payload: &[u8]) -> Option<T>;
 }
 
-/// Frames as they come.
+/// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    /// The beginning of a frame that did not come in one piece: never more than the
-    /// largest that is allowed.
+    /// The buffered beginning of an incomplete frame, which never exceeds the maximum frame size.
     pub(super) partial: Vec<u8>,
 }
 
 impl Frames {
-    /// Takes the next bytes, as far as `take` has no answer.
+    /// Passes the frames in `bytes` to `handler` until it returns a result.
     pub(super) fn feed<T>(&mut self, bytes: &[u8], take: &mut impl Take<T>) -> Option<T> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -107,7 +107,8 @@ impl Frames {
         None
     }
 
-    /// A frame begins with these bytes: mostly it ends among them.
+    /// Reads a frame that starts at `rest`. It is buffered only if `rest` does not contain all of
+    /// it.
     fn next<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
         let Some(head) = FrameHeader::read(rest) else {
             self.partial.extend_from_slice(rest);
@@ -126,7 +127,7 @@ impl Frames {
         None
     }
 
-    /// These bytes go on with a frame.
+    /// Appends bytes from `rest` to the buffered frame, and handles the frame once it is complete.
     fn go_on<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
         if self.partial.len() < HEAD_BYTES {
             self.fill(HEAD_BYTES, rest);

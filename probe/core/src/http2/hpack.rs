@@ -1,9 +1,8 @@
-//! HPACK (RFC 7541): header blocks to fields, and a request's fields to a block.
+//! The HPACK decoder for response headers and encoder for request headers (RFC 7541).
 //!
-//! A decoder holds at most the table that it has announced, and hands out one field
-//! at a time: whoever takes them bounds what they come to, so that a small block
-//! that stands for much (a "bomb") ends where the limit is. What is encoded touches
-//! no table, and values that may be secrets are never to be indexed by anybody.
+//! The decoder's memory is bounded by the announced table size. It yields one field at a time, so
+//! the caller can stop a decompression bomb at its own limit. The encoder does not use the dynamic
+//! table, and marks values that may be secrets as never indexed.
 
 use std::collections::VecDeque;
 
@@ -12,25 +11,25 @@ use watchfire_wire::Reason;
 use super::huffman;
 use super::static_table::FIELDS;
 
-/// What a field costs in a table, and counts in a list, beyond its bytes.
+/// The number of bytes that HPACK adds to each field when it computes table and header list sizes.
 pub(super) const FIELD_OVERHEAD: usize = 32;
 
-/// Reads header blocks of one connection.
+/// Decodes the header blocks of one connection.
 #[derive(Debug)]
 pub(super) struct Decoder {
-    /// Newest first.
+    /// The dynamic table, newest entry first.
     table: VecDeque<(Vec<u8>, Vec<u8>)>,
     size: usize,
-    /// What the other side makes of it.
+    /// The maximum table size that the peer has selected, in bytes.
     most: usize,
-    /// What it may make of it.
+    /// The announced upper bound for the table size, in bytes.
     limit: usize,
     name: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Decoder {
-    /// A decoder whose table was announced to hold at most `limit` bytes.
+    /// Creates a decoder for an announced dynamic table size of `limit` bytes.
     pub(super) const fn new(limit: usize) -> Self {
         Self {
             table: VecDeque::new(),
@@ -42,11 +41,11 @@ impl Decoder {
         }
     }
 
-    /// Reads a whole block, field by field, in order.
+    /// Decodes a complete header `block`, and calls `field` with each name and value in order.
     ///
     /// # Errors
     ///
-    /// It cannot be read, or `field` refuses one.
+    /// Fails if the block is malformed or `field` returns an error.
     pub(super) fn decode(
         &mut self,
         block: &[u8],
@@ -75,7 +74,7 @@ impl Decoder {
                 let (name, value) = self.field(integer(rest, 7)?)?;
                 field(name, value)
             }
-            // A change of the table's size, which stands before all fields.
+            // A dynamic table size update, which must precede all fields.
             0x20..0x40 => {
                 let most = integer(rest, 5)?;
                 if any || most > self.limit {
@@ -85,7 +84,7 @@ impl Decoder {
                 self.evict(0);
                 Ok(())
             }
-            // A literal; with these two bits it is to be remembered.
+            // A literal field. The prefix 01 requests incremental indexing.
             _ => {
                 let remember = first & 0xc0 == 0x40;
                 let index = integer(rest, if remember { 6 } else { 4 })?;
@@ -131,7 +130,7 @@ impl Decoder {
         }
     }
 
-    /// Evicts entries until so many bytes fit, or all of them (RFC 7541, section 4.4).
+    /// Evicts entries until `bytes` more bytes fit or the table is empty (RFC 7541, section 4.4).
     fn evict(&mut self, bytes: usize) {
         while self.size + bytes > self.most {
             let Some((name, value)) = self.table.pop_back() else {
@@ -142,11 +141,11 @@ impl Decoder {
     }
 }
 
-/// Bytes that may follow an integer's first: it stays far below any overflow, and far
-/// above any limit.
+/// The maximum number of continuation bytes of an integer. It prevents overflow and exceeds every
+/// size limit.
 const INTEGER_BYTES: u32 = 4;
 
-/// An integer whose first byte has so many bits of it.
+/// Decodes an integer with a prefix of `bits` bits from `rest`.
 fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, Reason> {
     let mut next = || {
         let (&byte, after) = rest.split_first().ok_or(Reason::Http2Compression)?;
@@ -183,8 +182,8 @@ fn string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Reason> {
     }
 }
 
-/// Appends a field to a block: by its number alone if that is known from the start.
-/// Whoever passes it on is not to index its value if it may be a secret.
+/// Appends a field to `block`, as an index if the static table has it. If `secret` is set, a
+/// literal is marked as never indexed.
 pub(super) fn encode(name: &str, value: &str, secret: bool, block: &mut Vec<u8>) {
     let whole = FIELDS.iter().position(|known| *known == (name, value));
     if let Some(index) = whole {
@@ -241,8 +240,8 @@ mod tests {
         Ok(fields)
     }
 
-    /// Reads the blocks of an example of RFC 7541, appendix C, one after the other,
-    /// each with what it holds and the table's size after it.
+    /// Decodes the header blocks of an example from RFC 7541, appendix C, and asserts the fields
+    /// and the table size after each.
     fn example(limit: usize, blocks: &[(&str, &[&str], usize)]) {
         let mut decoder = Decoder::new(limit);
         for (hex, wanted, size) in blocks {
@@ -363,17 +362,17 @@ mod tests {
     fn tables_that_lie_are_refused() {
         let lies = Err(Reason::Http2Compression);
         let mut small = Decoder::new(0);
-        // A table that was announced to hold nothing holds nothing.
+        // A table with an announced size of zero stores no entries.
         assert!(fields(&mut small, b"\x20\x40\x01a\x01b").is_ok());
         for block in [
-            // No field has this number: none at all, the first beyond, far beyond.
+            // Invalid indexes: zero, the first one past the static table, and a very large one.
             &b"\x80"[..],
             b"\xbe",
             b"\xff\xff\xff\x7f",
-            // Larger than announced; in the middle of fields.
+            // Size updates that exceed the announced size or follow a field.
             b"\x21",
             b"\x82\x20",
-            // Strings that are longer than the block, and that end in no byte's end.
+            // Strings that are truncated or have invalid Huffman padding.
             b"\x40\x7fa",
             b"\x40\x01a\x7f\xff\xff\xff\x7f",
             b"\x00\x81\xff\x00",
@@ -387,7 +386,7 @@ mod tests {
 
     #[test]
     fn what_takes_the_fields_ends_a_bomb() {
-        // One large field, then its number again and again.
+        // One large field is followed by many references to its index.
         let mut block = b"\x40\x01a\x7f\x81\x1e".to_vec();
         block.extend(core::iter::repeat_n(b'x', 4_000));
         block.extend(core::iter::repeat_n(0xbe, 100_000));

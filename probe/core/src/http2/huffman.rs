@@ -1,7 +1,7 @@
-//! The Huffman code of HPACK (RFC 7541, appendix B). The code is canonical: the
-//! lengths of its codes say it all.
+//! The Huffman decoder of HPACK (RFC 7541, appendix B). The code is canonical, so the code lengths
+//! determine it completely.
 
-/// The bits of each byte's code, and, last, of the end of a string.
+/// The code length of each byte value, in bits. The last entry is for the EOS symbol.
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
@@ -23,14 +23,14 @@ const LENGTHS: [u8; 257] = [
     30,
 ];
 
-/// The end of a string, which never stands in one.
+/// The EOS (end of string) symbol, which must not appear in a string.
 const END: u16 = 256;
 
-/// The longest code, bits.
+/// The length of the longest code, in bits.
 const LONGEST: usize = 30;
 
-/// The codes by their length: the first of each, how many there are, and where
-/// their symbols begin.
+/// The decoding table. For each code length, it holds the first code, the number of codes and their
+/// offset in `symbols`.
 struct Codes {
     first: [u32; LONGEST + 1],
     count: [u32; LONGEST + 1],
@@ -67,8 +67,8 @@ const fn codes() -> Codes {
     codes
 }
 
-/// Decodes a string to the end of `out`; nothing if it is none: the end of a string
-/// stands in it, or what fills its last byte is not the beginning of that.
+/// Decodes `bytes` and appends the result to `out`. Returns `None` if the input contains EOS, or if
+/// its padding is not a short prefix of EOS.
 pub(super) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let (mut code, mut length) = (0_u32, 0);
     for &byte in bytes {
@@ -101,7 +101,7 @@ mod tests {
     fn the_codes_are_those_of_the_appendix() {
         assert_eq!(CODES.first[5], 0);
         assert_eq!(CODES.symbols[0], u16::from(b'0'));
-        // The last code of all is the string's end: thirty ones.
+        // The last code is EOS, which consists of 30 one bits.
         assert_eq!(CODES.first[30] + CODES.count[30] - 1, 0x3fff_ffff);
         assert_eq!(CODES.symbols[256], END);
         let url = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn padding_that_lies_is_no_string() {
-        // "0" is 00000: three ones fill its byte.
+        // The code of "0" is 00000, and three one bits pad the byte.
         assert_eq!(decoded(b"\x07").as_deref(), Some(&b"0"[..]));
         for bytes in [
             &b"\x00"[..],
@@ -121,7 +121,7 @@ mod tests {
         ] {
             assert_eq!(decoded(bytes), None, "{bytes:?}");
         }
-        // Two whole codes and six bits of zeros.
+        // Two complete codes are followed by six zero bits, which are not valid padding.
         assert_eq!(decoded(b"\x00\x00"), None);
         assert_eq!(decoded(b""), Some(Vec::new()));
     }

@@ -1,5 +1,4 @@
-//! What was said over HTTP/2, as lines that people can read: a head field by field,
-//! an empty line, and content.
+//! Converts HTTP/2 frames into text in the style of HTTP/1, for display.
 
 use watchfire_wire::Reason;
 
@@ -8,11 +7,10 @@ use super::frame::{self, FrameHeader, HEAD_BYTES};
 use super::hpack::Decoder;
 use crate::limits::HTTP2_FRAME_BYTES;
 
-/// The beginning of what one side said, legible as far as it goes; what is no HTTP/2
-/// as it is. Frames that hold nothing of a request or a response are passed over, but
-/// for those that end it, which are told.
+/// Converts the first `bytes` of one direction of a connection into text. It shows headers, data,
+/// GOAWAY and RST_STREAM, and skips other frames. Input that is not HTTP/2 is returned unchanged.
 pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
-    // What stands before a preface is another layer's.
+    // Skip any bytes before the preface, such as a PROXY header.
     let preface = bytes
         .windows(PREFACE.len())
         .position(|part| part == PREFACE);
@@ -39,7 +37,7 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
                     }
                 }
                 block.extend_from_slice(piece);
-                // Of a block that was cut the fields before the cut.
+                // If the input ends within the block, show the fields that are complete.
                 if head.has(frame::END_HEADERS) || rest.is_empty() {
                     put_fields(&mut decoder, &block, &mut text);
                     block.clear();
@@ -59,8 +57,8 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Puts a head as HTTP/1.1 writes it. What cannot be read is not shown: it might be a
-/// secret.
+/// Appends a header `block` to `text` in HTTP/1 syntax. Bytes that cannot be decoded are omitted,
+/// because they might contain a secret.
 fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
     let (mut first, mut host) = ([&b""[..]; 3].map(<[u8]>::to_vec), Vec::new());
     let mut begun = false;
@@ -88,7 +86,7 @@ fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
                 put_line(&[name, b": ", value], text);
             }
         }
-        // More than that is not shown in any case.
+        // Stop here, because longer text is never displayed.
         if text.len() > HTTP2_FRAME_BYTES {
             return Err(Reason::HeadersTooLarge);
         }
@@ -97,7 +95,7 @@ fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
     begin(&first, &host, text);
 }
 
-/// Puts one line, whatever stands in its parts.
+/// Appends `parts` to `text` as one line, replacing CR and LF with spaces.
 fn put_line(parts: &[&[u8]], text: &mut Vec<u8>) {
     let bytes = parts.iter().flat_map(|part| part.iter());
     text.extend(bytes.map(|byte| match byte {
@@ -135,7 +133,7 @@ mod tests {
         };
         let built = request.build();
         let sent = legible(&built);
-        // A header of PROXY before it is not shown, and nothing is because of it.
+        // A preceding PROXY header does not change the output.
         let proxied = [&b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"[..], &built].concat();
         assert_eq!(legible(&proxied), sent);
         assert_eq!(
@@ -154,7 +152,7 @@ mod tests {
             text,
             "HTTP/2 200\r\nset-cookie: a=b\r\n\r\nok\r\nGOAWAY with error 2\r\n"
         );
-        // Cut anywhere it is legible so far.
+        // Truncated input must not cause a panic.
         for end in 0..came.len() {
             legible(&came[..end]);
         }

@@ -1,10 +1,8 @@
-//! HTTP/2 (RFC 9113) as a client that asks one thing of each connection: frames,
-//! HPACK, and what every check that rides on it shares.
+//! A minimal HTTP/2 client (RFC 9113) with one request per connection, for `h2` and `grpc` checks.
 //!
-//! A client here sends all that it has to say at once, and then acknowledges what
-//! must be. It takes nothing that it did not announce: no pushes, no table of header
-//! fields, no frame beyond the smallest limit that there may be. Its memory is one
-//! frame, one block of headers and the acknowledgements that wait to leave.
+//! The client sends its whole request at once, and afterwards only acknowledgements. It disables
+//! push and the HPACK dynamic table, and accepts only the minimum frame size. It buffers at most
+//! one frame, one header block and the pending acknowledgements.
 
 mod client;
 mod connection;
@@ -21,5 +19,5 @@ pub(crate) use client::{Hears, Http2Client, StreamProgress};
 pub(crate) use legible::legible;
 pub(crate) use request::{FORBIDDEN, Http2Request};
 
-/// The protocol's name in TLS (ALPN).
+/// The ALPN identifier of HTTP/2.
 pub(crate) const ALPN: &str = "h2";

@@ -1,4 +1,4 @@
-//! The first flight of a client: what it is, and the whole request behind it.
+//! Builds the client's first flight: the preface, the settings and the complete request.
 
 use super::client::OF_CONNECTIONS;
 use super::connection::{PREFACE, STREAM, settings};
@@ -9,31 +9,30 @@ use crate::limits::{
     HTTP2_WINDOW_BYTES, PATH_BYTES, USER_AGENT_BYTES,
 };
 
-/// Header fields that no check may send over HTTP/2 as its own, beside those that
-/// follow from other keys: they are of connections of HTTP/1.1.
+/// The connection-specific headers of HTTP/1.1, which a check must not send over HTTP/2.
 pub(crate) const FORBIDDEN: [&str; 5] = OF_CONNECTIONS;
 
-/// What is asked.
+/// The contents of one HTTP/2 request.
 pub(crate) struct Http2Request<'a> {
     pub(crate) method: &'a str,
     pub(crate) tls: bool,
     pub(crate) path: &'a str,
     pub(crate) authority: &'a str,
     pub(crate) user_agent: &'a str,
-    /// Fields that the kind itself sends.
+    /// The fixed headers that the check's kind sends.
     pub(crate) plain: &'a [(&'a str, &'a str)],
-    /// Fields that the check names: they may be secrets.
+    /// The check's custom headers, which may contain secrets.
     pub(crate) own: &'a [(String, String)],
     pub(crate) body: &'a [u8],
 }
 
 impl Http2Request<'_> {
-    /// The bytes of it: the preface, what we announce, and the request. A user agent
-    /// is cut at its limit, and what no field may hold is left out of it.
+    /// Serializes the preface, the settings and the request. The user agent is truncated to its
+    /// limit, and its invalid characters are removed.
     pub(crate) fn build(&self) -> Box<[u8]> {
         let mut out = PREFACE.to_vec();
         frame::put(frame::SETTINGS, 0, 0, &settings(), &mut out);
-        // The connection's window, beside that of each stream.
+        // The connection's window must be raised separately from that of the stream.
         let more = HTTP2_WINDOW_BYTES - 65_535;
         frame::put(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes(), &mut out);
         let block = self.block();
@@ -79,7 +78,7 @@ impl Http2Request<'_> {
     }
 }
 
-// One frame holds a head, and one a body.
+// The request headers fit into one frame, and so does the body.
 const _: () = assert!(BODY_SENT_BYTES <= HTTP2_FRAME_BYTES);
 const _: () = assert!(
     PATH_BYTES + HOST_BYTES + USER_AGENT_BYTES + HEADERS_SENT_BYTES + 8 * HEADERS_SENT + 512

@@ -1,6 +1,6 @@
-//! The fields that HPACK knows from the start (RFC 7541, appendix A).
+//! The HPACK static table (RFC 7541, appendix A).
 
-/// Names and values; the first has number 1.
+/// The names and values of the static table. The first entry has the HPACK index 1.
 #[rustfmt::skip]
 pub(super) const FIELDS: [(&str, &str); 61] = [
     (":authority", ""),

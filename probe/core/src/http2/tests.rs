@@ -1,5 +1,4 @@
-//! What an origin may say over HTTP/2, and what each kind that rides on it makes of
-//! that: every fault by its name, wherever the bytes are cut.
+//! Tests that each HTTP/2 response yields the right result, regardless of chunk boundaries.
 
 mod cuts;
 
@@ -11,12 +10,12 @@ use crate::keys::{KeyValue, Keys};
 use crate::kind::{CheckKind, Exchange, Fresh, Next, h2};
 use crate::limits::{HEADERS, HTTP2_FRAMES, INTERIM_HEADS};
 
-/// Frames, one after the other.
+/// A builder for the sequence of frames that an origin sends.
 #[derive(Clone, Default)]
 pub(crate) struct Say(pub(crate) Vec<u8>);
 
 impl Say {
-    /// An origin that said hello.
+    /// Starts a sequence with the origin's initial SETTINGS frame.
     pub(crate) fn hello() -> Self {
         Self::default().frame(frame::SETTINGS, 0, 0, b"")
     }
@@ -43,7 +42,7 @@ impl Say {
         self.frame(frame::DATA, flags, 1, content)
     }
 
-    /// The same frame so often.
+    /// Appends `count` copies of a frame.
     fn times(mut self, count: u32, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Self {
         for _ in 0..count {
             put(kind, flags, stream, payload, &mut self.0);
@@ -80,8 +79,8 @@ pub(crate) fn text(text: &str) -> KeyValue {
     KeyValue::Text(text.to_owned())
 }
 
-/// What a probe comes to if these bytes come, cut here, and then the end; and what it
-/// said beside its request.
+/// Runs a probe that receives `bytes`, split at `cuts`, followed by EOF. Returns its result and the
+/// bytes that it sent after the request.
 fn probe<S: CheckKind>(spec: &S, bytes: &[u8], cuts: &[usize]) -> (Next, Vec<u8>) {
     let prepared = spec.prepare("test", false);
     let mut exchange = spec.begin(Fresh::default());
@@ -106,7 +105,8 @@ fn probe<S: CheckKind>(spec: &S, bytes: &[u8], cuts: &[usize]) -> (Next, Vec<u8>
     (next, said.split_off(prepared.len()))
 }
 
-/// What it comes to at once, and byte by byte: the same.
+/// Returns the result of a probe that receives `frames`, and asserts that it is the same when they
+/// arrive byte by byte.
 pub(crate) fn outcome<S: CheckKind>(spec: &S, say: &Say) -> Result<(), Reason> {
     let each: Vec<usize> = (0..say.0.len()).collect();
     let (at_once, _) = probe(spec, &say.0, &[]);
@@ -206,7 +206,7 @@ fn what_is_to_be_acknowledged_is() {
         assert_eq!(next, Next::Pass { keep: false });
         assert_eq!(said, acks.0);
     }
-    // An answer that is whole needs none.
+    // No acknowledgement is sent once the response is complete.
     assert_eq!(probe(&spec, &whole.0, &[]).1, b"");
 }
 
@@ -215,7 +215,7 @@ fn every_fault_has_its_reason() {
     let spec: h2::Spec = read(&[]);
     let many: Vec<_> = (0..=HEADERS).map(|_| ("a", "b")).collect();
     let many = [&[(":status", "200")][..], &many].concat();
-    // Each of its bytes stands for 66 bytes of a list.
+    // Each byte of this block expands to dozens of bytes of headers.
     let bomb = [b"\x88".to_vec(), vec![0x90; 1_000]].concat();
     let interim =
         (0..=INTERIM_HEADS).fold(Say::hello(), |say, _| say.headers(0, &[(":status", "103")]));
@@ -225,7 +225,7 @@ fn every_fault_has_its_reason() {
     let headers = |flags, payload: &[u8]| Say::hello().frame(frame::HEADERS, flags, 1, payload);
     let closed = Reason::ClosedEarly;
     let cases = [
-        // What is none.
+        // Input that is not HTTP/2 or lacks the initial SETTINGS frame.
         (Say::default(), closed),
         (
             Say::default().raw(b"HTTP/1.1 400 Bad Request\r\n\r\n"),
@@ -247,12 +247,12 @@ fn every_fault_has_its_reason() {
             Say::default().frame(frame::SETTINGS, frame::ACK, 0, b""),
             Reason::Http2Protocol,
         ),
-        // What breaks off.
+        // Incomplete responses.
         (Say::hello(), closed),
         (Say::hello().ok(), closed),
         (Say::hello().ok().data(0, b"ok"), closed),
         (Say::hello().raw(b"\0\0\x08\x06\0\0\0"), closed),
-        // What ends it.
+        // Frames that abort the stream or the connection.
         (
             Say::hello().frame(frame::RST_STREAM, 0, 1, b"\0\0\0\x02"),
             Reason::Http2Reset,
@@ -275,12 +275,12 @@ fn every_fault_has_its_reason() {
             Say::hello().frame(frame::GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\x0bcalm"),
             Reason::Http2Goaway,
         ),
-        // It may finish what it began, and does not.
+        // A graceful GOAWAY allows the response, but none follows.
         (
             Say::hello().frame(frame::GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\0"),
             closed,
         ),
-        // Lengths.
+        // Invalid frame lengths.
         (
             Say::hello().raw(b"\0\x40\x01\0\0\0\0\0\x01"),
             Reason::Http2FrameSize,
@@ -319,7 +319,7 @@ fn every_fault_has_its_reason() {
             Reason::Http2FrameSize,
         ),
         (headers(PADDED | END_HEADERS, b""), Reason::Http2FrameSize),
-        // Padding that lies.
+        // Padding that exceeds the payload.
         (
             headers(PADDED | END_HEADERS, b"\x02\x88"),
             Reason::Http2Protocol,
@@ -328,7 +328,7 @@ fn every_fault_has_its_reason() {
             Say::hello().ok().data(PADDED, b"\x03ab"),
             Reason::Http2Protocol,
         ),
-        // Settings that nobody may have.
+        // Invalid settings.
         (setting(b"\0\x02\0\0\0\x01"), Reason::Http2Protocol),
         (setting(b"\0\x05\0\0\x3f\xff"), Reason::Http2Protocol),
         (setting(b"\0\x05\x01\0\0\0"), Reason::Http2Protocol),
@@ -337,7 +337,7 @@ fn every_fault_has_its_reason() {
             Say::hello().frame(frame::SETTINGS, 0, 1, b""),
             Reason::Http2Protocol,
         ),
-        // Frames out of their place.
+        // Frames on the wrong stream or in the wrong state.
         (Say::hello().data(0, b"ok"), Reason::Http2Protocol),
         (
             Say::hello().frame(frame::DATA, 0, 0, b"ok"),
@@ -407,7 +407,7 @@ fn every_fault_has_its_reason() {
             Say::hello().frame(frame::WINDOW_UPDATE, 0, 1, b"\x7f\xff\xff\xff"),
             Reason::Http2FlowControl,
         ),
-        // Floods.
+        // Floods of frames without content.
         (
             Say::hello().times(HTTP2_FRAMES, frame::PING, 0, 0, b"12345678"),
             Reason::Http2Flood,
@@ -439,7 +439,7 @@ fn every_fault_has_its_reason() {
             Reason::Http2Flood,
         ),
         (interim, Reason::Http2Flood),
-        // Heads that are too large, or stand for too much.
+        // Header blocks that are too large before or after decoding.
         (
             headers(0, b"\x88").times(2, frame::CONTINUATION, 0, 1, &[0; 9_000]),
             Reason::HeadersTooLarge,
@@ -450,7 +450,7 @@ fn every_fault_has_its_reason() {
             fields(&[ok, ("a", &"x".repeat(16_360))]),
             Reason::HeadersTooLarge,
         ),
-        // Tables and strings that lie.
+        // Invalid HPACK indexes, table sizes and strings.
         (headers(END_HEADERS, b"\x88\xbe"), Reason::Http2Compression),
         (
             headers(END_HEADERS, b"\x3f\xe1\x1f\x88"),
@@ -464,7 +464,7 @@ fn every_fault_has_its_reason() {
             headers(END_HEADERS, b"\x88\x40\x01a\x05b"),
             Reason::Http2Compression,
         ),
-        // Heads that are none.
+        // Malformed headers and trailers.
         (fields(&[]), Reason::Http2Protocol),
         (fields(&[("a", "b")]), Reason::Http2Protocol),
         (fields(&[("a", "b"), ok]), Reason::Http2Protocol),
@@ -493,7 +493,7 @@ fn every_fault_has_its_reason() {
             Say::hello().ok().headers(END_STREAM, &[ok]),
             Reason::Http2Protocol,
         ),
-        // Bodies that are not as long as they say.
+        // Bodies that contradict `content-length` or the status code.
         (fields(&[ok, ("content-length", "1")]), Reason::BadBody),
         (fields(&[ok, ("content-length", "x")]), Reason::BadBody),
         (fields(&[ok, ("content-length", "+1")]), Reason::BadBody),
@@ -534,7 +534,7 @@ fn padding_counts_against_the_window() {
     assert_eq!(outcome(&holds, &say), Err(Reason::Http2FlowControl));
 }
 
-/// A message of gRPC with its head.
+/// Returns `bytes` as a length-prefixed gRPC message.
 pub(crate) fn message(bytes: &[u8]) -> Vec<u8> {
     let mut framed = vec![0];
     framed.extend((bytes.len() as u32).to_be_bytes());

@@ -1,4 +1,4 @@
-//! Whatever an origin says, it means the same in whichever pieces it arrives.
+//! Verifies that the result of an HTTP/2 probe does not depend on chunk boundaries.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::{GRPC, Say, block, message, probe, read, text};
 use crate::http2::frame::END_STREAM;
 use crate::kind::{grpc, h2};
 
-/// Frames and junk, mostly of an origin that said hello.
+/// Generates frames and garbage, usually after a valid SETTINGS frame.
 fn anything() -> impl Strategy<Value = Vec<u8>> {
     let payload = prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..12),
