@@ -1,5 +1,4 @@
-//! What lies between a kind's bytes and the connection: layers that any stream
-//! may have.
+//! The optional layers between a kind's protocol and the TCP connection: PROXY protocol and TLS.
 
 pub mod proxy;
 pub mod tls;

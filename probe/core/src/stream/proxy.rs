@@ -1,5 +1,5 @@
-//! The PROXY protocol: a header before all else on a connection, TLS included,
-//! for origins that take no connection without one.
+//! The PROXY protocol header, for origins that require one. It precedes all other data on a
+//! connection, including the TLS handshake.
 //!
 //! A check relays no client. Version 2 has the `LOCAL` command for that (PROXY protocol,
 //! section 2.2). In version 1 a receiver may reject `UNKNOWN`, so a health check sends a `TCP4`
@@ -9,7 +9,7 @@ use core::net::SocketAddr;
 
 use crate::keys::{self, KeyError, Keys};
 
-/// Longest version 1 line, in bytes, including CRLF (section 2.1).
+/// The maximum length of a version 1 line, in bytes, including CRLF (section 2.1).
 const V1_LINE_BYTES: usize = 107;
 
 /// Returns the version 1 line for a connection from `local` to `peer`.
@@ -21,29 +21,29 @@ pub(crate) fn v1_line(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     format!("PROXY {family} {from} {to} {from_port} {to_port}\r\n").into_bytes()
 }
 
-/// Which header.
+/// The version of the PROXY protocol header that a check sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProxyHeader {
-    /// One line of text.
+    /// Version 1, which is one line of text.
     V1,
-    /// Sixteen bytes.
+    /// Version 2, which is a 16-byte binary header.
     V2,
 }
 
 impl ProxyHeader {
-    /// The key that asks for one.
+    /// The configuration key that enables the header.
     pub const KEY: &'static str = "proxy_protocol";
 
-    /// Takes its key.
+    /// Parses the key `proxy_protocol`. Returns `None` if it is not set.
     ///
     /// # Errors
     ///
-    /// It is no version.
+    /// Fails if the value is neither `"v1"` nor `"v2"`.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
         keys::word(keys, Self::KEY, &[("v1", Self::V1), ("v2", Self::V2)])
     }
 
-    /// As it is written.
+    /// Returns the version as it is written in a configuration.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -56,12 +56,13 @@ impl ProxyHeader {
     pub(crate) const fn bytes(self) -> &'static [u8] {
         match self {
             Self::V1 => b"PROXY UNKNOWN\r\n",
-            // The signature; version 2, LOCAL; no family; no more bytes.
+            // The signature is followed by version 2 with LOCAL, no address family, and length 0.
             Self::V2 => b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0",
         }
     }
 
-    /// The header that these bytes begin with, if they begin with one, and the rest.
+    /// Splits a leading PROXY header from `bytes`. Returns its version, if there is one, and the
+    /// remaining bytes.
     #[must_use]
     pub fn split(bytes: &[u8]) -> (Option<Self>, &[u8]) {
         for header in [Self::V1, Self::V2] {

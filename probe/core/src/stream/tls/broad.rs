@@ -1,5 +1,5 @@
-//! OpenSSL, with the system's own defaults: whatever HAProxy and nginx beside
-//! us accept in an origin, and nothing that they would refuse.
+//! The OpenSSL backend. It uses the system's defaults, so it accepts the same origins as HAProxy
+//! and nginx on this host.
 
 use core::fmt;
 use std::io::{self, Read, Write};
@@ -39,40 +39,41 @@ pub(super) struct OpensslContext {
     pub(super) install_verifier: Option<InstallVerifier>,
 }
 
-/// Puts an earlier session on a new connection of the same context; whether it
-/// did. OpenSSL's function for that is not a safe one, so it comes from outside.
+/// Sets a stored session on a new connection of the same context, and returns `true` on success.
+/// The OpenSSL function for this is unsafe, so the implementation is outside this crate.
 pub type Resume = fn(&mut SslRef, &KeptSession) -> bool;
 
-/// A session that may be resumed, and the context that it came about in.
+/// An OpenSSL session that can be resumed, with the context that created it.
+#[doc(alias = "StoredSession")]
 pub struct KeptSession {
     session: SslSession,
     context: SslContext,
 }
 
 impl KeptSession {
-    /// The session.
+    /// Returns the stored OpenSSL session.
     #[must_use]
     pub fn session(&self) -> &SslSessionRef {
         &self.session
     }
 
-    /// Whether it came about in the context of this connection.
+    /// Returns `true` if the session was created in the same context as `ssl`.
+    #[doc(alias = "has_same_context")]
     #[must_use]
     pub fn is_of(&self, ssl: &SslRef) -> bool {
         core::ptr::eq::<SslContextRef>(ssl.ssl_context(), &*self.context)
     }
 }
 
-/// Where the last session of one check lies.
+/// The cell that stores the latest session of one check.
 type Last = Shelf<Option<KeptSession>>;
 
 /// The OpenSSL state of one check.
 #[derive(Debug)]
 pub(super) struct OpensslState {
-    /// Nothing for a check that resumes none.
+    /// The cell for the latest session, or `None` if the check does not resume sessions.
     last: Option<Arc<Last>>,
-    /// Where certificates are put that fail to be verified; nothing unless
-    /// somebody wants to look at them.
+    /// The cell for a chain that fails verification, or `None` unless the probe is being displayed.
     refused: Option<Arc<Shelf<Vec<Certificate>>>>,
 }
 
@@ -134,13 +135,13 @@ impl OpensslContext {
             present(&mut ssl, identity.as_ref().ok_or(internal)?).map_err(|_| internal)?;
         }
         let resume = self.resume.filter(|_| start.resume);
-        // Proxies offer nothing, and some servers refuse whom they have no protocol with.
+        // Like the proxies, offer no protocol by default, because some servers reject a mismatch.
         let alpn = wire(&offered(options, start.alpn, None));
         begin(ssl, start, &alpn, state, resume).map_err(|_| internal)
     }
 }
 
-/// Where a connection keeps the place of its check's session.
+/// Returns the `ex_data` index under which a connection stores its check's session cell.
 fn place() -> Option<Index<Ssl, Arc<Last>>> {
     static PLACE: OnceLock<Option<Index<Ssl, Arc<Last>>>> = OnceLock::new();
     *PLACE.get_or_init(|| Ssl::new_ex_index().ok())
@@ -189,7 +190,7 @@ fn present(ssl: &mut SslRef, identity: &Identity) -> Result<(), ErrorStack> {
     Ok(())
 }
 
-/// Protocols as they are sent: each with its length before it.
+/// Encodes ALPN protocol `names` in wire format, each with a length prefix.
 fn wire(names: &[&str]) -> Vec<u8> {
     let with_length = |name: &&str| {
         let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
@@ -213,7 +214,7 @@ fn begin(
     }
     if spec.server_name.parse::<IpAddr>().is_err() {
         let name = &spec.server_name;
-        // RFC 6066, section 3.
+        // SNI has no trailing dot (RFC 6066, section 3).
         ssl.set_hostname(name.strip_suffix('.').unwrap_or(name))?;
     }
     if spec.verify {
@@ -252,10 +253,10 @@ fn begin(
     })
 }
 
-/// One session.
+/// One TLS connection that uses OpenSSL.
 pub(super) struct OpensslConnection {
     tls: SslStream<Pipe>,
-    /// What the certificate must be for, if it is verified.
+    /// The name that the certificate must match, or `None` if it is not verified.
     name: Option<String>,
     /// Whether a certificate for another name is accepted.
     any_name: bool,
@@ -265,19 +266,19 @@ pub(super) struct OpensslConnection {
     failed: Option<Failure>,
 }
 
-/// What ended it.
+/// The cause of a failed connection.
 enum Failure {
-    /// OpenSSL.
+    /// OpenSSL reported an error.
     Error(openssl::ssl::Error),
-    /// The certificate is for others.
+    /// The certificate does not match the server name.
     Name,
 }
 
 impl Drop for OpensslConnection {
     fn drop(&mut self) {
         if self.shaken {
-            // We close by a reset; OpenSSL takes a session whose end it was not
-            // told of for one that must not be resumed.
+            // The probe closes with a reset, and OpenSSL does not resume a session that was not
+            // shut down.
             self.tls.set_shutdown(ShutdownState::SENT);
         }
     }
@@ -292,7 +293,7 @@ impl OpensslConnection {
         self.tls.ssl().session_reused()
     }
 
-    /// The protocol that both sides agreed to.
+    /// Returns the protocol that ALPN selected, if any.
     pub(super) fn agreed(&self) -> Option<&[u8]> {
         self.tls.ssl().selected_alpn_protocol()
     }
@@ -332,7 +333,8 @@ impl OpensslConnection {
         outcome
     }
 
-    /// Whether the certificate, if one was shown, is for whom it is to be.
+    /// Returns `true` if the certificate matches the server name, or if the name need not be
+    /// verified.
     fn is_named(&self) -> bool {
         let looked_at = !self.any_name && !self.is_resumed();
         let Some(name) = self.name.as_ref().filter(|_| looked_at) else {
@@ -342,7 +344,7 @@ impl OpensslConnection {
         own.is_some_and(|own| bears(&own, name))
     }
 
-    /// What it failed with.
+    /// Returns the error message if the connection has failed.
     pub(super) fn complaint(&self) -> Option<String> {
         let error = match self.failed.as_ref()? {
             Failure::Name => return Some("hostname mismatch".to_owned()),
@@ -357,7 +359,7 @@ impl OpensslConnection {
         Some(reason.map_or_else(|| error.to_string(), str::to_owned))
     }
 
-    /// Encrypts `bytes` into `out`; nothing if that is not possible.
+    /// Encrypts `bytes` and appends the records to `out`. Returns `None` on failure.
     pub(super) fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -410,7 +412,7 @@ impl OpensslConnection {
         Ok(fed)
     }
 
-    /// Moves what TLS wants to send into `out`.
+    /// Moves the pending TLS records to `out`. Returns `None` if they exceed the buffer limit.
     fn pull(&mut self, out: &mut Vec<u8>) -> Option<()> {
         let outgoing = &mut self.tls.get_mut().outgoing;
         if out.len() + outgoing.len() > TLS_OUT_BYTES {
@@ -421,7 +423,7 @@ impl OpensslConnection {
     }
 }
 
-/// What stands for the network: bytes that came, and bytes to send.
+/// The in-memory transport of an OpenSSL connection, which buffers received and outgoing bytes.
 #[derive(Default)]
 struct Pipe {
     incoming: Vec<u8>,

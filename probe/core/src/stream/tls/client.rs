@@ -24,17 +24,17 @@ pub(crate) struct TlsClient {
     pub(super) chains: Arc<ChainCache>,
     /// The trust stores of checks that set `ca_file`.
     stores: Registry<Digest, TrustStore>,
-    /// The key is `verify` and the digest of the options.
+    /// The shared profiles, keyed by `verify` and the digest of the options.
     profiles: Registry<(bool, Option<[u8; 16]>), Profile>,
 }
 
 /// The configuration of all checks that have the same TLS options.
 #[derive(Debug)]
 pub(super) struct Profile {
-    /// `None` if certificates are not verified.
+    /// The trusted certificates, or `None` if certificates are not verified.
     pub(super) trust: Option<Arc<TrustStore>>,
     pub(super) chains: Arc<ChainCache>,
-    /// `None` if rustls does not support the options.
+    /// The rustls configuration, or `None` if rustls does not support the options.
     pub(super) rustls: Option<ClientConfig>,
     /// The client certificate, which is parsed for the first OpenSSL handshake.
     pub(super) identity: OnceLock<Option<broad::Identity>>,

@@ -1,5 +1,5 @@
-//! Whose fault a TLS error is, and which. An origin's certificate that does
-//! not hold and a handshake that it breaks are its own.
+//! Maps TLS errors to probe outcomes. An invalid certificate or a failed handshake counts against
+//! the origin, and a local error is not measured.
 
 use openssl::ssl::{Error, SslRef};
 use rustls::CertificateError;
@@ -7,8 +7,8 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use crate::outcome::Outcome;
 
-/// What rustls says. During a handshake OpenSSL is asked too, and says the
-/// last word.
+/// Maps a rustls error to an outcome. A failed handshake is then retried with OpenSSL, whose result
+/// is final.
 pub(super) fn of_rustls(error: rustls::Error) -> Outcome {
     Outcome::Fail(match error {
         rustls::Error::InvalidCertificate(error) => match error {
@@ -42,7 +42,7 @@ pub(super) fn of_rustls(error: rustls::Error) -> Outcome {
     })
 }
 
-/// What OpenSSL says.
+/// Maps an OpenSSL error to an outcome. If `verify` is set, a verification error takes precedence.
 pub(super) fn of_openssl(ssl: &SslRef, error: &Error, verify: bool) -> Outcome {
     let judged = ssl.verify_result().as_raw();
     if verify && judged != VERIFIED {
@@ -74,10 +74,10 @@ pub(super) fn of_openssl(ssl: &SslRef, error: &Error, verify: bool) -> Outcome {
     )
 }
 
-/// What a number of OpenSSL's verification means (`X509_V_ERR_...`).
+/// Maps an `X509_V_ERR_*` code to an outcome.
 fn of_verification(error: i32) -> Outcome {
     Outcome::Fail(match error {
-        // Our own trouble: out of memory, an unusable call or store.
+        // These are local errors: out of memory, an invalid call, or an unusable store.
         1 | 17 | 65 | 69 | 70 => return Outcome::NotMeasured(Unmeasured::Internal),
         9 | 13 => Reason::TlsNotYetValid,
         10 | 14 => Reason::TlsExpired,
@@ -89,20 +89,21 @@ fn of_verification(error: i32) -> Outcome {
     })
 }
 
-/// `X509_V_OK`.
+/// `X509_V_OK`: the chain was verified.
 const VERIFIED: i32 = 0;
 
 /// `SSL_R_UNSUPPORTED_PROTOCOL`: the origin chose a version that is too old.
 const UNSUPPORTED_PROTOCOL: i32 = 258;
 
-/// `SSL_R_LEGACY_SIGALG_DISALLOWED_OR_UNSUPPORTED`: what TLS below 1.2 signs
-/// with.
+/// `SSL_R_LEGACY_SIGALG_DISALLOWED_OR_UNSUPPORTED`: the origin uses a signature algorithm from
+/// before TLS 1.2.
 const LEGACY_SIGALG: i32 = 333;
 
-/// `SSL_R_WRONG_SSL_VERSION`.
+/// `SSL_R_WRONG_SSL_VERSION`: the origin responded with an unexpected protocol version.
 const WRONG_SSL_VERSION: i32 = 266;
 
-/// `SSL_R_TLSV1_ALERT_PROTOCOL_VERSION`: the origin found ours too new or old.
+/// `SSL_R_TLSV1_ALERT_PROTOCOL_VERSION`: the origin supports none of the offered TLS versions.
 const ALERT_PROTOCOL_VERSION: i32 = 1_070;
-/// `SSL_R_TLSV1_ALERT_NO_APPLICATION_PROTOCOL`: it speaks none of what was offered.
+/// `SSL_R_TLSV1_ALERT_NO_APPLICATION_PROTOCOL`: the origin supports none of the offered ALPN
+/// protocols.
 const ALERT_NO_APPLICATION_PROTOCOL: i32 = 1_120;

@@ -17,7 +17,7 @@ pub(super) struct Draft<'a> {
     pub(super) subject: &'a str,
     /// The X.509 version minus one.
     pub(super) version: i32,
-    /// `notBefore` and `notAfter`.
+    /// The certificate's `notBefore` and `notAfter`, in seconds since the Unix epoch.
     pub(super) period_s: (i64, i64),
     pub(super) extensions: Vec<X509Extension>,
 }

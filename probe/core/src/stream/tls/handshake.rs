@@ -1,38 +1,38 @@
-//! What both libraries are given for a handshake, and what they say of it.
+//! The types that the rustls and OpenSSL backends share.
 
 use super::spec::TlsSpec;
 
-/// What a handshake begins with.
+/// The parameters of a new TLS handshake.
 #[derive(Clone, Copy)]
 pub(super) struct HandshakeStart<'a> {
     pub(super) spec: &'a TlsSpec,
-    /// The protocol of the check's kind: offered unless the check names others.
+    /// The ALPN protocol of the check's kind, which is offered unless the check sets `alpn`.
     pub(super) alpn: Option<&'a str>,
     /// Whether the check stores its session for resumption.
     pub(super) remembers: bool,
-    /// It goes on with that, if there is one.
+    /// Whether to offer the stored session, if there is one.
     pub(super) resume: bool,
-    /// Somebody wants to look at what is shown.
+    /// Whether to capture a chain that fails verification, for display.
     pub(super) curious: bool,
-    /// What certificates are judged by, seconds since 1970.
+    /// The time at which certificates must be valid, in seconds since the Unix epoch.
     pub(super) wall_s: u64,
 }
 
-/// Which library a session uses.
+/// The TLS library that a session uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// rustls.
+    /// The rustls library, which is tried first.
     Modern,
-    /// OpenSSL.
+    /// The OpenSSL library, which is the fallback.
     Broad,
 }
 
-/// What a session says of bytes that came.
+/// The state of a TLS stream after it has processed received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fed {
-    /// It goes on.
+    /// The stream is still open.
     Open,
-    /// The origin ended its side (`close_notify`): what comes after it is to
-    /// be ignored (RFC 8446, section 6.1).
+    /// The origin sent `close_notify`, after which all data must be ignored (RFC 8446, section
+    /// 6.1).
     Closed,
 }

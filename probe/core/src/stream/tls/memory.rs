@@ -14,7 +14,7 @@ use super::handshake::Side;
 use super::{broad, modern};
 use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY, TLS_FULL_SPREAD};
 
-/// See the module.
+/// The TLS state that one check keeps between probes.
 #[derive(Debug)]
 pub(crate) struct TlsMemory {
     pub(super) profile: Option<Arc<Profile>>,
@@ -24,15 +24,13 @@ pub(crate) struct TlsMemory {
     jitter: u16,
     /// Whether the check stores its session for resumption.
     remembers: bool,
-    /// Somebody wants to look at what is shown.
+    /// Whether to capture a chain that fails verification, for display.
     curious: bool,
-    /// Until then the broad library is used: the other one did not bring a
-    /// handshake to an end.
+    /// The time until which the check uses OpenSSL, because a rustls handshake failed.
     broad_until: Time,
-    /// The last handshake that showed a certificate; nothing if there was none,
-    /// or if the next one is to show one.
+    /// The time of the last full handshake, or `None` if the next handshake must be a full one.
     full: Option<Time>,
-    /// When the last certificate that was shown ends, seconds since 1970.
+    /// The expiry time of the last certificate, in seconds since the Unix epoch.
     not_after_s: Option<u64>,
 }
 
@@ -57,7 +55,7 @@ impl TlsMemory {
         self.remembers
     }
 
-    /// Somebody wants to look at what is shown.
+    /// Makes the check's handshakes capture a chain that fails verification, for display.
     pub(crate) const fn be_curious(&mut self) {
         self.curious = true;
     }
@@ -66,17 +64,17 @@ impl TlsMemory {
         self.curious
     }
 
-    /// The next handshake is a full one.
+    /// Prevents the next handshake from resuming the stored session.
     pub(crate) const fn forget(&mut self) {
         self.full = None;
     }
 
-    /// The modern library did not bring a handshake to an end.
+    /// Switches the check to OpenSSL for [`TLS_BROAD_FOR`], after a rustls handshake has failed.
     pub(crate) fn broaden(&mut self, now: Time) {
         self.broad_until = now + TLS_BROAD_FOR;
     }
 
-    /// Whether the certificate has to be seen again by now.
+    /// Returns `true` if a full handshake is due, so that the certificate is verified again.
     pub(crate) fn wants_full(&self, now: Time, wall_s: u64) -> bool {
         self.full
             .is_none_or(|at| now.since(at) >= self.full_interval())
@@ -89,7 +87,8 @@ impl TlsMemory {
         TLS_FULL_EVERY - TLS_FULL_SPREAD * u32::from(self.jitter) / (1 << 16)
     }
 
-    /// A certificate was shown that ends then. Whether that is news.
+    /// Records a full handshake whose certificate expires at `not_after_s`. Returns `true` if that
+    /// time differs from the previous one.
     pub(crate) fn shown(&mut self, now: Time, not_after_s: Option<u64>) -> bool {
         self.full = Some(now);
         let is_news = not_after_s.is_some() && not_after_s != self.not_after_s;
@@ -97,7 +96,7 @@ impl TlsMemory {
         is_news
     }
 
-    /// When the last certificate that was shown ends, seconds since 1970.
+    /// Returns the expiry time of the last certificate, in seconds since the Unix epoch.
     pub(crate) const fn not_after_s(&self) -> Option<u64> {
         self.not_after_s
     }

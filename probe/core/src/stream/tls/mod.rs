@@ -1,20 +1,16 @@
-//! TLS under any stream: fed with bytes and asked for bytes.
+//! A sans-IO TLS client for all stream checks.
 //!
-//! Two libraries stand behind one session. `modern` is rustls: a third of
-//! the CPU time of a handshake, and memory-safe, but without CBC, static RSA,
-//! DHE, P-521 and what else the proxies beside us still speak. `broad` is
-//! OpenSSL, the proxies' own library: a handshake that rustls does not bring to
-//! an end is tried again with it, on a connection of its own within the same
-//! probe, and its word is the one that counts. So a certificate or a server
-//! fails here if it fails there, and for the same reason. So is the probe of an origin
-//! that asks for another handshake once it has read the request, which rustls refuses.
+//! A handshake first uses rustls, which is memory-safe and needs a third of the CPU time, but lacks
+//! CBC, static RSA, DHE, P-521 and other algorithms that proxies still support. If it fails, the
+//! same probe retries on a new connection with OpenSSL, the proxies' own library, whose result is
+//! final. An origin therefore fails here if it fails at the proxy, and for the same reason. The
+//! probe also falls back if the origin requests renegotiation after the request, which rustls
+//! refuses.
 //!
-//! A check resumes its last session, unless it is not to, and shakes hands in
-//! full every now and then: see `memory`. A handshake that offered a session
-//! and failed is tried again without one, so that no verdict depends on what we
-//! remember. The wall clock that certificates are judged by is set from outside
-//! ([`TlsContext::set_wall_s`]). The handshake's randomness is the cryptography's
-//! own affair and decides nothing here.
+//! By default, a check resumes its last session and performs a full handshake periodically (see
+//! `memory.rs`). A failed handshake that offered a session is retried without one, so that cached
+//! state never affects a verdict. The caller supplies the time for certificate validation through
+//! [`TlsContext::set_wall_s`]. The libraries use their own randomness, which affects no result.
 
 mod broad;
 mod cache;
@@ -55,28 +51,29 @@ use self::trust::{TrustStore, WallClock};
 pub use self::verify_hook::{InstallVerifier, verify_chain};
 use crate::outcome::Outcome;
 
-/// What all TLS checks of a prober share.
+/// The trusted roots, the cryptography and the clock that all TLS checks of an agent share.
 #[derive(Debug)]
 pub struct TlsContext {
-    /// `None` if there is no usable root, in which case only checks with `ca_file` can verify.
+    /// The default trusted roots. If there is no usable root, this is `None`, and only checks with
+    /// `ca_file` can verify.
     roots: Option<Arc<TrustStore>>,
     provider: Arc<CryptoProvider>,
     broad: broad::OpensslContext,
     clock: Arc<WallClock>,
 }
 
-/// Why the libraries cannot be used at all.
+/// An error that prevents the TLS libraries from being initialized.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(String);
 
 impl TlsContext {
-    /// A context that trusts `roots`. Those that a library cannot read are
-    /// passed over: system stores hold a few that nobody should trust.
+    /// Creates a context that trusts `roots` and whose clock shows `wall_s`. Roots that cannot be
+    /// parsed are skipped, because system stores contain a few such certificates.
     ///
     /// # Errors
     ///
-    /// The cryptography cannot serve TLS 1.2 and 1.3.
+    /// Fails if the crypto provider does not support TLS 1.2 and 1.3.
     pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Result<Self, TlsError> {
         let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
         Ok(Self {
@@ -87,7 +84,8 @@ impl TlsContext {
         })
     }
 
-    /// The same, whose OpenSSL sessions are resumed by this.
+    /// Enables session resumption for OpenSSL handshakes, through the function `resume`.
+    #[doc(alias = "with_resumption")]
     #[must_use]
     pub fn resuming_by(mut self, resume: Resume) -> Self {
         self.broad.resume = Some(resume);
@@ -102,24 +100,24 @@ impl TlsContext {
         self
     }
 
-    /// Tells the wall clock, whole seconds since 1970.
+    /// Sets the time at which certificates must be valid, in seconds since the Unix epoch.
     pub fn set_wall_s(&self, wall_s: u64) {
         self.clock.set(wall_s);
     }
 }
 
-/// One TLS session.
+/// The client side of one TLS connection, with either library.
 pub(crate) struct Session {
     library: Library,
-    /// Bytes to send; untouched while they are being sent.
+    /// The bytes to send. They must not be modified while they are being sent.
     out: Vec<u8>,
-    /// The handshake's end was noticed.
+    /// Whether the handshake has completed.
     told_done: bool,
-    /// An earlier session was offered to the origin.
+    /// Whether a stored session was offered for resumption.
     offered: bool,
 }
 
-/// A session of either library.
+/// The connection state of the library in use.
 #[expect(
     clippy::large_enum_variant,
     reason = "it is in its session's box, and the large one is the usual one"
@@ -145,22 +143,22 @@ impl Session {
         Ok(session)
     }
 
-    /// What is to be sent now.
+    /// Returns the encrypted bytes that are waiting to be sent.
     pub(crate) fn outgoing(&self) -> &[u8] {
         &self.out
     }
 
-    /// These bytes go before all else, in the clear.
+    /// Inserts `bytes`, unencrypted, before the outgoing TLS records.
     pub(crate) fn put_first(&mut self, bytes: &[u8]) {
         self.out.splice(0..0, bytes.iter().copied());
     }
 
-    /// All of it was sent.
+    /// Discards the outgoing bytes after they have been sent.
     pub(crate) fn sent(&mut self) {
         self.out.clear();
     }
 
-    /// What its library said when it failed.
+    /// Returns the library's error message if the session has failed.
     pub(crate) fn complaint(&self) -> Option<String> {
         match &self.library {
             Library::Modern(connection) => connection.complaint(),
@@ -168,7 +166,7 @@ impl Session {
         }
     }
 
-    /// Which library it uses.
+    /// Returns the TLS library that this session uses.
     pub(crate) const fn side(&self) -> Side {
         match self.library {
             Library::Modern(_) => Side::Modern,
@@ -176,12 +174,12 @@ impl Session {
         }
     }
 
-    /// Whether an earlier session was offered to the origin.
+    /// Returns `true` if a stored session was offered for resumption.
     pub(crate) const fn offered(&self) -> bool {
         self.offered
     }
 
-    /// Whether the origin asked for another handshake, which only the broad library gives.
+    /// Returns `true` if the origin requested a renegotiation, which only OpenSSL supports.
     pub(crate) const fn is_asked_anew(&self) -> bool {
         match &self.library {
             Library::Modern(connection) => connection.is_asked_anew(),
@@ -189,8 +187,8 @@ impl Session {
         }
     }
 
-    /// Whether it goes on with an earlier session, and showed no certificate.
-    /// Known when the handshake is done.
+    /// Returns `true` if the completed handshake resumed a session, and so presented no
+    /// certificate.
     pub(crate) fn is_resumed(&self) -> bool {
         match &self.library {
             Library::Modern(connection) => connection.is_resumed(),
@@ -198,7 +196,7 @@ impl Session {
         }
     }
 
-    /// Whether both sides agreed to this protocol. Known when the handshake is done.
+    /// Returns `true` if the completed handshake negotiated the protocol `alpn`.
     pub(crate) fn speaks(&self, alpn: &str) -> bool {
         let agreed = match &self.library {
             Library::Modern(connection) => connection.agreed(),
@@ -207,8 +205,8 @@ impl Session {
         agreed == Some(alpn.as_bytes())
     }
 
-    /// When the origin's own certificate ends, seconds since 1970. Known when a
-    /// full handshake is done.
+    /// Returns the expiry time of the origin's certificate after a full handshake, in seconds since
+    /// the Unix epoch.
     pub(crate) fn not_after_s(&self) -> Option<u64> {
         match &self.library {
             Library::Modern(connection) => connection.not_after_s(),
@@ -216,7 +214,7 @@ impl Session {
         }
     }
 
-    /// What is to be told of it to people.
+    /// Returns the negotiated parameters and the certificate chain, for display.
     pub(crate) fn told(&self) -> SessionInfo {
         match &self.library {
             Library::Modern(connection) => connection.told(),
@@ -224,16 +222,16 @@ impl Session {
         }
     }
 
-    /// Whether the handshake is still going on.
+    /// Returns `true` until the handshake has completed.
     pub(crate) const fn handshaking(&self) -> bool {
         !self.told_done
     }
 
-    /// Queues bytes to be sent; the handshake is done.
+    /// Encrypts `request` and queues it for sending. The handshake must be complete.
     ///
     /// # Errors
     ///
-    /// They cannot be encrypted: our own trouble.
+    /// Returns a "not measured" outcome if encryption fails, which is a local error.
     pub(crate) fn request(&mut self, request: &[u8]) -> Result<(), Outcome> {
         let written = match &mut self.library {
             Library::Modern(connection) => connection.write(request, &mut self.out),
@@ -242,12 +240,12 @@ impl Session {
         written.ok_or(Outcome::NotMeasured(Unmeasured::Internal))
     }
 
-    /// Takes bytes from the origin; hands what they decrypt to to `plain`
-    /// until that has enough.
+    /// Decrypts `bytes` from the origin, and passes the plaintext to `plain` until that returns
+    /// `false`.
     ///
     /// # Errors
     ///
-    /// What the probe's outcome is.
+    /// Returns the outcome of the probe if TLS fails.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -261,15 +259,15 @@ impl Session {
         Ok(fed)
     }
 
-    /// Takes bytes that came while no request is outstanding. Whether TLS said
-    /// something of its own in them, and nothing else: the session lives on.
+    /// Processes `bytes` that arrived on an idle connection. Returns `true` if they held only TLS
+    /// control messages, such as tickets, so that the connection remains usable.
     pub(crate) fn is_housekeeping(&mut self, bytes: &[u8]) -> bool {
         let mut spoke = false;
         let fed = self.receive(bytes, |_| {
             spoke = true;
             false
         });
-        // An answer of TLS's own goes out with the next request.
+        // Any reply to a control message is sent with the next request.
         fed == Ok(Fed::Open) && !spoke
     }
 

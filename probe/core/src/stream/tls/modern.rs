@@ -1,4 +1,4 @@
-//! rustls: TLS 1.2 and 1.3 with today's algorithms.
+//! The rustls backend, which supports TLS 1.2 and 1.3 with modern algorithms only.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl SessionStore {
     }
 }
 
-// A check has one server name.
+// The server name is ignored, because each store belongs to one check and therefore to one name.
 impl ClientSessionStore for SessionStore {
     fn set_kx_hint(&self, _name: ServerName<'static>, group: NamedGroup) {
         self.last.with(|last| last.group = Some(group));
@@ -185,17 +185,17 @@ pub(super) fn configure(
     Ok(config)
 }
 
-/// Protocols as rustls wants them.
+/// Converts ALPN protocol `names` into the form that rustls expects.
 fn wire(names: &[&str]) -> Vec<Vec<u8>> {
     names.iter().map(|name| name.as_bytes().to_vec()).collect()
 }
 
-/// One session.
+/// One TLS connection that uses rustls.
 pub(super) struct RustlsConnection {
     tls: ClientConnection,
     offered: bool,
     failed: Option<rustls::Error>,
-    /// Something came that was for the kind.
+    /// Whether any application data has been received.
     has_spoken: bool,
     is_asked_anew: bool,
 }
@@ -205,8 +205,8 @@ impl RustlsConnection {
         self.offered
     }
 
-    /// The server asked for another handshake before it answered, as one does in TLS 1.2
-    /// that wants a certificate for some paths only. rustls refuses that.
+    /// Returns `true` if the server requested a renegotiation before it responded, which rustls
+    /// refuses. TLS 1.2 servers do this to require a client certificate for some paths only.
     pub(super) const fn is_asked_anew(&self) -> bool {
         self.is_asked_anew
     }
@@ -215,7 +215,7 @@ impl RustlsConnection {
         self.tls.handshake_kind() == Some(HandshakeKind::Resumed)
     }
 
-    /// The protocol that both sides agreed to.
+    /// Returns the protocol that ALPN selected, if any.
     pub(super) fn agreed(&self) -> Option<&[u8]> {
         self.tls.alpn_protocol()
     }
@@ -248,12 +248,12 @@ impl RustlsConnection {
         self.tls.is_handshaking()
     }
 
-    /// What it failed with.
+    /// Returns the error message if the connection has failed.
     pub(super) fn complaint(&self) -> Option<String> {
         self.failed.as_ref().map(ToString::to_string)
     }
 
-    /// Encrypts `bytes` into `out`; nothing if that is not possible.
+    /// Encrypts `bytes` and appends the records to `out`. Returns `None` on failure.
     pub(super) fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         self.tls.writer().write_all(bytes).ok()?;
         self.pull(out)
@@ -281,7 +281,8 @@ impl RustlsConnection {
             if read.is_err() || (bytes.len() == before && state.plaintext_bytes_to_read() == 0) {
                 return Err(Outcome::Fail(Reason::TlsHandshake));
             }
-            // All that a client says by itself in a TLS 1.2 session that stands is its refusal.
+            // In an established TLS 1.2 session, rustls writes unprompted only to refuse a
+            // renegotiation.
             let is_old = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_2);
             if stood && is_old && !self.has_spoken && self.tls.wants_write() {
                 self.is_asked_anew = true;
@@ -309,7 +310,7 @@ impl RustlsConnection {
         Ok(fed)
     }
 
-    /// Moves what TLS wants to send into `out`.
+    /// Moves the pending TLS records to `out`. Returns `None` if they exceed the buffer limit.
     fn pull(&mut self, out: &mut Vec<u8>) -> Option<()> {
         while self.tls.wants_write() {
             if out.len() > TLS_OUT_BYTES {

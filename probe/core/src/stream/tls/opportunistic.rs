@@ -71,7 +71,8 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// One session. Methods return `None` if TLS has failed.
+/// A TLS session that is started within a plaintext protocol. Its methods return `None` if TLS has
+/// failed.
 pub(crate) struct OpportunisticTls(Box<ClientConnection>);
 
 impl OpportunisticTls {

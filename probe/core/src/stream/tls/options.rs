@@ -1,6 +1,7 @@
-//! What a check asks of TLS beyond a name and whether to verify: whom to trust,
-//! who it is itself, and what to speak. All of it is content, not paths, so that
-//! a certificate that was renewed is another check, which begins anew.
+//! The optional TLS settings of a check: trusted CAs, client certificate, version and ALPN.
+//!
+//! The settings hold the contents of files, not their paths, so a renewed certificate gives the
+//! check a new id.
 
 use core::fmt;
 use core::hash::{Hash, Hasher};
@@ -15,24 +16,24 @@ use watchfire_wire::CheckId;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{ALPN_BYTES, ALPN_NAMES, TLS_CERTIFICATES};
 
-/// The keys that name PEM files; whoever reads the configuration gives their
-/// text.
+/// The keys that name PEM files. The configuration parser must supply the file contents as their
+/// values.
 pub const FILE_KEYS: &[&str] = &["ca_file", "client_certificate", CLIENT_KEY];
 
-/// The key whose file is a secret.
+/// The key that names the client's private key file, whose content is a secret.
 pub const CLIENT_KEY: &str = "client_key";
 
-/// The least version of TLS.
+/// The minimum TLS version of a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum MinVersion {
-    /// What the libraries speak today.
+    /// TLS 1.2 or later.
     #[default]
     Tls12,
-    /// TLS 1.3 alone.
+    /// TLS 1.3 only.
     Tls13,
 }
 
-/// Who this side is: a chain, its own certificate first, and the key.
+/// A client certificate chain, leaf first, and its private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ClientIdentity {
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -40,36 +41,36 @@ pub(super) struct ClientIdentity {
 }
 
 impl ClientIdentity {
-    /// The key as rustls wants it; nothing for a form that it does not know.
+    /// Returns the private key for rustls, or `None` if rustls does not support its format.
     pub(super) fn rustls_key(&self) -> Option<PrivateKeyDer<'static>> {
         PrivateKeyDer::from_pem_slice(&self.key).ok()
     }
 
-    /// The key's PEM.
+    /// Returns the private key in PEM format.
     pub(super) fn key_pem(&self) -> &[u8] {
         &self.key
     }
 }
 
-/// What a check asks of TLS beyond the usual.
+/// The TLS settings that most checks leave at their defaults.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// Trusted instead of the prober's; empty for those.
+    /// The certificates that replace the default trusted roots. If it is empty, the defaults apply.
     pub(super) ca: Arc<[CertificateDer<'static>]>,
     pub(super) client: Option<ClientIdentity>,
     pub(super) min_version: MinVersion,
-    /// Protocols that are offered, in order; nothing for the usual one.
+    /// The ALPN protocols to offer, in order, or `None` for the default.
     pub(super) alpn: Option<Vec<String>>,
-    /// Its last session is resumed.
+    /// Whether the check resumes its last session.
     resumption: bool,
-    /// A valid certificate may bear any name.
+    /// Whether a valid certificate is accepted regardless of its names.
     pub(super) any_name: bool,
-    /// Names all of it.
+    /// The digest of all other fields.
     name: [u8; 16],
 }
 
 impl TlsOptions {
-    /// The keys that it takes.
+    /// The configuration keys that [`read`](Self::read) consumes.
     pub const KEYS: &'static [&'static str] = &[
         "ca_file",
         "client_certificate",
@@ -80,12 +81,12 @@ impl TlsOptions {
         "verify_name",
     ];
 
-    /// Takes its keys; nothing if none says anything.
+    /// Parses the options from `keys`. Returns `None` if all have their defaults.
     ///
     /// # Errors
     ///
-    /// A key that means nothing, a file without what it should hold, or a
-    /// certificate and a key that do not belong together.
+    /// Fails if a value or a PEM file is invalid, or if the client certificate and key do not
+    /// match.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
         let ca: Arc<[_]> = match keys::text(keys, "ca_file")? {
             Some(pem) => certificates("ca_file", &pem)?.into(),
@@ -133,7 +134,7 @@ impl TlsOptions {
         Ok(Some(options))
     }
 
-    /// All of it, as bytes that say where each part ends.
+    /// Encodes all options as length-prefixed fields, as the input of the digest.
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut put = |part: &[u8]| {
@@ -156,7 +157,8 @@ impl TlsOptions {
             }
             put(&client.key);
         }
-        // Written only where it is not the usual: names are to stay.
+        // Write these only if they differ from the default, so that existing check ids do not
+        // change.
         if !self.resumption {
             put(b"no resumption");
         }
@@ -166,33 +168,34 @@ impl TlsOptions {
         bytes
     }
 
-    /// Whether it trusts others than the prober does.
+    /// Returns `true` if the check has its own trusted certificates (`ca_file`).
     pub(crate) fn has_ca(&self) -> bool {
         !self.ca.is_empty()
     }
 
-    /// Whether its last session is resumed.
+    /// Returns `true` if the check resumes its last session.
     pub(crate) const fn resumption(&self) -> bool {
         self.resumption
     }
 
-    /// Whether it leaves it to the kind what is offered, or offers this itself.
+    /// Returns `true` if the kind's protocol `alpn` is offered, either by default or in the check's
+    /// own list.
     pub(crate) fn offers(&self, alpn: &str) -> bool {
         let names = self.alpn.as_ref();
         names.is_none_or(|names| names.iter().any(|name| name == alpn))
     }
 
-    /// What the canonical bytes of a check hold of it.
+    /// Returns the digest that represents these options in the canonical encoding of a check.
     pub(crate) const fn canonical(&self) -> [u8; 16] {
         self.name
     }
 }
 
-/// What is offered (ALPN) where neither a check nor its kind says anything.
+/// The ALPN protocol that rustls offers if neither the check nor its kind specifies one.
 pub(super) const USUAL_ALPN: &str = "http/1.1";
 
-/// What a session offers: what its check says, or else what its kind speaks, or else
-/// what is usual.
+/// Returns the ALPN protocols to offer: the check's own list, or else the `kind` protocol, or else
+/// `default`.
 pub(super) fn offered<'a>(
     options: Option<&'a TlsOptions>,
     kind: Option<&'a str>,
@@ -223,7 +226,8 @@ impl fmt::Debug for TlsOptions {
     }
 }
 
-/// The certificates of a PEM text, at least one.
+/// Parses the certificates in `pem`, the content of the file that `key` names. At least one is
+/// required.
 fn certificates(key: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let found = found.map_err(|error| {

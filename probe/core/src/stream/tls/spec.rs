@@ -1,4 +1,4 @@
-//! What a check says of TLS.
+//! The TLS settings of a check.
 
 use core::net::IpAddr;
 use std::sync::Arc;
@@ -8,29 +8,30 @@ use rustls::pki_types::ServerName;
 use super::options::TlsOptions;
 use crate::keys::{self, KeyError, Keys};
 
-/// How to speak TLS with an origin.
+/// The TLS settings of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TlsSpec {
-    /// Sent as SNI and verified against the certificate.
+    /// The name that is sent as SNI and that the certificate must match.
     pub server_name: String,
-    /// Whether the certificate must be valid for the name.
+    /// Whether the origin's certificate is verified.
     pub verify: bool,
-    /// What is asked beyond that.
+    /// The further options, or `None` if all have their defaults.
     pub options: Option<Arc<TlsOptions>>,
 }
 
 impl TlsSpec {
-    /// The keys that it takes.
+    /// The configuration keys for the server name and for verification.
     pub const KEYS: &'static [&'static str] = &["server_name", "verify"];
 
-    /// The keys that it takes beyond those.
+    /// The configuration keys of the further [`TlsOptions`].
     pub const MORE_KEYS: &'static [&'static str] = TlsOptions::KEYS;
 
-    /// Takes its keys; the name is `name` unless they say otherwise.
+    /// Parses the TLS settings from `keys`. The server name defaults to `name`, or else to
+    /// `target`.
     ///
     /// # Errors
     ///
-    /// A key that means nothing.
+    /// Fails if the value of a key is invalid.
     pub fn read(keys: &mut dyn Keys, name: Option<&str>, target: IpAddr) -> Result<Self, KeyError> {
         Ok(Self {
             server_name: match keys::text(keys, "server_name")? {
@@ -42,13 +43,13 @@ impl TlsSpec {
         })
     }
 
-    /// Whether a probe goes on with the last one's session where it may.
+    /// Returns `true` if a probe may resume the session of the previous probe.
     pub(crate) fn resumes(&self) -> bool {
         let options = self.options.as_ref();
         options.is_none_or(|options| options.resumption())
     }
 
-    /// Whether it offers a protocol that its kind would speak.
+    /// Returns `true` if the kind's protocol `alpn` is among the offered protocols.
     pub(crate) fn offers(&self, alpn: &str) -> bool {
         let options = self.options.as_ref();
         options.is_none_or(|options| options.offers(alpn))

@@ -1,5 +1,4 @@
-//! What people want to know of a TLS session: what was agreed on, and the
-//! certificates that were shown.
+//! The details of a TLS session for display: the negotiated parameters and the certificate chain.
 
 use std::net::IpAddr;
 
@@ -7,32 +6,31 @@ use openssl::x509::{X509, X509NameRef, X509Ref};
 
 use super::validity::not_after_s;
 
-/// A session in words.
+/// The negotiated parameters and the certificate chain of a TLS session, for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// Which library: `rustls` or `OpenSSL`.
+    /// The name of the TLS library: `rustls` or `OpenSSL`.
     pub library: &'static str,
-    /// The version, once it is agreed on.
+    /// The negotiated TLS version, if the handshake got that far.
     pub version: Option<String>,
-    /// The cipher suite, once it is agreed on.
+    /// The negotiated cipher suite, if the handshake got that far.
     pub cipher: Option<String>,
-    /// The protocol that was agreed on by ALPN.
+    /// The protocol that ALPN selected, if any.
     pub alpn: Option<String>,
-    /// What was shown, the origin's own first; where verification failed, as far
-    /// as it came.
+    /// The origin's certificate chain, leaf first. If verification failed, it may be incomplete.
     pub chain: Vec<Certificate>,
 }
 
-/// A certificate in words.
+/// A summary of an X.509 certificate, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Whose it is, like `CN=shop.example, O=Shop`.
+    /// The subject name, such as `CN=shop.example, O=Shop`.
     pub subject: String,
-    /// Who signed it.
+    /// The issuer name, in the same format as the subject.
     pub issuer: String,
-    /// Its last second, since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub not_after_s: Option<u64>,
-    /// The names and addresses that it is valid for.
+    /// The subject alternative names, including IP addresses.
     pub names: Vec<String>,
 }
 

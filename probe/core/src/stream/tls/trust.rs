@@ -1,7 +1,8 @@
-//! Judges certificates, whichever library shakes hands: by OpenSSL's rules for a chain,
-//! which are those of the proxies beside us, and by curl's for names, which are narrower
-//! than HAProxy's. rustls' own rules pass over what a key may be used for and over the
-//! end of a trusted root.
+//! Verifies certificates for both TLS libraries.
+//!
+//! Chains follow OpenSSL's rules, as in the proxies. Names follow curl's rules, which are stricter
+//! than HAProxy's. The verifier of rustls is not used, because it ignores key usage and the expiry
+//! of a trusted root.
 
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
@@ -88,7 +89,7 @@ impl TrustStore {
 fn build(roots: &[CertificateDer<'static>]) -> Result<X509Store, ErrorStack> {
     let mut store = store_of(roots)?;
     let mut rules = X509VerifyParam::new()?;
-    // The time is the caller's, and no clock is read here.
+    // The caller compares the validity period with its own clock.
     rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::NO_CHECK_TIME)?;
     rules.set_purpose(X509PurposeId::SSL_SERVER)?;
     rules.set_auth_level(level());
@@ -96,7 +97,7 @@ fn build(roots: &[CertificateDer<'static>]) -> Result<X509Store, ErrorStack> {
     Ok(store.build())
 }
 
-/// A store of these roots; those that cannot be read are passed over.
+/// Creates a store builder with `roots`, skipping those that cannot be parsed.
 pub(super) fn store_of(roots: &[CertificateDer<'static>]) -> Result<X509StoreBuilder, ErrorStack> {
     let mut store = X509StoreBuilder::new()?;
     for root in roots {
@@ -104,12 +105,13 @@ pub(super) fn store_of(roots: &[CertificateDer<'static>]) -> Result<X509StoreBui
             store.add_cert(root)?;
         }
     }
-    // A certificate that is trusted by name needs no issuer: a pinned one.
+    // A trusted certificate needs no issuer, which allows pinning.
     store.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
     Ok(store)
 }
 
-/// How strong keys and signatures are to be: what the system has TLS ask for.
+/// Returns the system's OpenSSL security level, which sets the minimum strength of keys and
+/// signatures.
 fn level() -> i32 {
     static LEVEL: OnceLock<i32> = OnceLock::new();
     *LEVEL.get_or_init(|| {
@@ -119,8 +121,8 @@ fn level() -> i32 {
     })
 }
 
-/// Whether a certificate is for this name or address. Where it has alternative names or
-/// addresses they alone count, and otherwise its last common name.
+/// Returns `true` if `certificate` is valid for the host name or IP address `name`. The last common
+/// name is used only if there are no DNS or IP alternative names.
 pub(super) fn bears(certificate: &X509Ref, name: &str) -> bool {
     let address: Option<IpAddr> = name.parse().ok();
     let octets = address.map(|address| match address {
@@ -149,7 +151,8 @@ pub(super) fn bears(certificate: &X509Ref, name: &str) -> bool {
     })
 }
 
-/// `*.shop.example` stands for one label; `*.example` for nothing.
+/// Returns `true` if `name` matches `pattern`. A leading `*.` matches exactly one label, and only
+/// if at least two labels follow it.
 fn matches(pattern: &str, name: &str) -> bool {
     let [pattern, name] = [pattern, name].map(|text| text.strip_suffix('.').unwrap_or(text));
     match (pattern.strip_prefix("*."), name.split_once('.')) {
@@ -160,7 +163,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The wall clock that certificates are judged by, as it was last told.
+/// The time for certificate validation, in seconds since the Unix epoch, as the caller last set it.
 #[derive(Debug)]
 pub(super) struct WallClock(AtomicU64);
 
@@ -268,7 +271,7 @@ mod tests {
         let addressed = certificate("a.test", &[], &["192.0.2.7", "2001:db8::1"]);
         assert!(bears(&addressed, "192.0.2.7") && bears(&addressed, "2001:db8::1"));
         assert!(!bears(&addressed, "a.test") && !bears(&addressed, "192.0.2.8"));
-        // As appliances have it.
+        // Appliances often put their IP address into the common name.
         let appliance = certificate("192.0.2.7", &[], &[]);
         assert!(bears(&appliance, "192.0.2.7") && !bears(&appliance, "192.0.2.8"));
     }
