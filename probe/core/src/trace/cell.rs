@@ -1,30 +1,31 @@
-//! One probe in ten bytes: when, how long each phase took, and what came of it.
+//! Packs the time, the phase timings and the result of one probe into ten bytes.
 //!
-//! Times are floating-point numbers without a sign, cut down: a phase keeps 7 bits
-//! and is true to within a part in 128, the time since the probe before it keeps 9.
+//! Times are stored as small unsigned floats, rounded down. A phase timing has a 7-bit mantissa, so
+//! it is accurate to 1/128. The time since the previous probe has a 9-bit mantissa.
 
 use watchfire_wire::Cause;
 
 use crate::outcome::Phases;
 
-/// A probe, packed.
+/// The history record of one probe, packed into ten bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PackedProbe([u16; 5]);
 
-/// What a cell holds.
+/// The unpacked fields of a [`PackedProbe`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProbeFacts {
-    /// Since the probe before, milliseconds.
+    /// The time since the check's previous probe, in milliseconds.
     pub(super) ago_ms: u64,
-    /// The reason's number.
+    /// The reason for the probe's outcome.
     pub(super) cause: Cause,
     pub(super) phases: Phases,
 }
 
-/// Bits of the mantissa of a phase, and of the time since the probe before.
+/// The mantissa width of a phase timing, in bits.
 const PHASE: u32 = 7;
+/// The mantissa width of the time since the previous probe, in bits.
 const AGO: u32 = 9;
-/// Bits of the exponent of both.
+/// The exponent width of all stored times, in bits.
 const EXPONENT: u32 = 5;
 
 impl PackedProbe {
@@ -33,7 +34,7 @@ impl PackedProbe {
         let phases = &facts.phases;
         let before_the_end = [phases.connect_us, phases.tls_us, phases.first_byte_us];
         for us in before_the_end.into_iter().chain([Some(phases.total_us)]) {
-            // Nothing is not the same as no time at all.
+            // Add one, so that zero can represent `None`.
             let us = us.map_or(0, |us| u64::from(us) + 1);
             bits.put(u64::from(cut(us, PHASE)), PHASE + EXPONENT);
         }
@@ -72,7 +73,7 @@ impl PackedProbe {
     }
 }
 
-/// Numbers in a row; the one that was put last is taken first.
+/// A stack of bit fields: the field that was pushed last is popped first.
 struct Bits(u128);
 
 impl Bits {
@@ -87,7 +88,7 @@ impl Bits {
     }
 }
 
-/// A number cut down to so many bits of mantissa, and an exponent.
+/// Encodes `value` as a small float with `mantissa` bits of mantissa, rounding down.
 const fn cut(value: u64, mantissa: u32) -> u32 {
     let bits = u64::BITS - value.leading_zeros();
     if bits <= mantissa {
@@ -95,7 +96,7 @@ const fn cut(value: u64, mantissa: u32) -> u32 {
     }
     let shift = bits - mantissa - 1;
     if shift + 1 >= 1 << EXPONENT {
-        // More than anything that is measured here.
+        // Saturate. Real measurements never reach this value.
         return (1 << (mantissa + EXPONENT)) - 1;
     }
     (shift + 1) << mantissa | ((value >> shift) as u32 & ((1 << mantissa) - 1))

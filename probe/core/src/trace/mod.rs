@@ -1,6 +1,5 @@
-//! The last probes of each check, as one probe thread remembers them: when, how
-//! long each phase took and what came of it, up to [`TRACED_PROBES`] of each; and
-//! of the last turns what the origin had answered.
+//! The probe history of one probe thread: the time, timings and result of up to [`TRACED_PROBES`]
+//! recent probes of each check, and the responses that caused recent transitions.
 //!
 //! Each check has a ring buffer of ten bytes per probe, at the index that the engine gave to the
 //! check. Beyond `FULLY_TRACED_CHECKS`, a ring holds `TRACED_PASSES` probes until one of them
@@ -19,100 +18,104 @@ use crate::outcome::{Outcome, Phases};
 
 pub(crate) use self::shown::shown;
 
-/// A probe that has ended, as the engine tells it.
+/// A finished probe, as the engine reports it for the history.
 #[derive(Debug)]
 pub struct EndedProbe {
-    /// Where the engine keeps the check: below the number of checks that it holds.
+    /// The engine's index of the check. Indexes are small and are reused after a check stops.
     pub place: u32,
-    /// Which check.
+    /// The id of the check.
     pub check: CheckId,
-    /// When it ended.
+    /// The time at which the probe ended.
     pub at: Time,
-    /// What came of it.
+    /// The outcome of the probe.
     pub outcome: Outcome,
-    /// What it took.
+    /// The timings of the probe.
     pub phases: Phases,
-    /// It turned the check's verdict.
+    /// The response, if the probe changed the check's verdict.
     pub turned: Option<Box<Deciding>>,
 }
 
-/// What a probe saw that turned a verdict.
+/// The response of a probe that changed a verdict.
+#[doc(alias = "TransitionDetails")]
 #[derive(Debug, PartialEq, Eq)]
 pub struct Deciding {
-    /// What the verdict is now, before any second opinion.
+    /// The new verdict, before any second opinion.
     pub to: Verdict,
-    /// The head of what the origin answered, without secrets, escaped, line by line.
-    /// Empty if it said nothing.
+    /// The escaped first lines of the response, with secrets redacted. Empty if nothing was
+    /// received.
     pub answer: String,
-    /// What the TLS library said, if it failed there.
+    /// The TLS library's error message, if the probe failed in TLS.
     pub tls: Option<String>,
 }
 
-/// See the module.
+/// The recent probes of each check on one probe thread.
+#[doc(alias = "ProbeHistory")]
 #[derive(Debug, Default)]
 pub struct Trace {
     /// The number of cells in all rings.
     cells: usize,
-    /// By place.
+    /// The ring buffer of each check, at the engine's index of the check.
     rings: Vec<Ring>,
     places: HashMap<CheckId, u32>,
     answers: VecDeque<Excerpt>,
-    /// Checks that are remembered at most.
+    /// The maximum number of checks that have a history.
     most: u32,
 }
 
-/// Where a check's probes lie.
+/// The ring buffer of one check's recent probes.
 #[derive(Debug)]
 struct Ring {
     check: CheckId,
     cells: Box<[PackedProbe]>,
-    /// When the last one ended.
+    /// The time at which the latest probe ended.
     last: Time,
-    /// Where the next one goes.
+    /// The index of the cell that is written next.
     next: u8,
     count: u8,
 }
 
-/// What is remembered of one probe. Times are true to within a part in a hundred.
+/// One probe in the history. Its times are accurate to 1 %.
+#[doc(alias = "ProbeRecord")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Past {
-    /// When it ended.
+    /// The time at which the probe ended.
     pub at: Time,
-    /// The number of its reason, as reports and records carry it.
+    /// The reason for the probe's outcome.
     pub cause: Cause,
-    /// What it took.
+    /// The timings of the probe.
     pub phases: Phases,
 }
 
-/// What an origin answered when its verdict turned.
+/// The stored beginning of a response that changed a verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excerpt {
     check: CheckId,
-    /// When.
+    /// The time at which the probe ended.
     pub at: Time,
-    /// What the verdict became, before any second opinion.
+    /// The new verdict, before any second opinion.
     pub to: Verdict,
-    /// The number of the probe's reason.
+    /// The reason for the probe's outcome.
     pub cause: Cause,
-    /// See [`Deciding::answer`].
+    /// The escaped first lines of the response, with secrets redacted.
     pub answer: Box<str>,
-    /// See [`Deciding::tls`].
+    /// The TLS library's error message, if the probe failed in TLS.
     pub tls: Option<Box<str>>,
 }
 
-/// All that is remembered of one check.
+/// The history of one check.
+#[doc(alias = "CheckHistory")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traced {
-    /// Its last probes, the oldest first.
+    /// The recent probes, oldest first.
     pub probes: Vec<Past>,
-    /// The last answer that turned it to each verdict, the oldest first; of a first
-    /// Up nothing is kept.
+    /// The latest response that caused each verdict, oldest first. The response that caused the
+    /// initial Up is not stored.
     pub answers: Vec<Excerpt>,
 }
 
 impl Trace {
-    /// Remembers so many checks at most; of one at a place beyond that nothing is
-    /// kept.
+    /// Creates an empty history for up to `most` checks. The probes of checks with a higher index
+    /// are not recorded.
     #[must_use]
     pub fn new(most: u32) -> Self {
         Self {
@@ -134,7 +137,7 @@ impl Trace {
         }
     }
 
-    /// Remembers a probe.
+    /// Appends `probed` to the history of its check.
     pub fn record(&mut self, probed: EndedProbe) {
         let EndedProbe {
             place,
@@ -200,7 +203,8 @@ impl Trace {
         });
     }
 
-    /// What is remembered of a check; nothing if it is not known here.
+    /// Returns the history of `check`, or `None` if none of its probes is recorded.
+    #[doc(alias = "get")]
     #[must_use]
     pub fn of(&self, check: CheckId) -> Option<Traced> {
         let place = *self.places.get(&check)? as usize;
@@ -228,13 +232,14 @@ impl Trace {
         })
     }
 
-    /// Memory that it holds, bytes.
+    /// Returns the approximate heap usage of the history, in bytes.
+    #[doc(alias = "memory_usage")]
     #[must_use]
     pub fn bytes(&self) -> usize {
         let texts = |it: &Excerpt| it.answer.len() + it.tls.as_ref().map_or(0, |tls| tls.len());
         self.cells * size_of::<PackedProbe>()
             + self.rings.capacity() * size_of::<Ring>()
-            // A table of this kind is filled to seven eighths, and has a byte for each.
+            // `HashMap` has a load factor of 7/8 and one control byte per bucket.
             + self.places.capacity() * 8 / 7 * (size_of::<(CheckId, u32)>() + 1)
             + self.answers.capacity() * size_of::<Excerpt>()
             + self.answers.iter().map(texts).sum::<usize>()
@@ -358,7 +363,7 @@ mod tests {
         trace.record(probed(3, id(2), 20, Outcome::Pass));
         assert!(trace.of(id(1)).is_none());
         assert_eq!(trace.of(id(2)).unwrap().probes.len(), 1);
-        // It comes back at another place, and the old one is given away.
+        // The check returns at another index, and its old index is reused.
         trace.record(probed(4, id(2), 30, Outcome::Pass));
         trace.record(probed(3, id(3), 40, Outcome::Pass));
         assert_eq!(trace.of(id(2)).unwrap().probes[0].at, Time(30_000));
@@ -381,7 +386,7 @@ mod tests {
             }
         }
         assert_eq!(trace.answers.len(), TRACED_ANSWERS);
-        // Beside it stand at most 8.2 MB of transitions: 24 MB in all.
+        // With at most 8.2 MB for the transition history, the total is 24 MB.
         assert!(trace.bytes() < 15_700_000, "{} bytes", trace.bytes());
     }
 

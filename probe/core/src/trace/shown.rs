@@ -1,10 +1,9 @@
-//! The head of what an origin answered, and of what it was asked, as people may
-//! see it: without secrets, without bytes that do something to a terminal, and not
-//! long.
+//! Formats the head of a message for display: redacts secrets, escapes control characters and
+//! limits the length.
 
 use crate::limits::TRACED_TEXT_BYTES;
 
-/// Header names that hold one of these hold secrets.
+/// The value of a header is redacted if its name contains one of these strings.
 const SECRET: [&str; 9] = [
     "auth",
     "cookie",
@@ -17,10 +16,11 @@ const SECRET: [&str; 9] = [
     "signature",
 ];
 
-/// What stands in a secret's place.
+/// The placeholder for a redacted value.
 const HIDDEN: &str = "(hidden)";
 
-/// The head of `bytes`: lines up to the first empty one.
+/// Returns the lines of `bytes` up to the first empty one, escaped, truncated and with secrets
+/// redacted.
 pub(crate) fn shown(bytes: &[u8]) -> String {
     let mut text = String::new();
     let mut hides = false;
@@ -29,7 +29,7 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
         if line.is_empty() {
             break;
         }
-        // A folded line is of the header before it.
+        // A folded line continues the previous header.
         let folded = line.starts_with(b" ") || line.starts_with(b"\t");
         let colon = line
             .iter()
@@ -85,7 +85,7 @@ mod tests {
              LOCATION: /login(hidden)\nX-Api-Key: (hidden)\nproxy-authorization: (hidden)\n\
              Retry-After: 5\n"
         );
-        // Cut anywhere, nothing more is seen.
+        // No truncation of the input reveals a secret.
         for end in 0..head.len() {
             assert!(!shown(&head[..end]).contains("s3"), "{end}");
         }
