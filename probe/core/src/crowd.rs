@@ -1,10 +1,10 @@
-//! Caps on probes per second to one destination, for a whole POP.
+//! Applies the POP-wide limits on probes per second to one destination.
 //!
-//! Every agent knows all checks and probes some of them. Where all of them together
-//! ask more of a destination than may be sent there, each agent works out the same
-//! longer intervals from what is configured, so that what the POP sends stays within
-//! the cap: nobody is asked, and nothing is told. Tenants have equal parts (max-min),
-//! and so have the checks of one; who asks for less than its part has all of it.
+//! Every agent knows all checks and probes some of them. If the total demand for a destination
+//! exceeds its limit, every agent derives the same longer intervals from the configuration, so the
+//! POP stays within the limit without exchanging any messages. The limit is divided by max-min
+//! fairness, first among tenants and then among the checks of each tenant. A tenant or check that
+//! needs less than its share is not slowed down.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -12,21 +12,21 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::tenant::Tenant;
 
-/// How many probes per second may go to one destination.
+/// The maximum number of probes per second to one address and to one network prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// To one address; none is no cap.
+    /// The limit for each address, in probes per second, or `None` for no limit.
     pub per_address: Option<u32>,
-    /// To one prefix; none is no cap.
+    /// The limit for each prefix, in probes per second, or `None` for no limit.
     pub per_prefix: Option<u32>,
-    /// Length of such a prefix for IPv4, bits.
+    /// The length of the IPv4 prefixes to which `per_prefix` applies, in bits.
     pub len_v4: u8,
-    /// Length of such a prefix for IPv6, bits.
+    /// The length of the IPv6 prefixes to which `per_prefix` applies, in bits.
     pub len_v6: u8,
 }
 
 impl Limits {
-    /// The first address of `addr`'s prefix.
+    /// Returns the network address of the prefix that contains `addr`.
     #[must_use]
     pub fn prefix(&self, addr: IpAddr) -> IpAddr {
         match addr {
@@ -44,19 +44,19 @@ impl Limits {
     }
 }
 
-/// What one check asks for.
+/// The probe rate that one check demands of a destination.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
-    /// Where it is probed.
+    /// The address that the check probes.
     pub addr: IpAddr,
-    /// Whose it is.
+    /// The tenant that the check belongs to.
     pub tenant: Tenant,
-    /// From one probe to the next, at its fastest.
+    /// The shortest interval at which the check is probed.
     pub interval: Duration,
 }
 
-/// Where more is asked for than may be sent: from one probe of a tenant's check to the
-/// next, at least.
+/// The minimum probe interval for each tenant at each destination whose demand exceeds its limit.
+#[doc(alias = "ThrottledDestinations")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Crowds {
     limits: Limits,
@@ -67,7 +67,8 @@ pub struct Crowds {
 type Gaps = HashMap<(IpAddr, Tenant), Duration>;
 
 impl Crowds {
-    /// What follows from all that is configured.
+    /// Computes the minimum intervals from the demands of all configured checks.
+    #[doc(alias = "from_demands")]
     #[must_use]
     pub fn of(asks: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
         let at = |ask: Demand| Demand {
@@ -85,28 +86,33 @@ impl Crowds {
         }
     }
 
-    /// Nowhere.
+    /// Returns `true` if no destination is over its limit.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.addresses.is_empty() && self.prefixes.is_empty()
     }
 
-    /// From one probe to the next at least, for a check of this tenant at an address;
-    /// zero where it has what it asks for.
+    /// Returns the minimum interval that the per-address limit imposes on the checks of `tenant` at
+    /// `addr`, or zero if they are not throttled.
+    #[doc(alias = "address_min_interval")]
     #[must_use]
     pub fn at_address(&self, addr: IpAddr, tenant: Tenant) -> Duration {
         let gap = self.addresses.get(&(addr, tenant));
         gap.copied().unwrap_or_default()
     }
 
-    /// The same for all of a prefix, by its first address.
+    /// Returns the minimum interval that the per-prefix limit imposes on the checks of `tenant`, or
+    /// zero if they are not throttled. `prefix` is the network address.
+    #[doc(alias = "prefix_min_interval")]
     #[must_use]
     pub fn in_prefix(&self, prefix: IpAddr, tenant: Tenant) -> Duration {
         let gap = self.prefixes.get(&(prefix, tenant));
         gap.copied().unwrap_or_default()
     }
 
-    /// The same for a check by its address alone.
+    /// Returns the minimum interval that both limits together impose on the checks of `tenant` at
+    /// `addr`, or zero if they are not throttled.
+    #[doc(alias = "min_interval")]
     #[must_use]
     pub fn gap(&self, addr: IpAddr, tenant: Tenant) -> Duration {
         if self.is_empty() {
@@ -118,18 +124,20 @@ impl Crowds {
             .max(self.in_prefix(prefix, tenant))
     }
 
-    /// Who asks for too much, where, and what it has instead.
+    /// Returns the address or prefix, the tenant and the minimum interval of every throttled entry.
+    #[doc(alias = "iter")]
     pub fn all(&self) -> impl Iterator<Item = (IpAddr, Tenant, Duration)> + '_ {
         let all = self.addresses.iter().chain(&self.prefixes);
         all.map(|(&(addr, tenant), &gap)| (addr, tenant, gap))
     }
 }
 
-/// Probes per second.
+/// Returns the rate of `demand` in probes per second.
 fn rate(ask: &Demand) -> f64 {
     1.0 / ask.interval.as_secs_f64().max(1e-6)
 }
 
+/// Returns the minimum interval for each tenant that exceeds its fair share of `limit`.
 fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
     let Some(most) = most.map(f64::from) else {
         return Gaps::new();
@@ -138,7 +146,7 @@ fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
     for ask in asks.clone() {
         *sums.entry(ask.addr).or_default() += rate(&ask);
     }
-    // Sums of many small numbers are not exact.
+    // The tolerance absorbs the rounding errors of the sum.
     sums.retain(|_, sum| *sum > most + 1e-6);
     if sums.is_empty() {
         return Gaps::new();
@@ -163,8 +171,8 @@ fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
     gaps
 }
 
-/// What each may have at most so that all have no more than there is, and nothing is
-/// left that somebody wants.
+/// Returns the max-min fair share of `capacity`: the largest cap on each of `rates` that keeps
+/// their sum within `capacity`. Returns infinity if all rates fit.
 fn equal_part(mut there_is: f64, mut wanted: Vec<f64>) -> f64 {
     wanted.sort_by(f64::total_cmp);
     let mut left = wanted.len() as f64;
@@ -222,7 +230,7 @@ mod tests {
         let crowds = Crowds::of(all.concat().into_iter(), &limits);
         assert_eq!(gap(&crowds, "little", 1), Duration::ZERO);
         assert_eq!(gap(&crowds, "much", 2), Duration::ZERO);
-        // 995 a second for 200 checks.
+        // The 200 checks share 995 probes per second.
         assert_eq!(gap(&crowds, "much", 1), Duration::from_millis(202));
     }
 
@@ -230,7 +238,7 @@ mod tests {
     fn the_modest_checks_of_one_tenant_have_all_they_want() {
         let all = [asks(100, "a", 1, 10), asks(100, "a", 1, 1_000)].concat();
         let crowds = Crowds::of(all.into_iter(), &LIMITS);
-        // Longer than the ones' interval, and shorter than the others'.
+        // The minimum interval slows down the 10 ms checks, but not the 1 s checks.
         assert_eq!(gap(&crowds, "a", 1), Duration::from_millis(112));
     }
 
@@ -242,7 +250,7 @@ mod tests {
             crowds.at_address([192, 0, 2, 1].into(), Tenant::of("a")),
             Duration::ZERO
         );
-        // 10,000 a second for 180 checks.
+        // The 180 checks share 10,000 probes per second.
         assert_eq!(gap(&crowds, "a", 1), Duration::from_millis(18));
         let none = Limits {
             per_prefix: None,

@@ -1,9 +1,8 @@
-//! The way that a check's packets take out of this host, where it is not the
-//! kernel's own choice. Checks that differ in it alone are different checks:
-//! what one way reaches, another may not.
+//! Egress settings, which override how the kernel routes and marks a check's packets.
 //!
-//! A way that a host lacks is no fault of the origin: nothing is measured there,
-//! and other members may have it.
+//! Checks that differ only in their egress are different checks, because an origin may be reachable
+//! by one route and not by another. If this host lacks the configured address or interface, the
+//! probe is not measured: the origin is not at fault, and other members may be able to probe it.
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
@@ -12,32 +11,32 @@ use crate::check::encoding::Canonical;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::INTERFACE_BYTES;
 
-/// What a check says of its way; what it leaves out is the agent's or the
-/// kernel's choice.
+/// The egress settings of a check. For a field that is `None`, the agent's or the kernel's default
+/// applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Egress {
-    /// The address that it comes from.
+    /// The source address of the probes.
     pub source: Option<IpAddr>,
-    /// The interface, or VRF, that it leaves by (`SO_BINDTODEVICE`).
+    /// The interface or VRF that the socket is bound to (`SO_BINDTODEVICE`).
     pub interface: Option<String>,
-    /// The mark of its packets (`SO_MARK`).
+    /// The firewall mark of the packets (`SO_MARK`).
     pub mark: Option<u32>,
-    /// Their differentiated services code point, 0 to 63.
+    /// The differentiated services code point (DSCP) of the packets, from 0 to 63.
     pub dscp: Option<u8>,
 }
 
-/// Highest differentiated services code point: it has six bits.
+/// The highest value of the six-bit DSCP field.
 const DSCP_MAX: u8 = 63;
 
 impl Egress {
-    /// The keys that it takes.
+    /// The configuration keys that [`read`](Self::read) consumes.
     pub const KEYS: &'static [&'static str] = &["source_address", "interface", "mark", "dscp"];
 
-    /// Takes its keys; nothing if none of them says anything.
+    /// Parses the egress keys from `keys`. Returns `None` if none of them is set.
     ///
     /// # Errors
     ///
-    /// A key that means nothing.
+    /// Fails if a value has the wrong type, is malformed or is out of range.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Box<Self>>, KeyError> {
         let source = match keys::text(keys, "source_address")? {
             None => None,
@@ -61,11 +60,11 @@ impl Egress {
         Ok((egress != Self::default()).then(|| Box::new(egress)))
     }
 
-    /// Whether it can be taken, by packets to `target` if that is known.
+    /// Validates the settings, including against the origin's address `target` if it is known.
     ///
     /// # Errors
     ///
-    /// A key that no packet can follow.
+    /// Fails if the source address, the interface name or the DSCP value is unusable.
     pub fn validate(&self, target: Option<&SocketAddr>) -> Result<(), KeyError> {
         if let Some(source) = self.source {
             self.validate_source(source, target)?;

@@ -1,20 +1,18 @@
-//! Whose fault an error number is: the one table that decides whether a failed
-//! system call says something about the origin or only about ourselves.
+//! Classifies the errno of a failed system call as a failure of the origin or as a local error.
 //!
-//! In doubt the answer is "ours": an error that this table does not know never
-//! makes an origin Down.
+//! An unknown errno counts as a local error, so it never marks an origin Down.
 
 use watchfire_wire::{Reason, Unmeasured};
 
-/// What a probe was doing when the error came.
+/// The step that a probe had reached when an error occurred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Syscall {
-    /// Creating, configuring or binding the socket, or finding no route of our
-    /// own: nothing has left the host.
+    /// Creating, configuring or binding the socket, or looking up the local route. No packet has
+    /// left the host yet.
     Open,
-    /// Connecting.
+    /// Establishing the connection.
     Connect,
-    /// Shaking hands for TLS.
+    /// Performing the TLS handshake.
     Tls,
     /// Sending the request.
     Send,
@@ -25,19 +23,19 @@ pub(crate) enum Syscall {
 }
 
 impl Syscall {
-    /// What it means that time ran out here.
+    /// Returns the failure reason for a timeout during this step.
     #[must_use]
     pub(crate) const fn timeout(self) -> Reason {
         match self {
             Self::Open | Self::Connect => Reason::ConnectTimeout,
             Self::Tls => Reason::TlsTimeout,
-            // A request that cannot even be sent is not being read.
+            // If the request cannot be sent in time, the origin is not reading it.
             Self::Send | Self::FirstByte => Reason::FirstByteTimeout,
             Self::Rest => Reason::ResponseTimeout,
         }
     }
 
-    /// What it means that the origin reset the connection here.
+    /// Returns the failure reason for a connection reset during this step.
     #[must_use]
     pub(crate) const fn reset(self) -> Reason {
         match self {
@@ -49,12 +47,12 @@ impl Syscall {
     }
 }
 
-/// Whose fault it is, and which.
+/// The party that is responsible for an error, with the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blame {
-    /// The origin's own behaviour.
+    /// The origin or the network path to it caused the error, so the probe fails.
     Origin(Reason),
-    /// Our own trouble; it measured nothing.
+    /// This host caused the error, so the probe is not measured.
     Ours(Unmeasured),
 }
 
@@ -65,18 +63,18 @@ pub(crate) const fn classify(step: Syscall, errno: i32) -> Blame {
         libc::EMFILE | libc::ENFILE => Blame::Ours(Unmeasured::OutOfFiles),
         // EADDRINUSE: the chosen source address and port are taken.
         libc::EADDRNOTAVAIL | libc::EADDRINUSE => Blame::Ours(Unmeasured::OutOfPorts),
-        // EAGAIN from a connect: no room in the routing tables.
+        // `connect` returns EAGAIN if the routing tables are full.
         libc::ENOBUFS | libc::EAGAIN => Blame::Ours(Unmeasured::OutOfBuffers),
-        // A ring without room for one more operation says so.
+        // io_uring returns EBUSY if the ring has no room for another operation.
         libc::EBUSY => Blame::Ours(Unmeasured::RingFull),
         libc::ENOMEM => Blame::Ours(Unmeasured::OutOfMemory),
-        // A filter on this host's own way out.
+        // A local firewall rule rejected the outgoing packet.
         libc::EPERM => Blame::Ours(Unmeasured::NotPermitted),
         libc::ENETDOWN | libc::ENODEV => Blame::Ours(Unmeasured::NetDown),
         libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ESOCKTNOSUPPORT | libc::ENOSYS => {
             Blame::Ours(Unmeasured::Unsupported)
         }
-        // Before the connect nothing has left this host, whatever the number.
+        // No packet leaves this host before the connect, so every error is local.
         _ if matches!(step, Syscall::Open) => match errno {
             libc::EACCES => Blame::Ours(Unmeasured::NotPermitted),
             libc::ENETUNREACH | libc::EHOSTUNREACH => Blame::Ours(Unmeasured::NetUnreachable),
@@ -85,9 +83,9 @@ pub(crate) const fn classify(step: Syscall, errno: i32) -> Blame {
         },
         libc::ECONNREFUSED => Blame::Origin(Reason::ConnectRefused),
         libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => Blame::Origin(step.reset()),
-        // What ICMP says of the way to the origin, each message by the number
-        // that the kernel has for it. The same numbers from this host's own
-        // routing never come here: a driver tells them apart (`During::Route`).
+        // The kernel maps ICMP errors from the path to the origin to these numbers. If local
+        // routing returns the same numbers, the driver reports `During::Route`, which the arm for
+        // `Open` handles.
         libc::EHOSTUNREACH
         | libc::EHOSTDOWN
         | libc::ENETUNREACH
@@ -97,18 +95,18 @@ pub(crate) const fn classify(step: Syscall, errno: i32) -> Blame {
         | libc::EOPNOTSUPP
         | libc::EPROTO
         | libc::EMSGSIZE => Blame::Origin(Reason::HostUnreachable),
-        // The kernel's own retries ran out before our deadline did.
+        // The kernel gave up retransmitting before the probe's timeout expired.
         libc::ETIMEDOUT => Blame::Origin(step.timeout()),
         _ => Blame::Ours(Unmeasured::Internal),
     }
 }
 
-/// The same where the probe goes by datagrams, on a socket that is told of every ICMP
-/// message (`IP_RECVERR`). It is no connection that could be refused or reset.
+/// Classifies an `errno` that ended a datagram probe at `step`. The socket receives every ICMP
+/// error (`IP_RECVERR`), and has no connection that could be refused or reset.
 #[must_use]
 pub(crate) const fn classify_datagram(step: Syscall, errno: i32) -> Blame {
     match errno {
-        // No port was free when one had to be chosen.
+        // No ephemeral port was available.
         libc::EAGAIN if matches!(step, Syscall::Open) => Blame::Ours(Unmeasured::OutOfPorts),
         libc::EMSGSIZE => Blame::Ours(Unmeasured::TooLong),
         libc::ECONNREFUSED if !matches!(step, Syscall::Open) => {
@@ -134,8 +132,7 @@ mod tests {
         Syscall::Rest,
     ];
 
-    /// The error numbers of which an origin, or the network before it, can be
-    /// the cause once something has left the host.
+    /// The error numbers that the origin or the network can cause once a packet has left the host.
     const ORIGINS: [i32; 14] = [
         libc::ECONNREFUSED,
         libc::ECONNRESET,
@@ -199,7 +196,7 @@ mod tests {
                 libc::ECONNABORTED,
                 libc::EPIPE,
                 libc::ETIMEDOUT,
-                // The way is too narrow for what this host sends.
+                // The datagram exceeds the path MTU.
                 libc::EMSGSIZE,
             ];
             ORIGINS.contains(&errno) && !connection.contains(&errno)

@@ -1,7 +1,6 @@
-//! Outcomes in, verdict out: rise and fall, or so many of the last so many.
+//! Turns probe outcomes into a verdict, by counting consecutive outcomes or by a sliding window.
 //!
-//! Only measured outcomes come here. A probe that measured nothing neither
-//! confirms nor contradicts anything.
+//! Only passed and failed probes are recorded. A probe that is not measured has no effect.
 
 use watchfire_wire::Verdict;
 
@@ -10,40 +9,43 @@ use crate::check::rule::HealthRule;
 /// A change of verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transition {
-    /// What it was.
+    /// The verdict before the change.
     pub from: Verdict,
-    /// What it is now.
+    /// The verdict after the change.
     pub to: Verdict,
 }
 
 impl Transition {
-    /// Whether anybody will ask what the origin had answered. Of the first Up
-    /// nobody does, and at a start every check has one.
+    /// Returns `true` if the response that caused this transition is worth storing for diagnosis.
+    /// This excludes Unknown to Up, which every healthy check goes through at startup.
+    #[doc(alias = "is_notable")]
     #[must_use]
     pub const fn is_news(self) -> bool {
         !matches!((self.from, self.to), (Verdict::Unknown, Verdict::Up))
     }
 }
 
-/// What is remembered of one check's outcomes.
+/// The verdict of one check, and the recent outcomes that determine its next change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     rule: HealthRule,
     verdict: Verdict,
-    /// Equal outcomes in a row, up to now.
+    /// The length of the current run of equal outcomes.
     run: u8,
-    /// Whether that run is one of passes.
+    /// Whether the current run consists of passes.
     passing: bool,
-    /// The last outcomes, newest in bit 0; window rule only.
+    /// The recent outcomes for the window rule. A set bit is a pass, and bit 0 is the newest.
     bits: u64,
-    /// How many of them are outcomes.
+    /// The number of bits of `bits` that hold an outcome.
     seen: u8,
 }
 
 impl Health {
-    /// Nothing is known yet: Unknown, or Up where that is assumed. A Down is never
-    /// assumed here, for others would be asked whether they see it, too; proxies are told
-    /// [so](HealthRule::initial) all the same.
+    /// Creates the state of a check without outcomes. The verdict is Up if that is the rule's
+    /// [initial verdict](HealthRule::initial), and Unknown otherwise.
+    ///
+    /// An initial Down is shown to proxies but is not adopted here, because it would trigger
+    /// requests for second opinions.
     #[must_use]
     pub fn new(rule: HealthRule) -> Self {
         let verdict = match rule.initial() {
@@ -60,9 +62,8 @@ impl Health {
         }
     }
 
-    /// Goes on where a predecessor ended: with its verdict, and with so many
-    /// outcomes in a row already contrary to it (0 unless it handed over
-    /// gracefully).
+    /// Creates a state that continues from the previous owner's `verdict`. `contrary` is the number
+    /// of consecutive outcomes that contradicted it, which is 0 unless the handover was graceful.
     #[must_use]
     pub fn inherited(rule: HealthRule, verdict: Verdict, contrary: u8) -> Self {
         if verdict == Verdict::Unknown {
@@ -94,15 +95,16 @@ impl Health {
                 }
             }
         };
-        // One outcome short of the change: it takes one of our own to turn.
+        // Stop one outcome short of a transition, so that only a local probe changes the verdict.
         for _ in 0..contrary.min(most.saturating_sub(1)) {
             health.record(!up);
         }
         health
     }
 
-    /// Goes on where others ended who had no verdict either, after so many equal outcomes
-    /// in a row. Whatever the rule would assume, nothing is.
+    /// Creates a state that continues from a previous owner that had no verdict yet, after a run of
+    /// `outcomes` passes (if `passing`) or failures. The verdict is Unknown regardless of the
+    /// rule's initial verdict.
     #[must_use]
     pub fn undecided(rule: HealthRule, outcomes: u8, passing: bool) -> Self {
         let mut health = Self {
@@ -112,21 +114,21 @@ impl Health {
         for _ in 0..outcomes {
             let before = health.clone();
             if health.record(passing).is_some() {
-                // It takes one outcome of our own to turn.
+                // Only a local probe may change the verdict.
                 return before;
             }
         }
         health
     }
 
-    /// The verdict as of the last outcome.
+    /// Returns the current verdict.
     #[must_use]
     pub const fn verdict(&self) -> Verdict {
         self.verdict
     }
 
-    /// How many outcomes in a row contradict the verdict. While the verdict is
-    /// Unknown nothing does.
+    /// Returns the number of consecutive outcomes that contradict the verdict, or 0 while the
+    /// verdict is Unknown.
     #[must_use]
     pub const fn contrary(&self) -> u8 {
         match (self.verdict, self.passing) {
@@ -135,20 +137,22 @@ impl Health {
         }
     }
 
-    /// Whether the verdict is Unknown or contradicted: time to look faster.
+    /// Returns `true` if the verdict is Unknown or the last outcome contradicts it. The fast
+    /// interval applies in this state.
     #[must_use]
     pub const fn in_doubt(&self) -> bool {
         matches!(self.verdict, Verdict::Unknown) || self.contrary() > 0
     }
 
-    /// Whether one more outcome may change the verdict in a way that is news.
+    /// Returns `true` if the next outcome can cause a [notable](Transition::is_news) transition.
+    #[doc(alias = "may_transition")]
     #[must_use]
     pub fn may_turn(&self) -> bool {
         let turns = |pass| self.clone().record(pass).is_some_and(Transition::is_news);
         turns(false) || turns(true)
     }
 
-    /// Takes one measured outcome.
+    /// Records a passed or failed probe. Returns the transition if the verdict changes.
     pub fn record(&mut self, pass: bool) -> Option<Transition> {
         if pass == self.passing {
             self.run = self.run.saturating_add(1);
@@ -174,8 +178,9 @@ impl Health {
         (from != to).then_some(Transition { from, to })
     }
 
-    /// Takes a fail that makes it Down at once, whatever the rule: the origin
-    /// said so itself. It rises again by the rule.
+    /// Records a failure that marks the check Down immediately, because the origin's response
+    /// requested it. Recovery follows the normal rule. Returns the transition if the verdict
+    /// changes.
     pub fn record_down(&mut self) -> Option<Transition> {
         self.passing = false;
         self.run = match self.rule {
@@ -192,8 +197,8 @@ impl Health {
         (from != to).then_some(Transition { from, to })
     }
 
-    /// Shifts one outcome into the window and judges it. While it fills, the
-    /// verdict changes as soon as what is still missing cannot matter.
+    /// Shifts one outcome into the window and returns the resulting verdict. While the window is
+    /// filling, the verdict changes as soon as the missing outcomes cannot affect it.
     fn slide(&mut self, pass: bool, window: u8, threshold: u8) -> Verdict {
         let mask = u64::MAX >> (u64::BITS - u32::from(window));
         self.bits = ((self.bits << 1) | u64::from(pass)) & mask;

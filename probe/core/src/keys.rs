@@ -1,26 +1,25 @@
-//! The keys of a check's definition, as whoever reads a configuration offers
-//! them: each kind and layer takes those that it knows.
+//! Typed access to the configuration keys of a check, independent of the file format.
 //!
-//! A key that nobody took belongs to nothing that is probed. Whoever reads the
-//! configuration refuses it at its place, so that nobody believes a path to be
-//! watched that is not.
+//! Each check kind and stream layer consumes the keys that it supports. The configuration parser
+//! rejects any key that is left over, so that an operator cannot mistake an ignored key for an
+//! active one.
 
 use core::time::Duration;
 
-/// A value of a key.
+/// The value of a configuration key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyValue {
-    /// A text.
+    /// A string.
     Text(String),
-    /// Yes or no.
+    /// A boolean.
     Flag(bool),
-    /// A whole number.
+    /// An integer.
     Number(i64),
-    /// Several values, in order.
+    /// An ordered list of values.
     List(Vec<KeyValue>),
-    /// Values by name, in order.
+    /// An ordered list of named values.
     Table(Vec<(String, KeyValue)>),
-    /// What no key is, in words.
+    /// A value of a type that no key accepts, with the type's name for error messages.
     Other(&'static str),
 }
 
@@ -37,26 +36,26 @@ impl KeyValue {
     }
 }
 
-/// Where a definition's keys come from.
+/// A source of configuration keys for one check.
 pub trait Keys {
-    /// The value of a key, which counts as taken from then on.
+    /// Returns the value of `key`, if it is set, and marks the key as consumed.
     fn take(&mut self, key: &'static str) -> Option<KeyValue>;
 }
 
-/// What is wrong with a key, and the way out.
+/// A configuration error that names the invalid key, the problem and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}; {hint}")]
 pub struct KeyError {
-    /// Which key is to be changed.
+    /// The key that the operator must change.
     pub key: &'static str,
-    /// What is wrong.
+    /// The description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub hint: String,
 }
 
 impl KeyError {
-    /// An error of a key.
+    /// Creates an error for `key` from the problem `what` and the remedy `hint`.
     pub fn new(key: &'static str, what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             key,
@@ -71,11 +70,11 @@ impl KeyError {
     }
 }
 
-/// The text of a key.
+/// Consumes `key` and returns its string value, or `None` if the key is not set.
 ///
 /// # Errors
 ///
-/// It is no text.
+/// Fails if the value is not a string.
 pub fn text(keys: &mut dyn Keys, key: &'static str) -> Result<Option<String>, KeyError> {
     match keys.take(key) {
         None => Ok(None),
@@ -109,11 +108,11 @@ pub(crate) fn status_list(
     keys.take(key).map(join).transpose()
 }
 
-/// The flag of a key.
+/// Consumes `key` and returns its boolean value, or `None` if the key is not set.
 ///
 /// # Errors
 ///
-/// It is neither true nor false.
+/// Fails if the value is not a boolean.
 pub fn flag(keys: &mut dyn Keys, key: &'static str) -> Result<Option<bool>, KeyError> {
     match keys.take(key) {
         None => Ok(None),
@@ -122,11 +121,11 @@ pub fn flag(keys: &mut dyn Keys, key: &'static str) -> Result<Option<bool>, KeyE
     }
 }
 
-/// The number of a key.
+/// Consumes `key` and returns its integer value, or `None` if the key is not set.
 ///
 /// # Errors
 ///
-/// It is no whole number, or out of the bounds given.
+/// Fails if the value is not an integer in `low..=high`.
 pub fn number(
     keys: &mut dyn Keys,
     key: &'static str,
@@ -145,11 +144,13 @@ pub fn number(
     }
 }
 
-/// Returns the meaning of the key's value, which must be one of `words` in any letter case.
+/// Consumes `key` and returns the value that `words` associates with its string, ignoring letter
+/// case. Returns `None` if the key is not set.
 ///
 /// # Errors
 ///
-/// It is none of them.
+/// Fails if the value is not one of the strings in `words`.
+#[doc(alias = "choice")]
 pub fn word<T: Copy>(
     keys: &mut dyn Keys,
     key: &'static str,
@@ -172,11 +173,13 @@ pub fn word<T: Copy>(
     ))
 }
 
-/// The texts of a key, by name: a table of texts.
+/// Consumes `key` and returns its table of strings as name-value pairs, or `None` if the key is not
+/// set.
 ///
 /// # Errors
 ///
-/// It is no such table.
+/// Fails if the value is not a table of strings.
+#[doc(alias = "string_table")]
 pub fn texts(
     keys: &mut dyn Keys,
     key: &'static str,
@@ -196,11 +199,12 @@ pub fn texts(
     }
 }
 
-/// The duration of a key, in whole milliseconds: `"500ms"`, `"2s"`, `"1m"`.
+/// Consumes `key` and parses a duration such as `"500ms"`, `"2s"` or `"1m"`. Returns `None` if the
+/// key is not set.
 ///
 /// # Errors
 ///
-/// It is no such text.
+/// Fails unless the value is a positive integer followed by one of these units.
 pub fn duration(keys: &mut dyn Keys, key: &'static str) -> Result<Option<Duration>, KeyError> {
     let Some(text) = text(keys, key)? else {
         return Ok(None);

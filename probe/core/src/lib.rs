@@ -33,7 +33,7 @@
 //!
 //! let mut verdict = Verdict::Unknown;
 //! while verdict != Verdict::Up {
-//!     // One turn of a driver: what happened, the clock, and what is to be done.
+//!     // One iteration of a driver's loop: advance the clock and perform the actions.
 //!     now = engine.next_timeout().expect("a check is due").max(now);
 //!     engine.begin_turn(0);
 //!     engine.advance(now);

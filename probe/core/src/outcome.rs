@@ -1,4 +1,4 @@
-//! What one probe found.
+//! The result and the timings of one probe.
 
 use watchfire_wire::{Cause, Reason, Unmeasured};
 
@@ -7,14 +7,14 @@ use watchfire_wire::{Cause, Reason, Unmeasured};
 pub enum Outcome {
     /// The origin answered as expected.
     Pass,
-    /// The origin failed.
+    /// The probe failed because of the origin or the network path to it.
     Fail(Reason),
-    /// We failed; nothing was learnt about the origin.
+    /// A local problem prevented the probe from testing the origin.
     NotMeasured(Unmeasured),
 }
 
 impl Outcome {
-    /// Its reason, as reports and records carry it.
+    /// Returns the reason in the compact form that reports and replicated records use.
     #[must_use]
     pub const fn cause(self) -> Cause {
         match self {
@@ -38,7 +38,7 @@ impl Outcome {
         }
     }
 
-    /// The reason's stable name, for metrics and JSON.
+    /// Returns the stable name of the reason, for metrics and JSON.
     #[must_use]
     pub const fn key(self) -> &'static str {
         match self {
@@ -48,7 +48,8 @@ impl Outcome {
         }
     }
 
-    /// The reason in words, to follow "because".
+    /// Returns a human-readable description of the reason, phrased to follow "because".
+    #[doc(alias = "description")]
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -59,21 +60,21 @@ impl Outcome {
     }
 }
 
-/// How long each phase of one probe took, from its start on, microseconds.
+/// The timings and response details of one probe. Times are microseconds since the probe started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Phases {
-    /// Until the connection stood; nothing if it never did, or stood before.
+    /// The time until the connection was established, or `None` if the probe established none.
     pub connect_us: Option<u32>,
-    /// Until the TLS handshake was done; nothing without TLS.
+    /// The time until the TLS handshake completed, or `None` if the probe completed none.
     pub tls_us: Option<u32>,
-    /// Until the first byte of the response.
+    /// The time until the first byte of the response, or `None` if no response arrived.
     pub first_byte_us: Option<u32>,
-    /// Until the outcome was known.
+    /// The time until the outcome was known.
     pub total_us: u32,
-    /// The response's final status, if one came.
+    /// The final HTTP status code, if one was received.
     pub status: Option<u16>,
-    /// It passed, and showed a sign of trouble all the same.
+    /// Whether the probe passed but matched one of the check's `degraded_*` conditions.
     pub degraded: bool,
-    /// It passed because nothing came back, which the check takes for well.
+    /// Whether the probe passed without a response, because the check accepts silence.
     pub silent: bool,
 }

@@ -16,8 +16,8 @@ thread_local! {
     static COMPILED: RefCell<WeakCache<Box<str>, Regex>> = RefCell::default();
 }
 
-/// A regular expression of the regex crate's syntax. Without letters beyond ASCII it is
-/// one over bytes: `.` is any but a line's end.
+/// A regular expression in the syntax of the `regex` crate. If the pattern is pure ASCII, Unicode
+/// mode is off, so `.` matches any single byte except a newline.
 #[derive(Clone, Debug)]
 pub struct Pattern(Arc<Regex>);
 
@@ -27,7 +27,7 @@ impl Pattern {
     ///
     /// # Errors
     ///
-    /// It is none, or too long, or needs too much memory.
+    /// Fails if `text` is invalid, is too long, or exceeds the size limit when compiled.
     pub fn new(key: &'static str, text: &str) -> Result<Self, KeyError> {
         if let Some(regex) = COMPILED.with_borrow(|compiled| compiled.get(text)) {
             return Ok(Self(regex));
@@ -67,19 +67,19 @@ impl Pattern {
             })
     }
 
-    /// As it was written.
+    /// Returns the source text of the pattern.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
 
-    /// Whether it matches anywhere.
+    /// Returns `true` if the pattern matches anywhere in `bytes`.
     #[must_use]
     pub fn is_match(&self, bytes: &[u8]) -> bool {
         self.0.is_match(bytes)
     }
 
-    /// Where its first match ends.
+    /// Returns the offset in `bytes` at which the first match ends.
     #[must_use]
     pub fn end_of_match(&self, bytes: &[u8]) -> Option<usize> {
         self.0.find(bytes).map(|part| part.end())

@@ -1,39 +1,39 @@
-//! Which addresses may be probed.
+//! Decides which addresses may be probed.
 //!
-//! Tenants write checks. A checker that connects wherever it is told is a way
-//! into this host and into what only this host reaches, so some networks are
-//! refused unless the operator allows them. Only what the agent's own file says
-//! counts here, never what gossip says: a liar could silence any origin.
+//! Tenants write checks, so an unrestricted agent would give them access to this host and to
+//! internal networks. Some networks are therefore denied unless the operator allows them. The
+//! policy depends only on the agent's own configuration and never on gossip, because a malicious
+//! member could otherwise block the probes to any origin.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::str::FromStr;
 
-/// Addresses with the same first bits.
+/// An IP network in CIDR form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     first: IpAddr,
     bits: u8,
 }
 
-/// Why a text is no network.
+/// An error from parsing a [`Network`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
-    /// Not an address, or not a length.
+    /// The address or the prefix length is invalid.
     #[error("\"{0}\" is not a valid IP address or CIDR network")]
     Malformed(String),
-    /// Bits are set that the length leaves open.
+    /// The address has host bits set beyond the prefix length.
     #[error("\"{text}\" has host bits set beyond its prefix length")]
     BitsBeyond {
-        /// As given.
+        /// The text that was parsed.
         text: String,
-        /// The network that it lies in.
+        /// The network that contains the address.
         network: Network,
     },
 }
 
 impl NetworkError {
-    /// What to write instead.
+    /// Returns the suggested remedy.
     #[must_use]
     pub fn hint(&self) -> String {
         match self {
@@ -46,7 +46,8 @@ impl NetworkError {
 }
 
 impl Network {
-    /// The network of the first `bits` of `addr`; all of them if there are fewer.
+    /// Creates the network with prefix length `bits` that contains `addr`. The length is clamped to
+    /// the size of the address.
     #[must_use]
     pub const fn new(addr: IpAddr, bits: u8) -> Self {
         match addr {
@@ -73,7 +74,7 @@ impl Network {
         }
     }
 
-    /// Whether the address lies in it.
+    /// Returns `true` if `addr` is in this network.
     #[must_use]
     pub fn contains(&self, addr: IpAddr) -> bool {
         addr.is_ipv4() == self.first.is_ipv4() && Self::new(addr, self.bits).first == self.first
@@ -107,7 +108,7 @@ impl FromStr for Network {
             let text = text.to_owned();
             return Err(NetworkError::BitsBeyond { text, network });
         }
-        // IPv4 in IPv6's form is IPv4.
+        // Convert an IPv4-mapped IPv6 network to IPv4.
         match addr {
             IpAddr::V6(v6) if bits >= 96 => match v6.to_ipv4_mapped() {
                 Some(v4) => Ok(Self::new(v4.into(), bits - 96)),
@@ -124,41 +125,41 @@ impl fmt::Display for Network {
     }
 }
 
-/// What the operator says of targets, and what this agent is itself.
+/// The operator's allow and deny lists, and the POP's own addresses, which checks must not probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Networks that may be probed whatever the defaults say.
+    /// Networks that may be probed even if they are denied by default.
     pub allow: Vec<Network>,
     /// Networks that may not be probed.
     pub deny: Vec<Network>,
-    /// Where this agent listens for gossip. Its port is refused on any address.
+    /// This agent's gossip address. Its port is denied on every address.
     pub bind: Option<SocketAddr>,
-    /// Where members are joined through, and what this one is told to be at.
+    /// The configured join addresses and this agent's advertised address.
     pub members: Vec<SocketAddr>,
 }
 
 /// Why a target may not be probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
-    /// The port on which members gossip.
+    /// The target uses this agent's gossip port.
     GossipPort(u16),
-    /// A member's gossip.
+    /// The target is a member's gossip address.
     Gossip(SocketAddr),
-    /// The operator's word.
+    /// The target is in this network of the operator's deny list.
     Written(Network),
-    /// A member's address, by this agent's own bind and join lines.
+    /// The target's IP address appears in this agent's `bind`, `advertise` or `join` setting.
     Member(IpAddr),
-    /// Refused unless it is allowed.
+    /// The target is in a network that is denied by default.
     Default {
-        /// What it is called.
+        /// The description of the network, such as "loopback".
         what: &'static str,
-        /// Which network.
+        /// The denied network.
         network: Network,
     },
 }
 
 impl fmt::Display for Denial {
-    /// To follow "is not probed: ", with the way out.
+    /// Formats the cause and any remedy, phrased to follow "is not probed: ".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::GossipPort(port) => write!(
@@ -187,7 +188,7 @@ impl fmt::Display for Denial {
     }
 }
 
-/// Refused unless allowed, and what they are called.
+/// The networks that are denied by default, with their descriptions.
 const DEFAULTS: [(&str, Network); 16] = [
     ("this host", v4(0, 0, 0, 0, 8)),
     ("loopback", v4(127, 0, 0, 0, 8)),
@@ -229,16 +230,17 @@ const fn v6(parts: [u16; 8], bits: u8) -> Network {
 }
 
 impl Policy {
-    /// Whether this target may be probed. Ask again after each resolution of a
-    /// name, for the answer is about an address.
+    /// Verifies that `target` may be probed. The result applies to one address, so call this again
+    /// whenever a host name is resolved.
     ///
-    /// Of what is written the narrowest network that holds the address decides,
-    /// and deny of two equal ones; what is written goes before the defaults.
-    /// Gossip is refused whatever is written.
+    /// Gossip addresses and the gossip port are always denied. Otherwise, the longest matching
+    /// prefix in the allow and deny lists decides, and deny wins a tie. The defaults apply only if
+    /// neither list matches.
     ///
     /// # Errors
     ///
-    /// What refuses it.
+    /// Returns the rule that denies `target`.
+    #[doc(alias = "verify")]
     pub fn judge(&self, target: SocketAddr) -> Result<(), Denial> {
         let port = target.port();
         let addr = target.ip().to_canonical();
@@ -261,7 +263,8 @@ impl Policy {
         }
     }
 
-    /// Whether what is written allows it, or says nothing.
+    /// Applies the allow and deny lists to `addr`. Returns `Ok(true)` if they allow it, `Ok(false)`
+    /// if neither matches, and an error if they deny it.
     fn written(&self, addr: IpAddr) -> Result<bool, Denial> {
         let narrowest = |networks: &[Network]| {
             let holding = networks.iter().filter(|network| network.contains(addr));
@@ -274,7 +277,8 @@ impl Policy {
         }
     }
 
-    /// What is refused although nobody wrote it.
+    /// Fails if `addr` is one of the POP's own addresses or is in a network that is denied by
+    /// default.
     fn unwritten(&self, addr: IpAddr) -> Result<(), Denial> {
         let own = self.bind.iter().chain(&self.members).map(SocketAddr::ip);
         if own.into_iter().any(|own| same(own, addr)) {
@@ -290,13 +294,13 @@ impl Policy {
     }
 }
 
-/// Whether the two are one address.
+/// Returns `true` if `own` equals the canonical address `addr`. A wildcard address equals nothing.
 fn same(own: IpAddr, addr: IpAddr) -> bool {
     !own.is_unspecified() && own.to_canonical() == addr
 }
 
-/// The IPv4 address to which a gateway or a tunnel takes packets for this one:
-/// NAT64 (RFC 6052), 6to4 (RFC 3056), and IPv4-compatible addresses.
+/// Returns the IPv4 address that is embedded in a NAT64 (RFC 6052), 6to4 (RFC 3056) or
+/// IPv4-compatible address. A gateway or tunnel forwards packets to that address.
 fn carried(addr: IpAddr) -> Option<IpAddr> {
     let IpAddr::V6(v6) = addr else { return None };
     let joined =
@@ -306,7 +310,7 @@ fn carried(addr: IpAddr) -> Option<IpAddr> {
             Some(joined(high, low))
         }
         [0x2002, high, low, ..] => Some(joined(high, low)),
-        // Not :: and ::1, which are what they are.
+        // `::` and `::1` are not IPv4-compatible addresses.
         [0, 0, 0, 0, 0, 0, high, low] if high != 0 => Some(joined(high, low)),
         _ => None,
     }

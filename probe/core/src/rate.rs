@@ -1,14 +1,12 @@
-//! The cap on probes per second to one destination, whatever tenants
-//! configure: a CDN must not be a flood tool.
+//! Limits the probes per second to one destination, so that tenants cannot use the POP to flood it.
 //!
-//! One [`Pace`] is shared by all checks of a destination, on whatever thread
-//! they run: one atomic word, touched only when a cap is configured. What it
-//! lets through is shared out max-min. Each check has its part of its tenant's
-//! part, and each tenant an equal part: a probe within its check's part is let
-//! through as long as anything is, one within its tenant's part while a quarter
-//! of the burst is left, and any other only while half of it is. So who asks
-//! for little is never refused because another asks for much, and nothing that
-//! nobody wants is lost.
+//! All checks of a destination share one [`Pace`] across all threads. Its state is an atomic
+//! timestamp, which is accessed only if a limit is configured.
+//!
+//! The rate is divided by max-min fairness: tenants have equal shares, and each tenant's share is
+//! divided among its checks. A probe within its check's share may use the whole burst. A probe that
+//! is only within its tenant's share may use half of the burst, and any other probe a quarter. A
+//! heavy user therefore cannot starve a light one, and unused shares remain available to others.
 
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use core::time::Duration;
@@ -18,23 +16,23 @@ use watchfire_wire::Time;
 
 use crate::tenant::Tenant;
 
-/// Lets so many probes a second pass, and a short burst of them (the generic
-/// cell rate algorithm: the word is the time at which the allowance is whole
-/// again).
+/// A rate limiter for one destination that allows a short burst. It uses the generic cell rate
+/// algorithm (GCRA), whose state is the time at which the full burst is available again.
+#[doc(alias = "RateLimiter")]
 #[derive(Debug)]
 pub struct Pace {
     whole_at_us: AtomicU64,
     cost_us: u64,
-    /// Tenants with a check here.
+    /// The number of tenants that have a check at this destination.
     tenants: AtomicU32,
 }
 
-/// How far ahead of its pace a destination may run: a tenth of a second, so
-/// that checks whose phases lie close together are not refused.
+/// The burst tolerance of a destination, in microseconds. It admits checks whose phases are close
+/// together.
 const BURST_US: u64 = 100_000;
 
 impl Pace {
-    /// At most `per_second` probes a second (at least one).
+    /// Creates a limiter for `per_second` probes per second. Zero is treated as one.
     #[must_use]
     pub fn new(per_second: u32) -> Self {
         let cost_us = (1_000_000 / u64::from(per_second.max(1))).max(1);
@@ -45,8 +43,8 @@ impl Pace {
         }
     }
 
-    /// Takes one probe's allowance, if there is any at `now` for one of that
-    /// standing.
+    /// Consumes the allowance for one probe. Returns `false` if the part of the burst that
+    /// `priority` may use is exhausted at `now`.
     fn take(&self, now: Time, standing: Standing) -> bool {
         let burst_us = BURST_US.max(self.cost_us);
         let part = match standing {
@@ -59,19 +57,20 @@ impl Pace {
             let whole_at = whole_at.max(now.0).saturating_add(self.cost_us);
             (whole_at - now.0 <= part).then_some(whole_at)
         };
-        // The word guards nothing but itself.
+        // Relaxed ordering suffices, because the atomic publishes no other data.
         self.whole_at_us
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_ok()
     }
 
-    /// Gives one probe's allowance back: it was taken and not used.
+    /// Refunds the allowance of a probe that was admitted but not started.
     fn give_back(&self) {
         self.whole_at_us.fetch_sub(self.cost_us, Ordering::Relaxed);
     }
 }
 
-/// Within whose part a probe is.
+/// The priority of a probe: within its check's share, only within its tenant's share, or beyond
+/// both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     Check,
@@ -79,22 +78,22 @@ enum Standing {
     Rest,
 }
 
-/// One tenant's part of a [`Pace`].
+/// One tenant's share of a destination's rate limit ([`Pace`]).
 #[derive(Debug)]
 pub struct Share {
     pace: Arc<Pace>,
     whole_at_us: AtomicU64,
-    /// The same for those probes alone that were within their checks' parts.
+    /// The GCRA timestamp that counts only the probes that were within their check's share.
     modest_at_us: AtomicU64,
-    /// Checks of the tenant here.
+    /// The number of the tenant's checks at this destination.
     checks: AtomicU32,
-    /// From one probe of such a check to the next, at least, microseconds: see
+    /// The minimum interval of those checks, in microseconds, as computed by
     /// [`Crowds`](crate::crowd::Crowds).
     gap_us: AtomicU64,
 }
 
 impl Share {
-    /// A part without checks.
+    /// Creates a share of `pace` that has no checks yet.
     #[must_use]
     pub const fn new(pace: Arc<Pace>) -> Self {
         Self {
@@ -106,20 +105,22 @@ impl Share {
         }
     }
 
-    /// Its checks are probed no oftener than this from now on.
+    /// Sets the minimum probe interval of the checks in this share.
+    #[doc(alias = "set_min_interval")]
     pub fn set_gap(&self, gap: Duration) {
         let gap_us = u64::try_from(gap.as_micros()).unwrap_or(u64::MAX);
         self.gap_us.store(gap_us, Ordering::Relaxed);
     }
 
-    /// The pace that it is a part of.
+    /// Returns the destination's rate limiter.
     #[must_use]
     pub const fn pace(&self) -> &Arc<Pace> {
         &self.pace
     }
 }
 
-/// One check's part of a [`Share`]. While it lives the check counts there.
+/// One check's part of a tenant's [`Share`]. The check counts towards the share until this value is
+/// dropped.
 #[derive(Debug)]
 pub struct Cap {
     share: Arc<Share>,
@@ -127,7 +128,7 @@ pub struct Cap {
 }
 
 impl Cap {
-    /// One check more.
+    /// Registers one more check with `share`.
     #[must_use]
     pub fn new(share: Arc<Share>) -> Self {
         if share.checks.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -139,33 +140,34 @@ impl Cap {
         }
     }
 
-    /// The part that it is of.
+    /// Returns the tenant's share that this check belongs to.
     #[must_use]
     pub const fn share(&self) -> &Arc<Share> {
         &self.share
     }
 
-    /// What its check may spend a probe for, and its tenant.
+    /// Returns the cost of one probe against the check's share and against the tenant's share, in
+    /// microseconds.
     fn costs_us(&self) -> (u64, u64) {
         let tenants = u64::from(self.share.pace.tenants.load(Ordering::Relaxed).max(1));
         let checks = u64::from(self.share.checks.load(Ordering::Relaxed).max(1));
-        // All parts together are four fifths, so that what is within them finds
-        // room.
+        // The shares add up to four fifths of the limit, which leaves headroom for probes that are
+        // within them.
         let tenant = self.share.pace.cost_us.saturating_mul(tenants) * 5 / 4;
         (tenant.saturating_mul(checks), tenant)
     }
 
     fn standing(&self, now: Time) -> Standing {
         let (check_us, tenant_us) = self.costs_us();
-        // Two probes may fall close together, and more for who may have many.
+        // Always allow a burst of two probes, and more if the share's rate is high.
         let within = |whole_at: u64, cost: u64, burst_us: u64| {
             whole_at.saturating_sub(now.0).saturating_add(cost) <= burst_us.max(2 * cost)
         };
         let of_tenant =
             |word: &AtomicU64, burst_us| within(word.load(Ordering::Relaxed), tenant_us, burst_us);
-        // Many checks that ask without end have their parts again at the same moment, and
-        // would together leave nothing for another tenant's. Half is kept for those of their
-        // own tenant that ask for less than their part.
+        // Many saturated checks regain their allowance at the same moment, and together they would
+        // leave nothing for other tenants. The tenant's burst limits them, and half of it is
+        // reserved for the tenant's checks that use less than their share.
         let is_whole = self.whole_at_us <= now.0;
         let modest_us = if is_whole { BURST_US } else { BURST_US / 2 };
         if within(self.whole_at_us, check_us, BURST_US)
@@ -184,7 +186,7 @@ impl Cap {
         self.share.pace.take(now, standing).then_some(standing)
     }
 
-    /// A probe that was let through counts in the parts that it was within.
+    /// Charges an admitted probe to the shares that `priority` says it was within.
     fn spend(&mut self, now: Time, standing: Standing) {
         let (check_us, tenant_us) = self.costs_us();
         if standing == Standing::Check {
@@ -218,19 +220,20 @@ impl Drop for Cap {
     }
 }
 
-/// The caps that one check is subject to, and whose it is.
+/// The rate limits that apply to one check, and the check's tenant.
 #[derive(Clone, Debug, Default)]
 pub struct Caps {
-    /// Its address's.
+    /// The limit for the check's address, if one is configured.
     pub address: Option<Cap>,
-    /// Its prefix's.
+    /// The limit for the check's network prefix, if one is configured.
     pub prefix: Option<Cap>,
-    /// With whom it shares what is scarce.
+    /// The tenant whose share of the concurrency slots the check uses.
     pub tenant: Tenant,
 }
 
 impl Caps {
-    /// From one probe to the next, at least.
+    /// Returns the minimum probe interval that the limits impose, or zero if there is none.
+    #[doc(alias = "min_interval")]
     #[must_use]
     pub fn gap(&self) -> Duration {
         let caps = self.address.iter().chain(&self.prefix);
@@ -245,7 +248,8 @@ impl Caps {
         }
     }
 
-    /// Returns whether an unscheduled probe would use only the allowance that nobody is entitled to.
+    /// Returns `true` if an unscheduled probe would use only allowance that no share is entitled
+    /// to.
     pub(crate) fn has_spare(&self, now: Time) -> bool {
         let has_spare = |cap: &Cap| {
             let pace = &cap.share.pace;
@@ -258,7 +262,8 @@ impl Caps {
         self.gap().is_zero() && self.address.iter().chain(&self.prefix).all(has_spare)
     }
 
-    /// Takes one probe's allowance from each cap, or from none.
+    /// Consumes the allowance for one probe from both limits. Returns `false`, and consumes
+    /// nothing, if either limit refuses.
     #[must_use]
     pub fn take(&mut self, now: Time) -> bool {
         let address = match &mut self.address {
@@ -351,8 +356,8 @@ mod tests {
         assert!(passed(&mut address, 1_000, 2_000, 500) >= 999);
     }
 
-    /// Five checks of one second beside 300 of 10 ms, on one address with the
-    /// usual cap: another tenant's, and the same tenant's.
+    /// Five 1 s checks share an address with 300 10 ms checks, of another tenant or of the same
+    /// one.
     #[test]
     fn who_asks_for_little_is_not_refused_because_another_asks_for_much() {
         for own in [false, true] {
@@ -374,7 +379,7 @@ mod tests {
                 for (n, one) in few.iter_mut().enumerate() {
                     let due = (ms + 200 * n as u64).is_multiple_of(1_000);
                     let taken = !due || one.take(Time(ms * 1_000 + 999));
-                    // At the start all want their first at once.
+                    // Ignore the first second, in which all checks send their first probe.
                     refused += u64::from(!taken && ms >= 1_000);
                 }
             }
@@ -384,7 +389,8 @@ mod tests {
         }
     }
 
-    /// 300 checks that ask every 10 ms, beside 200 that ask once a second, 16 at a time.
+    /// 300 checks are due every 10 ms. Another tenant's 200 checks are due once a second, in
+    /// batches of 16.
     #[test]
     fn checks_that_have_their_parts_together_leave_room_for_another_tenant() {
         let pace = Arc::new(Pace::new(1_000));

@@ -1,13 +1,12 @@
-//! When a check is due: a phase of its own on the wall clock, so that the same
-//! check is due at the same instants, to a tenth of a second, on every server and
-//! after every restart.
+//! Computes when a check is due.
 //!
-//! The wall clock is looked at once, by whoever builds the [`Schedule`]; from
-//! then on time is monotonic, and a clock that is set does not move anything.
+//! Each check has a phase on the wall clock, so it is due at the same instants, within 100 ms, on
+//! every server and after every restart. The caller samples the wall clock once to build the
+//! [`Schedule`]. All later times are monotonic, so a clock step has no effect.
 //!
-//! A thread with little to do would be woken for each probe, which costs more than
-//! the probe. Its starts are [gathered](Schedule::gather): phases are rounded down to
-//! a grid that is as coarse as it takes for a handful to start together.
+//! Waking a thread costs more than a probe. The schedule therefore [batches](Schedule::gather)
+//! starts by rounding phases down to a grid that is coarse enough for several probes to start
+//! together.
 
 use core::time::Duration;
 
@@ -20,37 +19,36 @@ use crate::limits::{BUSY_GATHERED, BUSY_GRID_US, GATHERED, GRIDS_US, SLEW_PARTS}
 /// Maps monotonic time to the wall clock as it was sampled at the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// Wall clock minus monotonic clock, microseconds, modulo 2^64.
+    /// The wall clock minus the monotonic clock, in microseconds, modulo 2^64.
     offset_us: u64,
-    /// What phases are rounded down to, microseconds; 1 leaves them as they are.
+    /// The granularity to which phases are rounded down, in microseconds. 1 disables rounding.
     grid_us: u64,
-    /// How far this grid is from the wall clock's, microseconds: servers that gather
-    /// must not all start at once.
+    /// The offset of the grid, in microseconds, which keeps different servers from starting their
+    /// batches at the same instant.
     shift_us: u64,
 }
 
-/// The next due time, and what was missed on the way to it.
+/// The next due time of a check, and the number of due times that were skipped to reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextDue {
-    /// When.
+    /// The time at which the next probe is due.
     pub due: Time,
-    /// Due times that went by without a probe.
+    /// The number of due times that passed without a probe.
     pub skipped: u64,
 }
 
-/// Due times that follow each other by less than this part of the step are one:
-/// it bounds both the gap, at 1 1/8 steps, and the haste of who comes back to the
-/// grid.
+/// The divisor of an interval that gives the minimum distance between two due times. A check that
+/// returns to its phase therefore waits between 1/8 and 9/8 of its interval.
 const MOMENT: u64 = 8;
 
-/// By no more than this part of it a step differs from the next one where it is a
-/// multiple of no grid.
+/// The divisor of an interval that gives the maximum rounding error of its due times, if the
+/// interval is not a multiple of any grid.
 const ODD_PARTS: u64 = 16;
 const _: () = assert!(ODD_PARTS > MOMENT);
 
 impl Schedule {
-    /// A schedule for a process whose monotonic clock showed `now` when the
-    /// wall clock showed `wall_us` microseconds since 1970.
+    /// Creates a schedule from simultaneous readings of the monotonic clock (`now`) and the wall
+    /// clock (`wall_us`, in microseconds since the Unix epoch).
     #[must_use]
     pub const fn new(now: Time, wall_us: u64) -> Self {
         Self {
@@ -60,15 +58,16 @@ impl Schedule {
         }
     }
 
-    /// The same, its grid moved by so much against those of others.
+    /// Returns this schedule with its batching grid offset by `shift_us` microseconds.
     #[must_use]
     pub const fn shifted(self, shift_us: u64) -> Self {
         Self { shift_us, ..self }
     }
 
-    /// Gathers the starts of checks that are due so many times in 1,000 seconds, all
-    /// together: about [`GATHERED`] of them at a time, unless that takes a coarser
-    /// grid than there is. Phases may change by it, from one due time to the next.
+    /// Selects the batching grid for a total rate of `per_1000_s` probes per 1,000 seconds. About
+    /// [`GATHERED`] probes start together, or more on a busy thread, unless even the coarsest grid
+    /// gives fewer. A new grid can shift a check's phase from one due time to the next.
+    #[doc(alias = "set_batching_rate")]
     pub fn gather(&mut self, per_1000_s: u64) {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
         // After a sleep, the kernel's network code runs with cold caches, which can cost as much
@@ -78,19 +77,20 @@ impl Schedule {
         self.grid_us = grid_us.unwrap_or(1);
     }
 
-    /// How far from the beginning of an interval a check is due, microseconds, and what
-    /// each due time is then rounded down to.
+    /// Returns the offset of `check` within an interval of `step_us`, and the granularity to which
+    /// each due time must still be rounded down. Both are in microseconds.
     fn phase(&self, check: CheckId, step_us: u64) -> (u64, u64) {
         let phase = check.prefix() % step_us;
         let mut grids = (GRIDS_US.into_iter()).filter(|&grid_us| grid_us <= self.grid_us);
-        // An interval that is no multiple of the grid may be one of a finer grid, which
-        // meets this one as often as it can.
+        // If the interval is not a multiple of the current grid, use the coarsest finer grid that
+        // divides it.
         match grids
             .clone()
             .find(|&grid_us| step_us.is_multiple_of(grid_us))
         {
             Some(grid_us) => (phase - phase % grid_us + self.shift_us % grid_us, 1),
-            // One of no grid meets the others by steps that differ by a little.
+            // No grid divides the interval, so round each due time, which varies the interval
+            // slightly.
             None => {
                 let little = grids.find(|grid_us| grid_us * ODD_PARTS <= step_us);
                 (phase, little.unwrap_or(1))
@@ -98,14 +98,14 @@ impl Schedule {
         }
     }
 
-    /// The check's first due time on the grid of `interval` that is not before
-    /// `from`.
+    /// Returns the first time at or after `from` that matches the phase of `check` within
+    /// `interval`.
     #[must_use]
     pub fn first(&self, check: CheckId, interval: Duration, from: Time) -> Time {
         let step = micros(interval);
         let (phase, grid_us) = self.phase(check, step);
         let wall = from.0.wrapping_add(self.offset_us);
-        // How far `from` is past the last due time; 0 on the dot.
+        // The time from the previous due time to `from`, or 0 if `from` is a due time.
         let past = (wall % step + step - phase) % step;
         let ahead = (step - past) % step;
         let shift = grid_us - self.shift_us % grid_us;
@@ -114,13 +114,13 @@ impl Schedule {
         let ahead = if early <= ahead {
             ahead - early
         } else {
-            // Rounded down it has passed: the next one has not.
+            // Rounding would move this due time before `from`, so use the following one.
             ahead + step - beyond_grid(ahead + step)
         };
         Time(from.0.saturating_add(ahead))
     }
 
-    /// When a check is due that begins to be probed at `now`.
+    /// Returns the time of the first probe of a check that starts at `now`, as `first` specifies.
     #[must_use]
     pub fn begin(&self, check: CheckId, interval: Duration, first: First, now: Time) -> Time {
         match first {
@@ -130,9 +130,9 @@ impl Schedule {
         }
     }
 
-    /// The due time after `due`, seen at `now`: one `step` on, and later ones
-    /// are counted as skipped until one is ahead. With `align` the result lies
-    /// on the grid of `step`; without, it counts from `due`.
+    /// Returns the first due time after both `due` and `now`, and counts the due times that it
+    /// skips. If `align` is set, the result matches the check's phase within `step`. Otherwise, it
+    /// is a multiple of `step` after `due`.
     #[must_use]
     pub fn next(
         &self,
@@ -146,8 +146,8 @@ impl Schedule {
         let after = Time(due.0.saturating_add(1));
         let next = if align {
             let on_grid = self.first(check, step, after);
-            // Coming from another step, or from beside the phase, the grid may be
-            // only a moment away.
+            // After a change of interval or an off-phase probe, the next aligned time may be too
+            // close.
             if on_grid.0 - due.0 < step_us / MOMENT {
                 Time(on_grid.0.saturating_add(step_us))
             } else {
@@ -177,7 +177,7 @@ impl Schedule {
         )
     }
 
-    /// Records that the clock of the due times has lost `by` against the wall clock.
+    /// Records that the schedule clock has fallen behind the wall clock by a further `by`.
     pub(crate) fn set_back(&mut self, by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.offset_us = self.offset_us.wrapping_add(by_us);
@@ -195,9 +195,10 @@ impl NextDue {
     }
 }
 
-/// From one probe to the next, given what is known, and whether that is the
-/// base interval (which is aligned to the check's phase). Without hurry what is
-/// in doubt waits for its phase like all else.
+/// Returns the interval that applies to a check in the state `health`, and whether it is the base
+/// interval, which is aligned to the check's phase. If `hurry` is `false`, the fast interval is not
+/// used.
+#[doc(alias = "current_interval")]
 #[must_use]
 pub fn step(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
     let other = if health.in_doubt() && !hurry {
@@ -215,7 +216,7 @@ pub fn step(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) 
     }
 }
 
-/// Whole microseconds, at least one.
+/// Converts `duration` to microseconds, clamped to at least 1 and to a range that cannot overflow.
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros())
         .unwrap_or(u64::MAX / 4)
@@ -278,8 +279,7 @@ mod tests {
             .next(check(1), fast_due, SECOND, true, fast_due)
             .due;
         assert_eq!(back, base + SECOND);
-        // From just before the grid it is the one after: two probes a moment
-        // apart would be one too many.
+        // If the aligned time is too close to the previous probe, the following one is used.
         let late_due = base + SECOND - fast / 2;
         let back = schedule
             .next(check(1), late_due, SECOND, true, late_due)
@@ -296,7 +296,7 @@ mod tests {
                 .map(due)
                 .collect::<std::collections::BTreeSet<_>>()
         };
-        // 120 a second: ten instants for as many checks as are due in any second.
+        // At 120 probes per second, the starts fall on ten instants per second.
         for (checks, seconds) in [(120, 1), (600, 5)] {
             schedule.gather(120_000);
             let seen = instants(&schedule, checks, SECOND * seconds);
@@ -305,7 +305,7 @@ mod tests {
         }
         let odd = instants(&schedule, 30, SECOND / 4);
         assert!(odd.len() <= 5 && odd.iter().all(|due| due.0 % 50_000 == 27_777));
-        // Those of no grid meet the others, each within a sixteenth of its interval.
+        // An interval that no grid divides is rounded by at most a sixteenth of its length.
         let none = Duration::from_micros(1_000_003);
         let odd = instants(&schedule, 300, none);
         assert!(odd.len() <= 21 && odd.iter().all(|due| due.0 % 50_000 == 27_777));
@@ -316,7 +316,7 @@ mod tests {
         }
         schedule.gather(200_000_000);
         assert!(instants(&schedule, 1_600, SECOND).len() > 1_500);
-        // Of few there is no more to be had, and none is moved far.
+        // At very low rates, the coarsest grid limits how far a start is moved.
         schedule.gather(1);
         assert_eq!(schedule.grid_us, GRIDS_US[0]);
     }
@@ -345,7 +345,7 @@ mod tests {
                 grid_us <= gathered.grid_us && interval_us.is_multiple_of(grid_us)
             });
             prop_assert!(apart == 0 || !on_a_grid && apart < interval_us / ODD_PARTS + 1);
-            // Over many of them it is the interval.
+            // The rounding errors do not accumulate.
             let many = |due: Time, _| gathered.next(check(n), due, interval, true, due).due;
             let last = (0..50).fold(due, many);
             prop_assert!((last.0 - due.0).abs_diff(50 * interval_us) <= interval_us / ODD_PARTS);

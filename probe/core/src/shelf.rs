@@ -1,6 +1,5 @@
-//! What is changed through a shared reference, of a type that threads may share:
-//! a check's TLS session, which both libraries put away so, and the tape of a
-//! probe, which is looked at when it is over.
+//! A `Sync` cell for values that are modified through a shared reference: a check's TLS session,
+//! which both TLS libraries store from a callback, and the recording of a probe.
 
 #![expect(
     clippy::disallowed_types,
@@ -11,14 +10,14 @@
 use core::fmt;
 use std::sync::{Mutex, PoisonError};
 
-/// Something that is changed through a shared reference.
+/// A mutex-based cell that is only ever used by one thread at a time.
 #[derive(Default)]
 pub struct Shelf<T>(Mutex<T>);
 
 impl<T> Shelf<T> {
-    /// Looks at it, or changes it.
+    /// Calls `f` with exclusive access to the value, and returns its result.
     pub fn with<R>(&self, look: impl FnOnce(&mut T) -> R) -> R {
-        // What lies there is whole whenever nobody looks.
+        // Ignore poisoning, because the value is consistent between calls.
         look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -1,10 +1,8 @@
-//! Whether a thread fails on our own side, and for how long that word holds.
+//! Tracks whether a probe thread is unhealthy, which means that its probes end in local errors.
 //!
-//! A thread that calls itself sick is taken off its checks by the POP, and
-//! then has nothing left to prove that it is well again. So the word expires:
-//! after some patience without outcomes the thread calls itself well and is
-//! tried again. If it relapses soon, its patience doubles, so that trouble
-//! that lasts moves the checks around seldom. Nothing here reads a clock.
+//! The POP moves checks away from an unhealthy thread, which leaves the thread without probes that
+//! could show its recovery. The unhealthy state therefore expires after a retry delay. If the
+//! thread soon fails again, the delay doubles, so a persistent problem rarely moves checks.
 
 use core::time::Duration;
 
@@ -13,20 +11,21 @@ use watchfire_wire::{Time, Unmeasured};
 use crate::limits::{SICK_OUTCOMES, SICK_PATIENCE, SICK_PATIENCE_MAX};
 use crate::outcome::Outcome;
 
-/// What one thread knows of its own health.
+/// Tracks whether one probe thread is healthy.
+#[doc(alias = "ThreadHealth")]
 #[derive(Clone, Copy, Debug)]
 pub struct Sickness {
     sick: bool,
-    /// When it was last seen to fail, if sick; else since when it is well.
+    /// The time of the last observed failure while unhealthy, or of the recovery while healthy.
     since: Time,
-    /// How long it stays sick without outcomes.
+    /// The time after which an unhealthy thread with too few outcomes counts as healthy again.
     patience: Duration,
-    /// It was sick before.
+    /// Whether the thread has ever been unhealthy.
     relapse: bool,
 }
 
 impl Sickness {
-    /// Well, and never sick before.
+    /// Creates a tracker in the healthy state.
     #[must_use]
     pub const fn new(now: Time) -> Self {
         Self {
@@ -37,9 +36,9 @@ impl Sickness {
         }
     }
 
-    /// Takes the `outcomes` since the last call, `ours` of which failed on our
-    /// own side. Returns whether the thread is sick: most of many outcomes
-    /// say so, few of them say nothing.
+    /// Records that `ours` of the `outcomes` since the last call were local errors, and returns
+    /// `true` if the thread is unhealthy. The thread becomes unhealthy if at least half are local
+    /// errors. A sample that is too small is ignored.
     pub fn observe(&mut self, now: Time, ours: u64, outcomes: u64) -> bool {
         if outcomes < SICK_OUTCOMES {
             if self.sick && now.since(self.since) >= self.patience {
@@ -73,10 +72,13 @@ impl Sickness {
     }
 }
 
-/// Whether an outcome is this thread's own trouble, whatever the destination. A
-/// probe that was late, or found no place within its tenant's share, excuses
-/// itself and no more: whoever cannot measure a check for long gives that check
-/// away, and a POP in which everybody is late goes on.
+/// Returns `true` if `outcome` is a local error that affects the whole thread, regardless of the
+/// destination.
+///
+/// Late probes and probes that exceeded their tenant's share of the slots do not count. A member
+/// already hands over a check that it cannot measure for long, and the POP must keep probing even
+/// if all members are late.
+#[doc(alias = "is_local_error")]
 #[must_use]
 pub const fn is_ours(outcome: Outcome) -> bool {
     matches!(
@@ -101,7 +103,7 @@ mod tests {
     const OURS: (u64, u64) = (9, 10);
     const WELL: (u64, u64) = (1, 10);
 
-    /// A thread that publishes once a second.
+    /// A simulated thread that reports its outcomes once a second.
     struct Thread {
         now: Time,
         sickness: Sickness,
@@ -121,7 +123,7 @@ mod tests {
             self.sickness.observe(self.now, ours, outcomes)
         }
 
-        /// Idle seconds until it calls itself well.
+        /// Advances time without outcomes, and returns the seconds until the thread is healthy.
         fn idle_until_well(&mut self) -> u64 {
             (1..=100)
                 .find(|_| !self.second(IDLE))

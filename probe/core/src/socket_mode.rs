@@ -1,26 +1,26 @@
-//! How a socket meets an origin, whoever makes it.
+//! The socket type and connection behaviour that a probe needs from the I/O driver.
 
 use crate::kind::Transport;
 
-/// How a socket meets an origin.
+/// The socket type and connection behaviour of a probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum SocketMode {
-    /// The connection is reset as soon as it stands, or as soon as it failed.
+    /// A TCP connection that is reset as soon as the connect succeeds or fails.
     HalfOpen,
-    /// We speak first on it.
+    /// A TCP connection on which the probe sends first.
     #[default]
     Full,
-    /// The first bytes are the origin's: it must know at once that the connection
-    /// stands.
+    /// A TCP connection on which the origin sends first, so the handshake must complete without
+    /// delay.
     OriginFirst,
-    /// By datagrams of UDP. Connecting sends nothing, and says nothing of the origin.
+    /// A UDP socket. Connecting it sends no packet and does not test the origin.
     Udp,
-    /// By ICMP's echoes, likewise.
+    /// An ICMP echo socket. Connecting it sends no packet and does not test the origin.
     Echo,
 }
 
 impl SocketMode {
-    /// Every manner, each at its own number.
+    /// All modes, indexed by discriminant.
     pub const ALL: [Self; 5] = [
         Self::HalfOpen,
         Self::Full,
@@ -29,7 +29,7 @@ impl SocketMode {
         Self::Echo,
     ];
 
-    /// That of a kind's connection, on which a header may stand before all else.
+    /// Returns the mode for `transport`. With a PROXY header, the probe always sends first.
     pub(crate) const fn of(transport: Transport, is_headed: bool) -> Self {
         match transport {
             Transport::HalfOpen => Self::HalfOpen,
@@ -42,13 +42,13 @@ impl SocketMode {
         }
     }
 
-    /// Whether the connection goes by itself, once it stands or failed.
+    /// Returns `true` if the driver closes the connection by itself once the connect has ended.
     #[must_use]
     pub const fn is_half_open(self) -> bool {
         matches!(self, Self::HalfOpen)
     }
 
-    /// Whether it carries datagrams, and no stream.
+    /// Returns `true` for UDP and ICMP echo sockets.
     #[must_use]
     pub const fn is_datagram(self) -> bool {
         matches!(self, Self::Udp | Self::Echo)

@@ -6,59 +6,58 @@ use watchfire_wire::{Reason, Unmeasured};
 use crate::kind::KIND_KEYS;
 use crate::outcome::{Outcome, Phases};
 
-/// Longest time that a histogram tells apart, microseconds. Longer ones count
-/// as this.
+/// The upper bound of the histograms, in microseconds. Larger values are clamped to it.
 const LONGEST_US: u64 = 60_000_000;
 
-/// Significant digits of the histograms: one percent.
+/// The number of significant digits of the histograms, which gives a precision of 1 %.
 const DIGITS: u8 = 2;
 
-/// What a prober did since its start.
+/// The counters, gauges and histograms of one or more probe threads.
 #[derive(Clone, Debug)]
 pub struct Stats {
-    /// Probes that were started.
+    /// The number of probes that were started.
     pub started: u64,
-    /// Outcomes that the origin caused, by the code of [`Reason`]; the first
-    /// one is "passed".
+    /// The number of measured probes, indexed by the code of their [`Reason`]. Index 0 counts
+    /// passes.
     pub by_reason: [u64; Reason::ALL.len()],
-    /// Outcomes that we caused, by the code of [`Unmeasured`] less 128.
+    /// The number of probes that were not measured, indexed by their [`Unmeasured`] code minus 128.
     pub by_unmeasured: [u64; Unmeasured::ALL.len()],
-    /// Due times that went by without a probe.
+    /// The number of due times that passed without a probe.
     pub skipped: u64,
-    /// Changes of verdict.
+    /// The number of verdict changes.
     pub transitions: u64,
-    /// Connections that the origin had closed between two probes, and that
-    /// were opened anew without a fail.
+    /// The number of keep-alive connections that became unusable between two probes and were
+    /// replaced without counting a failure.
     pub reopened: u64,
-    /// Scheduled against actual start, microseconds.
+    /// The delay from each probe's due time to its start, in microseconds.
     pub lateness_us: Histogram<u64>,
-    /// Phases, by kind, in the order of [`KIND_KEYS`].
+    /// The latency histograms of each check kind, in the order of [`KIND_KEYS`].
     pub kinds: [KindStats; KIND_KEYS.len()],
-    /// Checks that are held now.
+    /// The current number of checks.
     pub checks: u64,
-    /// Slots that are in use now: in flight, closing or parked.
+    /// The current number of slots that hold a running probe or a closing or idle connection.
     pub slots: u64,
-    /// Connections that wait for their next probe now.
+    /// The current number of idle keep-alive connections.
     pub parked: u64,
-    /// Due checks that wait for a slot now.
+    /// The current number of due checks that are waiting for a slot.
     pub waiting: u64,
 }
 
-/// How long the phases of one kind of check took.
+/// The latency histograms of one check kind. Each time is measured from the start of the probe.
 #[derive(Clone, Debug)]
 pub struct KindStats {
-    /// Until the connection stood, microseconds.
+    /// The time until the connection was established, in microseconds.
     pub connect_us: Histogram<u64>,
-    /// Until the TLS handshake was done, microseconds.
+    /// The time until the TLS handshake completed, in microseconds.
     pub tls_us: Histogram<u64>,
-    /// Until the first byte of the response, microseconds.
+    /// The time until the first byte of the response, in microseconds.
     pub first_byte_us: Histogram<u64>,
-    /// Until the outcome, microseconds; measured outcomes only.
+    /// The time until the outcome of a measured probe was known, in microseconds.
     pub total_us: Histogram<u64>,
 }
 
 impl Stats {
-    /// All zero.
+    /// Creates statistics with zero counters and empty histograms.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -82,43 +81,43 @@ impl Stats {
         }
     }
 
-    /// Outcomes that the origin caused.
+    /// Returns the number of probes that passed or failed.
     #[must_use]
     pub fn measured(&self) -> u64 {
         self.by_reason.iter().sum()
     }
 
-    /// Probes that passed.
+    /// Returns the number of probes that passed.
     #[must_use]
     pub const fn passed(&self) -> u64 {
         self.by_reason[0]
     }
 
-    /// Probes that the origin failed.
+    /// Returns the number of probes that failed.
     #[must_use]
     pub fn failed(&self) -> u64 {
         self.by_reason[1..].iter().sum()
     }
 
-    /// Probes that measured nothing.
+    /// Returns the number of probes that were not measured.
     #[must_use]
     pub fn not_measured(&self) -> u64 {
         self.by_unmeasured.iter().sum()
     }
 
-    /// Fails with this reason.
+    /// Returns the number of measured probes that ended with `reason`.
     #[must_use]
     pub const fn reason(&self, reason: Reason) -> u64 {
         self.by_reason[reason.code() as usize]
     }
 
-    /// Probes that measured nothing for this reason.
+    /// Returns the number of probes that were not measured for the reason `unmeasured`.
     #[must_use]
     pub const fn unmeasured(&self, unmeasured: Unmeasured) -> u64 {
         self.by_unmeasured[(unmeasured.code() - FIRST_UNMEASURED) as usize]
     }
 
-    /// Adds what another thread did.
+    /// Adds the counters, gauges and histograms of `other` to these.
     pub fn add(&mut self, other: &Self) {
         self.started += other.started;
         for (sum, part) in self.by_reason.iter_mut().zip(&other.by_reason) {
@@ -143,8 +142,8 @@ impl Stats {
         self.waiting += other.waiting;
     }
 
-    /// Adds what happened here to `total`, whose gauges become these, and
-    /// starts again from nothing.
+    /// Adds the counters and histograms to `total` and then resets them. The gauges replace those
+    /// of `total`.
     pub fn move_into(&mut self, total: &mut Self) {
         (total.checks, total.slots, total.parked, total.waiting) = (0, 0, 0, 0);
         total.add(self);
@@ -163,7 +162,7 @@ impl Stats {
         }
     }
 
-    /// Counts a probe's outcome without its times.
+    /// Increments the counter for `outcome`.
     pub(crate) fn count(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::NotMeasured(unmeasured) => {
@@ -175,7 +174,7 @@ impl Stats {
         }
     }
 
-    /// Records the times of a measured probe.
+    /// Records the timings of a measured probe in the histograms of the kind with index `kind`.
     pub(crate) fn time(&mut self, kind: usize, phases: &Phases) {
         let kind = &mut self.kinds[kind];
         if let Some(us) = phases.connect_us {
@@ -204,8 +203,8 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("constant bounds that fit")
 }
 
-/// Most histograms of a thread are of kinds that it has no check of: those cost
-/// nothing, a second after a second.
+/// Resets `histogram` unless it is empty. Most histograms belong to kinds that the thread does not
+/// probe, and resetting them every second would waste CPU time.
 fn clear(histogram: &mut Histogram<u64>) {
     if !histogram.is_empty() {
         histogram.reset();
@@ -220,7 +219,7 @@ fn merge(sum: &mut Histogram<u64>, part: &Histogram<u64>) {
         .expect("all histograms here have equal bounds");
 }
 
-// Codes are places in the arrays.
+// The codes must be valid indexes into `by_reason` and `by_unmeasured`.
 const _: () = {
     let mut index = 0;
     while index < Reason::ALL.len() {

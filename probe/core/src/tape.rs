@@ -1,29 +1,31 @@
-//! What one probe said and heard, for people who look at it.
+//! Records the bytes that one probe sent and received, for display to an operator.
 
 use crate::limits::TAPE_BYTES;
 use crate::shelf::Shelf;
 use crate::stream::tls::SessionInfo;
 
-/// The tape of a probe; of one that began again on another connection, of the
-/// last of them.
+/// The recording of one probe. If the probe restarted on a new connection, only the data of the
+/// last connection is included.
+#[doc(alias = "Transcript")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tape {
-    /// What was sent, within TLS.
+    /// The data that was sent, before TLS encryption.
     pub sent: Cut,
-    /// What came, within TLS.
+    /// The data that was received, after TLS decryption.
     pub received: Cut,
-    /// The TLS session.
+    /// The details of the TLS handshake, if there was one.
     pub tls: Option<SessionInfo>,
-    /// Connections that were opened for it.
+    /// The number of connections that the probe established.
     pub connections: u32,
 }
 
-/// The beginning of something.
+/// The first bytes of a stream, and its total length.
+#[doc(alias = "TruncatedBytes")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// At most [`TAPE_BYTES`] of it.
+    /// The first bytes of the stream, up to [`TAPE_BYTES`].
     pub head: Vec<u8>,
-    /// Bytes in all.
+    /// The total length of the stream, in bytes.
     pub bytes: u64,
 }
 
@@ -35,15 +37,15 @@ impl Cut {
     }
 }
 
-/// A tape that an engine records on.
+/// A shared [`Tape`] that an engine writes to.
 pub type Recorder = Shelf<Tape>;
 
-/// A connection is opened: what was on the tape is of an earlier one.
+/// Counts a new connection and discards the data that was recorded for the previous one.
 pub(crate) fn begin(recorder: &Recorder) {
     recorder.with(|tape| {
         let connections = tape.connections + 1;
-        // Certificates that one library refused are worth keeping until the
-        // other one shows some.
+        // Keep the certificates that one TLS library rejected until the other library reports its
+        // own.
         let tls = tape.tls.take();
         *tape = Tape {
             connections,

@@ -1,20 +1,20 @@
-//! Whose a check is.
+//! Identifies the tenant that a check belongs to.
 
 use watchfire_wire::CheckId;
 
-/// Who shares places and allowances with others: the tenant that a check
-/// belongs to, by a number made of its name.
+/// A tenant's numeric id, by which checks share concurrency slots and rate limits.
 ///
-/// The number is cut from a cryptographic hash, so that nobody can choose a name
-/// to share another's part.
+/// The id is a truncated cryptographic hash of the tenant's name, so that a tenant cannot choose a
+/// name that uses another tenant's share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tenant(u64);
 
 impl Tenant {
-    /// What belongs to nobody in particular.
+    /// The id for checks that belong to no particular tenant.
     pub const NOBODY: Self = Self(0);
 
-    /// The tenant of that name.
+    /// Returns the id of the tenant called `name`.
+    #[doc(alias = "from_name")]
     #[must_use]
     pub fn of(name: &str) -> Self {
         Self(CheckId::of_canonical(name.as_bytes()).prefix())

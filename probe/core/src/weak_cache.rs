@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::hash::RandomState;
 use std::sync::{Arc, Weak};
 
-/// Finds the values that are still in use elsewhere, so that a caller can share them.
+/// A map of weak references, which lets callers share values that are still in use elsewhere.
 #[derive(Debug)]
 pub(crate) struct WeakCache<K, V> {
     entries: HashMap<K, Weak<V>>,
-    /// The number of entries at which those of dropped values are removed.
+    /// The map size at which the entries of dropped values are next removed.
     sweep_at: usize,
 }
 

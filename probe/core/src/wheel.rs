@@ -1,31 +1,30 @@
-//! A hashed timer wheel: arming, disarming and firing cost the same however
-//! many timers there are.
+//! A hashed timer wheel, in which arming, disarming and firing a timer take constant time.
 //!
-//! Timers are named by small numbers that the owner chooses (the index of a
-//! check, of a slot); each has at most one deadline. A timer never fires
-//! early, and fires at most one tick late plus whatever the caller is late.
+//! The caller identifies each timer by a small integer, such as the index of a check or slot. A
+//! timer has at most one deadline. It never fires early, and fires at most one tick late if the
+//! caller polls on time.
 
 use watchfire_wire::Time;
 
 use crate::limits::{TICK_US, WHEEL_TICKS};
 
-/// The timers of one thread.
+/// A hashed timer wheel whose timers are identified by small integers.
 #[derive(Debug)]
 pub(crate) struct Wheel {
-    /// First timer of each tick's list.
+    /// The first timer in each bucket's linked list, or `NONE`.
     heads: Box<[u32]>,
-    /// Which lists hold anything, one bit each.
+    /// A bitmap of the buckets that are not empty.
     occupied: Box<[u64]>,
     nodes: Vec<Node>,
-    /// The last tick that was fired.
+    /// The last tick whose timers have been fired.
     cursor: u64,
     armed: usize,
 }
 
-/// One timer: a link of its tick's list.
+/// One timer, as a node in the doubly linked list of its bucket.
 #[derive(Clone, Copy, Debug)]
 struct Node {
-    /// When, in ticks; `IDLE` if not armed.
+    /// The deadline in ticks, or `IDLE` if the timer is not armed.
     tick: u64,
     next: u32,
     /// The previous timer of the list, or `HEAD`.
@@ -37,7 +36,7 @@ const HEAD: u32 = u32::MAX - 1;
 const IDLE: u64 = u64::MAX;
 
 impl Wheel {
-    /// A wheel that has fired everything up to `now`.
+    /// Creates an empty wheel whose current time is `now`.
     #[must_use]
     pub(crate) fn new(now: Time) -> Self {
         Self {
@@ -49,7 +48,7 @@ impl Wheel {
         }
     }
 
-    /// Whether timer `id` is armed.
+    /// Returns `true` if timer `id` has a deadline.
     #[must_use]
     pub(crate) fn is_armed(&self, id: u32) -> bool {
         self.nodes
@@ -57,8 +56,8 @@ impl Wheel {
             .is_some_and(|node| node.tick != IDLE)
     }
 
-    /// Lets timer `id` fire at `at`, in place of any deadline that it had. A
-    /// time that has passed fires with the next tick.
+    /// Sets the deadline of timer `id` to `at`, replacing any previous one. A deadline in the past
+    /// fires at the next tick.
     pub(crate) fn arm(&mut self, id: u32, at: Time) {
         self.disarm(id);
         if id as usize >= self.nodes.len() {
@@ -85,21 +84,20 @@ impl Wheel {
         self.armed += 1;
     }
 
-    /// Takes timer `id`'s deadline away, if it has one.
+    /// Cancels timer `id` if it is armed.
     pub(crate) fn disarm(&mut self, id: u32) {
         if self.is_armed(id) {
             self.unlink(id);
         }
     }
 
-    /// Fires what is due at `now`: calls `fire` with each timer, tick by tick,
-    /// after it was disarmed.
+    /// Disarms each timer that is due at `now` and calls `fire` with its id, one tick at a time.
     pub(crate) fn expire(&mut self, now: Time, mut fire: impl FnMut(u32)) {
         let until = now.0 / TICK_US;
         if until <= self.cursor {
             return;
         }
-        // After one round every list has been looked at.
+        // One revolution visits every bucket.
         let span = (until - self.cursor).min(WHEEL_TICKS as u64);
         let from = self.cursor + 1;
         self.cursor = until;
@@ -118,8 +116,8 @@ impl Wheel {
         }
     }
 
-    /// A time before which nothing fires; nothing if no timer is armed. It may
-    /// be early for timers more than a round ahead.
+    /// Returns a lower bound on the next deadline, or `None` if no timer is armed. The bound can be
+    /// too early if a timer is more than one revolution ahead.
     #[must_use]
     pub(crate) fn next(&self) -> Option<Time> {
         if self.armed == 0 {
@@ -147,7 +145,7 @@ impl Wheel {
         self.armed -= 1;
     }
 
-    /// The first of the `span` ticks from `tick` on whose list holds anything.
+    /// Returns the first tick in `tick..tick + span` whose bucket is not empty.
     fn next_occupied(&self, tick: u64, span: u64) -> Option<u64> {
         let mut at = tick;
         let end = tick + span;
@@ -207,7 +205,7 @@ mod tests {
                 match op {
                     Op::Arm(id, ahead) => {
                         wheel.arm(id, Time(now + ahead));
-                        // Rounded up to a tick that is still to come.
+                        // The deadline is rounded up to a future tick.
                         let tick = (now + ahead).div_ceil(TICK_US).max(now / TICK_US + 1);
                         model.insert(id, tick);
                     }
