@@ -7,7 +7,7 @@
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::INTERFACE_BYTES;
 
@@ -128,33 +128,33 @@ impl Egress {
         Ok(())
     }
 
-    pub(crate) fn canonical(&self, out: &mut Canonical) {
+    pub(crate) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self.source {
-            None => out.byte(0),
+            None => out.write_byte(0),
             Some(source) => {
-                out.byte(1);
-                out.text(&source.to_string());
+                out.write_byte(1);
+                out.write_str(&source.to_string());
             }
         }
         match &self.interface {
-            None => out.byte(0),
+            None => out.write_byte(0),
             Some(interface) => {
-                out.byte(1);
-                out.text(interface);
+                out.write_byte(1);
+                out.write_str(interface);
             }
         }
         match self.mark {
-            None => out.byte(0),
+            None => out.write_byte(0),
             Some(mark) => {
-                out.byte(1);
-                out.number(mark.into());
+                out.write_byte(1);
+                out.write_u64(mark.into());
             }
         }
         match self.dscp {
-            None => out.byte(0),
+            None => out.write_byte(0),
             Some(dscp) => {
-                out.byte(1);
-                out.byte(dscp);
+                out.write_byte(1);
+                out.write_byte(dscp);
             }
         }
     }
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_that_no_packet_can_take_is_refused_with_the_way_out() {
+    fn invalid_egress_settings_are_rejected_with_a_hint() {
         let v4: SocketAddr = "192.0.2.7:80".parse().unwrap();
         let refused = |egress: Egress| {
             let error = egress.validate(Some(&v4)).unwrap_err();

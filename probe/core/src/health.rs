@@ -75,7 +75,7 @@ impl Health {
             passing: up,
             ..Self::new(rule)
         };
-        let most = match rule {
+        let needed = match rule {
             HealthRule::RiseFall { rise, fall } => {
                 if up {
                     fall
@@ -96,7 +96,7 @@ impl Health {
             }
         };
         // Stop one outcome short of a transition, so that only a local probe changes the verdict.
-        for _ in 0..contrary.min(most.saturating_sub(1)) {
+        for _ in 0..contrary.min(needed.saturating_sub(1)) {
             health.record(!up);
         }
         health
@@ -172,7 +172,7 @@ impl Health {
             }
             HealthRule::Window {
                 window, threshold, ..
-            } => self.slide(pass, window, threshold),
+            } => self.update_window(pass, window, threshold),
         };
         let from = core::mem::replace(&mut self.verdict, to);
         (from != to).then_some(Transition { from, to })
@@ -199,7 +199,7 @@ impl Health {
 
     /// Shifts one outcome into the window and returns the resulting verdict. While the window is
     /// filling, the verdict changes as soon as the missing outcomes cannot affect it.
-    fn slide(&mut self, pass: bool, window: u8, threshold: u8) -> Verdict {
+    fn update_window(&mut self, pass: bool, window: u8, threshold: u8) -> Verdict {
         let mask = u64::MAX >> (u64::BITS - u32::from(window));
         self.bits = ((self.bits << 1) | u64::from(pass)) & mask;
         self.seen = self.seen.saturating_add(1).min(window);
@@ -223,7 +223,7 @@ mod tests {
 
     const RULE: HealthRule = HealthRule::RiseFall { rise: 2, fall: 3 };
 
-    fn feed(health: &mut Health, outcomes: &str) -> Vec<Transition> {
+    fn record_outcomes(health: &mut Health, outcomes: &str) -> Vec<Transition> {
         outcomes
             .chars()
             .filter_map(|outcome| health.record(outcome == '+'))
@@ -234,32 +234,32 @@ mod tests {
     fn rise_and_fall_count_in_a_row() {
         let mut health = Health::new(RULE);
         assert!(health.in_doubt());
-        assert!(feed(&mut health, "+-+").is_empty());
+        assert!(record_outcomes(&mut health, "+-+").is_empty());
         let up = Transition {
             from: Verdict::Unknown,
             to: Verdict::Up,
         };
-        assert_eq!(feed(&mut health, "+"), [up]);
+        assert_eq!(record_outcomes(&mut health, "+"), [up]);
         assert!(!health.in_doubt());
-        assert!(feed(&mut health, "--+--").is_empty());
+        assert!(record_outcomes(&mut health, "--+--").is_empty());
         assert_eq!((health.verdict(), health.contrary()), (Verdict::Up, 2));
-        assert_eq!(feed(&mut health, "-").len(), 1);
+        assert_eq!(record_outcomes(&mut health, "-").len(), 1);
         assert_eq!((health.verdict(), health.contrary()), (Verdict::Down, 0));
-        assert!(feed(&mut health, "+-+").is_empty());
+        assert!(record_outcomes(&mut health, "+-+").is_empty());
         assert_eq!(health.contrary(), 1);
-        assert_eq!(feed(&mut health, "+")[0].to, Verdict::Up);
+        assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
     }
 
     #[test]
     fn a_graceful_handover_keeps_the_count_and_a_crash_does_not() {
         let mut kept = Health::inherited(RULE, Verdict::Up, 2);
-        assert_eq!(feed(&mut kept, "-")[0].to, Verdict::Down);
+        assert_eq!(record_outcomes(&mut kept, "-")[0].to, Verdict::Down);
         let mut lost = Health::inherited(RULE, Verdict::Up, 0);
-        assert!(feed(&mut lost, "--").is_empty());
+        assert!(record_outcomes(&mut lost, "--").is_empty());
     }
 
     #[test]
-    fn who_goes_on_undecided_needs_no_more_outcomes_than_are_left() {
+    fn an_inherited_unknown_verdict_keeps_its_run_of_outcomes() {
         for (outcomes, passing, more, verdict) in [
             (1, true, "+", Verdict::Up),
             (9, true, "+", Verdict::Up),
@@ -270,13 +270,13 @@ mod tests {
         ] {
             let mut health = Health::undecided(RULE, outcomes, passing);
             assert_eq!(health.verdict(), Verdict::Unknown);
-            feed(&mut health, more);
+            record_outcomes(&mut health, more);
             assert_eq!(health.verdict(), verdict, "{outcomes} {passing}");
         }
     }
 
     #[test]
-    fn who_goes_on_undecided_assumes_nothing() {
+    fn an_inherited_unknown_verdict_ignores_the_initial_verdict() {
         let rule = HealthRule::Window {
             window: 5,
             threshold: 3,
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(Health::new(rule).verdict(), Verdict::Up);
         let mut health = Health::undecided(rule, 0, false);
         assert_eq!(health.verdict(), Verdict::Unknown);
-        assert_eq!(feed(&mut health, "---").len(), 1);
+        assert_eq!(record_outcomes(&mut health, "---").len(), 1);
         assert_eq!(health.verdict(), Verdict::Down);
     }
 
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_that_says_so_is_down_at_once_and_rises_by_the_rule() {
+    fn an_immediate_down_recovers_by_the_normal_rule() {
         let window = HealthRule::Window {
             window: 5,
             threshold: 3,
@@ -322,8 +322,12 @@ mod tests {
             let mut health = Health::inherited(rule, Verdict::Up, 0);
             assert_eq!(health.record_down().unwrap().to, Verdict::Down);
             assert!(health.record_down().is_none());
-            assert!(feed(&mut health, passes).is_empty(), "{rule}");
-            assert_eq!(feed(&mut health, "+")[0].to, Verdict::Up, "{rule}");
+            assert!(record_outcomes(&mut health, passes).is_empty(), "{rule}");
+            assert_eq!(
+                record_outcomes(&mut health, "+")[0].to,
+                Verdict::Up,
+                "{rule}"
+            );
         }
     }
 
@@ -336,14 +340,14 @@ mod tests {
         };
         let mut health = Health::new(rule);
         assert_eq!(health.verdict(), Verdict::Up);
-        assert!(feed(&mut health, "--").is_empty());
-        assert_eq!(feed(&mut health, "-")[0].to, Verdict::Down);
-        assert!(feed(&mut health, "++").is_empty());
-        assert_eq!(feed(&mut health, "+")[0].to, Verdict::Up);
+        assert!(record_outcomes(&mut health, "--").is_empty());
+        assert_eq!(record_outcomes(&mut health, "-")[0].to, Verdict::Down);
+        assert!(record_outcomes(&mut health, "++").is_empty());
+        assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
     }
 
     #[test]
-    fn nothing_is_down_before_it_failed() {
+    fn an_initial_down_starts_as_unknown() {
         let rule = HealthRule::Window {
             window: 5,
             threshold: 3,
@@ -351,8 +355,8 @@ mod tests {
         };
         let mut health = Health::new(rule);
         assert_eq!(health.verdict(), Verdict::Unknown);
-        assert!(feed(&mut health, "++").is_empty());
-        assert_eq!(feed(&mut health, "+")[0].to, Verdict::Up);
+        assert!(record_outcomes(&mut health, "++").is_empty());
+        assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
     }
 
     proptest! {

@@ -24,7 +24,7 @@ pub enum KeyValue {
 }
 
 impl KeyValue {
-    const fn what(&self) -> &'static str {
+    const fn type_name(&self) -> &'static str {
         match self {
             Self::Text(_) => "a string",
             Self::Flag(_) => "a boolean",
@@ -64,8 +64,8 @@ impl KeyError {
         }
     }
 
-    fn of_type(key: &'static str, value: &KeyValue, wanted: &str) -> Self {
-        let what = format!("{key} is {}, but must be {wanted}", value.what());
+    fn wrong_type(key: &'static str, value: &KeyValue, wanted: &str) -> Self {
+        let what = format!("{key} is {}, but must be {wanted}", value.type_name());
         Self::new(key, what, format!("set the key to {wanted}"))
     }
 }
@@ -79,20 +79,20 @@ pub fn text(keys: &mut dyn Keys, key: &'static str) -> Result<Option<String>, Ke
     match keys.take(key) {
         None => Ok(None),
         Some(KeyValue::Text(text)) => Ok(Some(text)),
-        Some(other) => Err(KeyError::of_type(key, &other, "a quoted string")),
+        Some(other) => Err(KeyError::wrong_type(key, &other, "a quoted string")),
     }
 }
 
 /// Returns the value of a key that lists HTTP status codes, as comma-separated text. The value can
 /// be a string, a number, or a list of these.
-pub(crate) fn status_list(
+pub(crate) fn read_status_list(
     keys: &mut dyn Keys,
     key: &'static str,
 ) -> Result<Option<String>, KeyError> {
     let entry = |value| match value {
         KeyValue::Text(text) => Ok(text),
         KeyValue::Number(code) => Ok(code.to_string()),
-        other => Err(KeyError::of_type(
+        other => Err(KeyError::wrong_type(
             key,
             &other,
             "a status code, a string such as \"200-299\", or a list of these",
@@ -117,7 +117,7 @@ pub fn flag(keys: &mut dyn Keys, key: &'static str) -> Result<Option<bool>, KeyE
     match keys.take(key) {
         None => Ok(None),
         Some(KeyValue::Flag(flag)) => Ok(Some(flag)),
-        Some(other) => Err(KeyError::of_type(key, &other, "true or false")),
+        Some(other) => Err(KeyError::wrong_type(key, &other, "true or false")),
     }
 }
 
@@ -140,7 +140,7 @@ pub fn number(
             format!("{key} = {number} is out of range"),
             format!("use a value from {low} to {high}"),
         )),
-        Some(other) => Err(KeyError::of_type(key, &other, "an integer")),
+        Some(other) => Err(KeyError::wrong_type(key, &other, "an integer")),
     }
 }
 
@@ -191,11 +191,11 @@ pub fn texts(
             .into_iter()
             .map(|(name, value)| match value {
                 KeyValue::Text(text) => Ok((name, text)),
-                other => Err(KeyError::of_type(key, &other, wanted)),
+                other => Err(KeyError::wrong_type(key, &other, wanted)),
             })
             .collect::<Result<_, _>>()
             .map(Some),
-        Some(other) => Err(KeyError::of_type(key, &other, wanted)),
+        Some(other) => Err(KeyError::wrong_type(key, &other, wanted)),
     }
 }
 

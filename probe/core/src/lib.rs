@@ -61,6 +61,8 @@
 #![forbid(unsafe_code)]
 
 pub mod check;
+#[doc(alias = "demand")]
+#[path = "demand.rs"]
 pub mod crowd;
 mod egress;
 pub mod engine;
@@ -76,6 +78,8 @@ pub mod policy;
 pub mod rate;
 pub mod schedule;
 mod shelf;
+#[doc(alias = "thread_health")]
+#[path = "thread_health.rs"]
 pub mod sickness;
 mod socket_mode;
 pub mod stats;

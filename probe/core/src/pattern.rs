@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_beyond_ascii_are_letters() {
+    fn non_ascii_patterns_use_unicode_mode() {
         let matches = |pattern, text: &str| {
             let pattern = Pattern::new("expect_body_regex", pattern).unwrap();
             pattern.is_match(text.as_bytes())
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_has_limits() {
+    fn oversized_and_invalid_patterns_are_rejected() {
         let large = "a".repeat(PATTERN_BYTES + 1);
         for text in [large.as_str(), "(a{1000}){1000}", "(", "\\p{Greek}"] {
             let error = Pattern::new("expect_body_regex", text).unwrap_err();

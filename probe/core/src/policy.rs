@@ -91,12 +91,12 @@ impl FromStr for Network {
             Some((addr, bits)) => (addr, Some(bits)),
         };
         let addr: IpAddr = addr.parse().map_err(|_| malformed())?;
-        let most = if addr.is_ipv4() { 32 } else { 128 };
+        let max_bits = if addr.is_ipv4() { 32 } else { 128 };
         let bits = match bits {
-            None => most,
+            None => max_bits,
             Some(bits) if bits.bytes().all(|byte| byte.is_ascii_digit()) => {
                 let bits = bits.parse().map_err(|_| malformed())?;
-                if bits > most {
+                if bits > max_bits {
                     return Err(malformed());
                 }
                 bits
@@ -138,7 +138,7 @@ pub struct Policy {
     pub members: Vec<SocketAddr>,
 }
 
-/// Why a target may not be probed.
+/// The reason why a target may not be probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
     /// The target uses this agent's gossip port.
@@ -190,41 +190,47 @@ impl fmt::Display for Denial {
 
 /// The networks that are denied by default, with their descriptions.
 const DEFAULTS: [(&str, Network); 16] = [
-    ("this host", v4(0, 0, 0, 0, 8)),
-    ("loopback", v4(127, 0, 0, 0, 8)),
-    ("link-local", v4(169, 254, 0, 0, 16)),
-    ("multicast", v4(224, 0, 0, 0, 4)),
-    ("broadcast", v4(255, 255, 255, 255, 32)),
-    ("cloud metadata service", v4(100, 100, 100, 200, 32)),
-    ("cloud metadata service", v4(168, 63, 129, 16, 32)),
-    ("cloud metadata service", v4(192, 0, 0, 192, 32)),
-    ("this host", v6([0; 8], 128)),
-    ("loopback", v6([0, 0, 0, 0, 0, 0, 0, 1], 128)),
-    ("link-local", v6([0xfe80, 0, 0, 0, 0, 0, 0, 0], 10)),
-    ("multicast", v6([0xff00, 0, 0, 0, 0, 0, 0, 0], 8)),
+    ("this host", ipv4_network(0, 0, 0, 0, 8)),
+    ("loopback", ipv4_network(127, 0, 0, 0, 8)),
+    ("link-local", ipv4_network(169, 254, 0, 0, 16)),
+    ("multicast", ipv4_network(224, 0, 0, 0, 4)),
+    ("broadcast", ipv4_network(255, 255, 255, 255, 32)),
     (
         "cloud metadata service",
-        v6([0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254], 128),
+        ipv4_network(100, 100, 100, 200, 32),
+    ),
+    ("cloud metadata service", ipv4_network(168, 63, 129, 16, 32)),
+    ("cloud metadata service", ipv4_network(192, 0, 0, 192, 32)),
+    ("this host", ipv6_network([0; 8], 128)),
+    ("loopback", ipv6_network([0, 0, 0, 0, 0, 0, 0, 1], 128)),
+    (
+        "link-local",
+        ipv6_network([0xfe80, 0, 0, 0, 0, 0, 0, 0], 10),
+    ),
+    ("multicast", ipv6_network([0xff00, 0, 0, 0, 0, 0, 0, 0], 8)),
+    (
+        "cloud metadata service",
+        ipv6_network([0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254], 128),
     ),
     (
         "cloud metadata service",
-        v6([0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254], 128),
+        ipv6_network([0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254], 128),
     ),
     (
         "cloud metadata service",
-        v6([0xfd00, 0xc1, 0, 0, 0, 0, 0, 0xa9fe], 128),
+        ipv6_network([0xfd00, 0xc1, 0, 0, 0, 0, 0, 0xa9fe], 128),
     ),
     (
         "cloud metadata service",
-        v6([0xfd00, 0x42, 0, 0, 0, 0, 0, 0x42], 128),
+        ipv6_network([0xfd00, 0x42, 0, 0, 0, 0, 0, 0x42], 128),
     ),
 ];
 
-const fn v4(a: u8, b: u8, c: u8, d: u8, bits: u8) -> Network {
+const fn ipv4_network(a: u8, b: u8, c: u8, d: u8, bits: u8) -> Network {
     Network::new(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), bits)
 }
 
-const fn v6(parts: [u16; 8], bits: u8) -> Network {
+const fn ipv6_network(parts: [u16; 8], bits: u8) -> Network {
     let [a, b, c, d, e, f, g, h] = parts;
     Network::new(IpAddr::V6(Ipv6Addr::new(a, b, c, d, e, f, g, h)), bits)
 }
@@ -247,25 +253,27 @@ impl Policy {
         if self.bind.is_some_and(|bind| bind.port() == port) {
             return Err(Denial::GossipPort(port));
         }
-        for addr in [Some(addr), carried(addr)].into_iter().flatten() {
+        for addr in [Some(addr), embedded_ipv4(addr)].into_iter().flatten() {
             let mut members = self.members.iter();
-            if let Some(&member) = members.find(|at| at.port() == port && same(at.ip(), addr)) {
+            if let Some(&member) =
+                members.find(|at| at.port() == port && is_same_address(at.ip(), addr))
+            {
                 return Err(Denial::Gossip(member));
             }
         }
-        if self.written(addr)? {
+        if self.apply_lists(addr)? {
             return Ok(());
         }
-        self.unwritten(addr)?;
-        match carried(addr) {
-            Some(inner) if !self.written(inner)? => self.unwritten(inner),
+        self.apply_defaults(addr)?;
+        match embedded_ipv4(addr) {
+            Some(inner) if !self.apply_lists(inner)? => self.apply_defaults(inner),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Applies the allow and deny lists to `addr`. Returns `Ok(true)` if they allow it, `Ok(false)`
     /// if neither matches, and an error if they deny it.
-    fn written(&self, addr: IpAddr) -> Result<bool, Denial> {
+    fn apply_lists(&self, addr: IpAddr) -> Result<bool, Denial> {
         let narrowest = |networks: &[Network]| {
             let holding = networks.iter().filter(|network| network.contains(addr));
             holding.max_by_key(|network| network.bits).copied()
@@ -279,9 +287,9 @@ impl Policy {
 
     /// Fails if `addr` is one of the POP's own addresses or is in a network that is denied by
     /// default.
-    fn unwritten(&self, addr: IpAddr) -> Result<(), Denial> {
+    fn apply_defaults(&self, addr: IpAddr) -> Result<(), Denial> {
         let own = self.bind.iter().chain(&self.members).map(SocketAddr::ip);
-        if own.into_iter().any(|own| same(own, addr)) {
+        if own.into_iter().any(|own| is_same_address(own, addr)) {
             return Err(Denial::Member(addr));
         }
         let mut defaults = DEFAULTS
@@ -295,13 +303,13 @@ impl Policy {
 }
 
 /// Returns `true` if `own` equals the canonical address `addr`. A wildcard address equals nothing.
-fn same(own: IpAddr, addr: IpAddr) -> bool {
+fn is_same_address(own: IpAddr, addr: IpAddr) -> bool {
     !own.is_unspecified() && own.to_canonical() == addr
 }
 
 /// Returns the IPv4 address that is embedded in a NAT64 (RFC 6052), 6to4 (RFC 3056) or
 /// IPv4-compatible address. A gateway or tunnel forwards packets to that address.
-fn carried(addr: IpAddr) -> Option<IpAddr> {
+fn embedded_ipv4(addr: IpAddr) -> Option<IpAddr> {
     let IpAddr::V6(v6) = addr else { return None };
     let joined =
         |high: u16, low: u16| Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)).into();
@@ -320,7 +328,7 @@ fn carried(addr: IpAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn policy(allow: &[&str], deny: &[&str]) -> Policy {
+    fn make_policy(allow: &[&str], deny: &[&str]) -> Policy {
         let networks = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         Policy {
             allow: networks(allow),
@@ -330,7 +338,7 @@ mod tests {
         }
     }
 
-    fn says(policy: &Policy, target: &str) -> String {
+    fn describe_decision(policy: &Policy, target: &str) -> String {
         match policy.judge(target.parse().unwrap()) {
             Ok(()) => "allowed".to_owned(),
             Err(denial) => denial.to_string(),
@@ -338,9 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_inside_is_refused_and_what_is_outside_is_not() {
-        let policy = policy(&[], &[]);
-        for (target, word) in [
+    fn internal_addresses_are_denied_by_default() {
+        let policy = make_policy(&[], &[]);
+        for (target, expected) in [
             ("198.51.100.7:80", "allowed"),
             ("10.0.0.1:80", "allowed"),
             ("[2001:db8::1]:443", "allowed"),
@@ -378,18 +386,18 @@ mod tests {
             ("[::ffff:192.0.2.2]:7947", "gossip"),
             ("198.51.100.7:7947", "allowed"),
         ] {
-            let said = says(&policy, target);
-            assert!(said.contains(word), "{target}: {said}");
+            let decision = describe_decision(&policy, target);
+            assert!(decision.contains(expected), "{target}: {decision}");
         }
     }
 
     #[test]
-    fn one_written_line_allows_and_the_narrower_line_wins() {
-        let policy = policy(
+    fn the_longest_allow_or_deny_prefix_wins() {
+        let policy = make_policy(
             &["127.0.0.0/8", "10.1.0.0/16", "192.0.2.2", "::1/128"],
             &["10.0.0.0/8", "127.0.0.9", "fd00::/8", "10.1.0.0/16"],
         );
-        for (target, word) in [
+        for (target, expected) in [
             ("127.0.0.1:80", "allowed"),
             ("[::1]:80", "allowed"),
             ("[::ffff:127.0.0.1]:80", "allowed"),
@@ -406,13 +414,13 @@ mod tests {
             ("127.0.0.1:7946", "gossip"),
             ("192.0.2.2:7947", "gossip"),
         ] {
-            let said = says(&policy, target);
-            assert!(said.contains(word), "{target}: {said}");
+            let decision = describe_decision(&policy, target);
+            assert!(decision.contains(expected), "{target}: {decision}");
         }
     }
 
     #[test]
-    fn networks_are_read_and_written_alike() {
+    fn networks_round_trip_through_text() {
         for (text, shown) in [
             ("10.0.0.0/8", "10.0.0.0/8"),
             ("0.0.0.0/0", "0.0.0.0/0"),

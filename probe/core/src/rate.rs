@@ -21,7 +21,7 @@ use crate::tenant::Tenant;
 #[doc(alias = "RateLimiter")]
 #[derive(Debug)]
 pub struct Pace {
-    whole_at_us: AtomicU64,
+    refilled_at_us: AtomicU64,
     cost_us: u64,
     /// The number of tenants that have a check at this destination.
     tenants: AtomicU32,
@@ -37,7 +37,7 @@ impl Pace {
     pub fn new(per_second: u32) -> Self {
         let cost_us = (1_000_000 / u64::from(per_second.max(1))).max(1);
         Self {
-            whole_at_us: AtomicU64::new(0),
+            refilled_at_us: AtomicU64::new(0),
             cost_us,
             tenants: AtomicU32::new(0),
         }
@@ -45,46 +45,47 @@ impl Pace {
 
     /// Consumes the allowance for one probe. Returns `false` if the part of the burst that
     /// `priority` may use is exhausted at `now`.
-    fn take(&self, now: Time, standing: Standing) -> bool {
+    fn try_acquire(&self, now: Time, priority: Priority) -> bool {
         let burst_us = BURST_US.max(self.cost_us);
-        let part = match standing {
-            Standing::Check => burst_us,
-            Standing::Tenant => burst_us / 2,
-            Standing::Rest => burst_us / 4,
+        let part = match priority {
+            Priority::WithinCheckShare => burst_us,
+            Priority::WithinTenantShare => burst_us / 2,
+            Priority::Excess => burst_us / 4,
         };
         let part = part.max(self.cost_us);
-        let spend = |whole_at: u64| {
-            let whole_at = whole_at.max(now.0).saturating_add(self.cost_us);
-            (whole_at - now.0 <= part).then_some(whole_at)
+        let spend = |refilled_at: u64| {
+            let refilled_at = refilled_at.max(now.0).saturating_add(self.cost_us);
+            (refilled_at - now.0 <= part).then_some(refilled_at)
         };
         // Relaxed ordering suffices, because the atomic publishes no other data.
-        self.whole_at_us
+        self.refilled_at_us
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_ok()
     }
 
     /// Refunds the allowance of a probe that was admitted but not started.
-    fn give_back(&self) {
-        self.whole_at_us.fetch_sub(self.cost_us, Ordering::Relaxed);
+    fn refund_allowance(&self) {
+        self.refilled_at_us
+            .fetch_sub(self.cost_us, Ordering::Relaxed);
     }
 }
 
 /// The priority of a probe: within its check's share, only within its tenant's share, or beyond
 /// both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    Check,
-    Tenant,
-    Rest,
+enum Priority {
+    WithinCheckShare,
+    WithinTenantShare,
+    Excess,
 }
 
 /// One tenant's share of a destination's rate limit ([`Pace`]).
 #[derive(Debug)]
 pub struct Share {
     pace: Arc<Pace>,
-    whole_at_us: AtomicU64,
+    refilled_at_us: AtomicU64,
     /// The GCRA timestamp that counts only the probes that were within their check's share.
-    modest_at_us: AtomicU64,
+    in_share_at_us: AtomicU64,
     /// The number of the tenant's checks at this destination.
     checks: AtomicU32,
     /// The minimum interval of those checks, in microseconds, as computed by
@@ -98,8 +99,8 @@ impl Share {
     pub const fn new(pace: Arc<Pace>) -> Self {
         Self {
             pace,
-            whole_at_us: AtomicU64::new(0),
-            modest_at_us: AtomicU64::new(0),
+            refilled_at_us: AtomicU64::new(0),
+            in_share_at_us: AtomicU64::new(0),
             checks: AtomicU32::new(0),
             gap_us: AtomicU64::new(0),
         }
@@ -124,7 +125,7 @@ impl Share {
 #[derive(Debug)]
 pub struct Cap {
     share: Arc<Share>,
-    whole_at_us: u64,
+    refilled_at_us: u64,
 }
 
 impl Cap {
@@ -136,7 +137,7 @@ impl Cap {
         }
         Self {
             share,
-            whole_at_us: 0,
+            refilled_at_us: 0,
         }
     }
 
@@ -148,7 +149,7 @@ impl Cap {
 
     /// Returns the cost of one probe against the check's share and against the tenant's share, in
     /// microseconds.
-    fn costs_us(&self) -> (u64, u64) {
+    fn probe_costs_us(&self) -> (u64, u64) {
         let tenants = u64::from(self.share.pace.tenants.load(Ordering::Relaxed).max(1));
         let checks = u64::from(self.share.checks.load(Ordering::Relaxed).max(1));
         // The shares add up to four fifths of the limit, which leaves headroom for probes that are
@@ -157,51 +158,56 @@ impl Cap {
         (tenant.saturating_mul(checks), tenant)
     }
 
-    fn standing(&self, now: Time) -> Standing {
-        let (check_us, tenant_us) = self.costs_us();
+    fn probe_priority(&self, now: Time) -> Priority {
+        let (check_us, tenant_us) = self.probe_costs_us();
         // Always allow a burst of two probes, and more if the share's rate is high.
-        let within = |whole_at: u64, cost: u64, burst_us: u64| {
-            whole_at.saturating_sub(now.0).saturating_add(cost) <= burst_us.max(2 * cost)
+        let within = |refilled_at: u64, cost: u64, burst_us: u64| {
+            refilled_at.saturating_sub(now.0).saturating_add(cost) <= burst_us.max(2 * cost)
         };
-        let of_tenant =
-            |word: &AtomicU64, burst_us| within(word.load(Ordering::Relaxed), tenant_us, burst_us);
+        let of_tenant = |timestamp: &AtomicU64, burst_us| {
+            within(timestamp.load(Ordering::Relaxed), tenant_us, burst_us)
+        };
         // Many saturated checks regain their allowance at the same moment, and together they would
         // leave nothing for other tenants. The tenant's burst limits them, and half of it is
         // reserved for the tenant's checks that use less than their share.
-        let is_whole = self.whole_at_us <= now.0;
-        let modest_us = if is_whole { BURST_US } else { BURST_US / 2 };
-        if within(self.whole_at_us, check_us, BURST_US)
-            && of_tenant(&self.share.modest_at_us, modest_us)
+        let is_refilled = self.refilled_at_us <= now.0;
+        let in_share_burst_us = if is_refilled { BURST_US } else { BURST_US / 2 };
+        if within(self.refilled_at_us, check_us, BURST_US)
+            && of_tenant(&self.share.in_share_at_us, in_share_burst_us)
         {
-            Standing::Check
-        } else if of_tenant(&self.share.whole_at_us, BURST_US) {
-            Standing::Tenant
+            Priority::WithinCheckShare
+        } else if of_tenant(&self.share.refilled_at_us, BURST_US) {
+            Priority::WithinTenantShare
         } else {
-            Standing::Rest
+            Priority::Excess
         }
     }
 
-    fn take(&mut self, now: Time) -> Option<Standing> {
-        let standing = self.standing(now);
-        self.share.pace.take(now, standing).then_some(standing)
+    fn try_acquire(&mut self, now: Time) -> Option<Priority> {
+        let priority = self.probe_priority(now);
+        self.share
+            .pace
+            .try_acquire(now, priority)
+            .then_some(priority)
     }
 
-    /// Charges an admitted probe to the shares that `priority` says it was within.
-    fn spend(&mut self, now: Time, standing: Standing) {
-        let (check_us, tenant_us) = self.costs_us();
-        if standing == Standing::Check {
-            self.whole_at_us = self.whole_at_us.max(now.0).saturating_add(check_us);
+    /// Charges an admitted probe to the shares that correspond to its `priority`.
+    fn charge_probe(&mut self, now: Time, priority: Priority) {
+        let (check_us, tenant_us) = self.probe_costs_us();
+        if priority == Priority::WithinCheckShare {
+            self.refilled_at_us = self.refilled_at_us.max(now.0).saturating_add(check_us);
         }
         let most = now.0.saturating_add(BURST_US.max(2 * tenant_us));
-        let spend = |whole_at: u64| Some(whole_at.max(now.0).saturating_add(tenant_us).min(most));
-        let (modest, whole) = (&self.share.modest_at_us, &self.share.whole_at_us);
-        let words: &[&AtomicU64] = match standing {
-            Standing::Check => &[modest, whole],
-            Standing::Tenant => &[whole],
-            Standing::Rest => &[],
+        let spend =
+            |refilled_at: u64| Some(refilled_at.max(now.0).saturating_add(tenant_us).min(most));
+        let (in_share, total) = (&self.share.in_share_at_us, &self.share.refilled_at_us);
+        let timestamps: &[&AtomicU64] = match priority {
+            Priority::WithinCheckShare => &[in_share, total],
+            Priority::WithinTenantShare => &[total],
+            Priority::Excess => &[],
         };
-        for word in words {
-            let _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend);
+        for timestamp in timestamps {
+            let _ = timestamp.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend);
         }
     }
 }
@@ -250,11 +256,11 @@ impl Caps {
 
     /// Returns `true` if an unscheduled probe would use only allowance that no share is entitled
     /// to.
-    pub(crate) fn has_spare(&self, now: Time) -> bool {
+    pub(crate) fn has_spare_allowance(&self, now: Time) -> bool {
         let has_spare = |cap: &Cap| {
             let pace = &cap.share.pace;
             let used_us = pace
-                .whole_at_us
+                .refilled_at_us
                 .load(Ordering::Relaxed)
                 .saturating_sub(now.0);
             used_us + pace.cost_us <= (BURST_US / 4).max(pace.cost_us)
@@ -268,26 +274,26 @@ impl Caps {
     pub fn take(&mut self, now: Time) -> bool {
         let address = match &mut self.address {
             None => None,
-            Some(cap) => match cap.take(now) {
+            Some(cap) => match cap.try_acquire(now) {
                 None => return false,
                 taken => taken,
             },
         };
         let prefix = match &mut self.prefix {
             None => None,
-            Some(cap) => match cap.take(now) {
+            Some(cap) => match cap.try_acquire(now) {
                 None => {
                     if let Some(address) = &self.address {
-                        address.share.pace.give_back();
+                        address.share.pace.refund_allowance();
                     }
                     return false;
                 }
                 taken => taken,
             },
         };
-        for (cap, standing) in [(&mut self.address, address), (&mut self.prefix, prefix)] {
-            if let (Some(cap), Some(standing)) = (cap, standing) {
-                cap.spend(now, standing);
+        for (cap, priority) in [(&mut self.address, address), (&mut self.prefix, prefix)] {
+            if let (Some(cap), Some(priority)) = (cap, priority) {
+                cap.charge_probe(now, priority);
             }
         }
         true
@@ -298,22 +304,22 @@ impl Caps {
 mod tests {
     use super::*;
 
-    fn share(pace: &Arc<Pace>) -> Arc<Share> {
+    fn make_share(pace: &Arc<Pace>) -> Arc<Share> {
         Arc::new(Share::new(Arc::clone(pace)))
     }
 
-    fn caps(share: &Arc<Share>) -> Caps {
+    fn make_caps(share: &Arc<Share>) -> Caps {
         Caps {
             address: Some(Cap::new(Arc::clone(share))),
             ..Caps::default()
         }
     }
 
-    fn alone(per_second: u32) -> Cap {
-        Cap::new(share(&Arc::new(Pace::new(per_second))))
+    fn make_sole_cap(per_second: u32) -> Cap {
+        Cap::new(make_share(&Arc::new(Pace::new(per_second))))
     }
 
-    fn passed(caps: &mut Caps, from_ms: u64, until_ms: u64, each_us: u64) -> usize {
+    fn count_admitted(caps: &mut Caps, from_ms: u64, until_ms: u64, each_us: u64) -> usize {
         (from_ms * 1_000..until_ms * 1_000)
             .step_by(usize::try_from(each_us).unwrap())
             .filter(|&us| caps.take(Time(us)))
@@ -321,55 +327,55 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_in_a_second_is_the_cap_and_at_most_one_burst() {
+    fn admissions_are_limited_to_the_rate_plus_one_burst() {
         let mut caps = Caps {
-            address: Some(alone(100)),
+            address: Some(make_sole_cap(100)),
             ..Caps::default()
         };
-        let first = passed(&mut caps, 0, 1_000, 50);
+        let first = count_admitted(&mut caps, 0, 1_000, 50);
         assert!((100..=110).contains(&first), "{first}");
-        let later = passed(&mut caps, 1_000, 11_000, 50);
+        let later = count_admitted(&mut caps, 1_000, 11_000, 50);
         assert!((995..=1_005).contains(&later), "{later}");
     }
 
     #[test]
     fn one_probe_a_second_is_possible() {
         let mut caps = Caps {
-            address: Some(alone(1)),
+            address: Some(make_sole_cap(1)),
             ..Caps::default()
         };
-        assert_eq!(passed(&mut caps, 0, 10_000, 1_000), 10);
+        assert_eq!(count_admitted(&mut caps, 0, 10_000, 1_000), 10);
     }
 
     #[test]
-    fn what_the_prefix_refuses_costs_the_address_nothing() {
+    fn a_refusal_by_the_prefix_refunds_the_address() {
         let pace = Arc::new(Pace::new(1_000));
-        let part = share(&pace);
+        let part = make_share(&pace);
         let mut both = Caps {
-            prefix: Some(alone(10)),
-            ..caps(&part)
+            prefix: Some(make_sole_cap(10)),
+            ..make_caps(&part)
         };
-        let passed_both = passed(&mut both, 0, 1_000, 1_000);
+        let passed_both = count_admitted(&mut both, 0, 1_000, 1_000);
         assert!((10..=12).contains(&passed_both), "{passed_both}");
         drop(both);
-        let mut address = caps(&part);
-        assert!(passed(&mut address, 1_000, 2_000, 500) >= 999);
+        let mut address = make_caps(&part);
+        assert!(count_admitted(&mut address, 1_000, 2_000, 500) >= 999);
     }
 
     /// Five 1 s checks share an address with 300 10 ms checks, of another tenant or of the same
     /// one.
     #[test]
-    fn who_asks_for_little_is_not_refused_because_another_asks_for_much() {
+    fn heavy_users_do_not_starve_light_users() {
         for own in [false, true] {
             let pace = Arc::new(Pace::new(1_000));
-            let hostile = share(&pace);
+            let hostile = make_share(&pace);
             let victim = if own {
                 Arc::clone(&hostile)
             } else {
-                share(&pace)
+                make_share(&pace)
             };
-            let mut many: Vec<Caps> = (0..300).map(|_| caps(&hostile)).collect();
-            let mut few: Vec<Caps> = (0..5).map(|_| caps(&victim)).collect();
+            let mut many: Vec<Caps> = (0..300).map(|_| make_caps(&hostile)).collect();
+            let mut few: Vec<Caps> = (0..5).map(|_| make_caps(&victim)).collect();
             let (mut of_many, mut refused) = (0, 0);
             for ms in 0..15_000_u64 {
                 for (n, one) in many.iter_mut().enumerate() {
@@ -392,11 +398,11 @@ mod tests {
     /// 300 checks are due every 10 ms. Another tenant's 200 checks are due once a second, in
     /// batches of 16.
     #[test]
-    fn checks_that_have_their_parts_together_leave_room_for_another_tenant() {
+    fn synchronized_checks_leave_room_for_another_tenant() {
         let pace = Arc::new(Pace::new(1_000));
-        let (much, little) = (share(&pace), share(&pace));
-        let mut much: Vec<Caps> = (0..300).map(|_| caps(&much)).collect();
-        let mut little: Vec<Caps> = (0..200).map(|_| caps(&little)).collect();
+        let (much, little) = (make_share(&pace), make_share(&pace));
+        let mut much: Vec<Caps> = (0..300).map(|_| make_caps(&much)).collect();
+        let mut little: Vec<Caps> = (0..200).map(|_| make_caps(&little)).collect();
         let mut refused = 0;
         for ms in 0..20_000_u64 {
             let now = Time(ms * 1_000);
@@ -415,11 +421,11 @@ mod tests {
     }
 
     #[test]
-    fn two_that_ask_for_much_have_about_half_each() {
+    fn two_heavy_tenants_get_about_half_each() {
         let pace = Arc::new(Pace::new(1_000));
-        let (one, other) = (share(&pace), share(&pace));
-        let mut one: Vec<Caps> = (0..100).map(|_| caps(&one)).collect();
-        let mut other: Vec<Caps> = (0..10).map(|_| caps(&other)).collect();
+        let (one, other) = (make_share(&pace), make_share(&pace));
+        let mut one: Vec<Caps> = (0..100).map(|_| make_caps(&one)).collect();
+        let mut other: Vec<Caps> = (0..10).map(|_| make_caps(&other)).collect();
         let (mut of_one, mut of_other) = (0_u64, 0_u64);
         for ms in 0..10_000_u64 {
             for each in &mut one {
@@ -435,11 +441,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_gone_has_no_part() {
+    fn dropped_caps_release_their_share() {
         let pace = Arc::new(Pace::new(1_000));
-        let (one, other) = (share(&pace), share(&pace));
-        let kept = caps(&one);
-        drop((kept.clone(), caps(&other)));
+        let (one, other) = (make_share(&pace), make_share(&pace));
+        let kept = make_caps(&one);
+        drop((kept.clone(), make_caps(&other)));
         assert_eq!(pace.tenants.load(Ordering::Relaxed), 1);
         assert_eq!(one.checks.load(Ordering::Relaxed), 1);
     }

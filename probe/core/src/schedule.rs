@@ -39,12 +39,12 @@ pub struct NextDue {
 
 /// The divisor of an interval that gives the minimum distance between two due times. A check that
 /// returns to its phase therefore waits between 1/8 and 9/8 of its interval.
-const MOMENT: u64 = 8;
+const MIN_GAP_DIVISOR: u64 = 8;
 
 /// The divisor of an interval that gives the maximum rounding error of its due times, if the
 /// interval is not a multiple of any grid.
-const ODD_PARTS: u64 = 16;
-const _: () = assert!(ODD_PARTS > MOMENT);
+const ROUNDING_DIVISOR: u64 = 16;
+const _: () = assert!(ROUNDING_DIVISOR > MIN_GAP_DIVISOR);
 
 impl Schedule {
     /// Creates a schedule from simultaneous readings of the monotonic clock (`now`) and the wall
@@ -79,7 +79,7 @@ impl Schedule {
 
     /// Returns the offset of `check` within an interval of `step_us`, and the granularity to which
     /// each due time must still be rounded down. Both are in microseconds.
-    fn phase(&self, check: CheckId, step_us: u64) -> (u64, u64) {
+    fn phase_and_grid_us(&self, check: CheckId, step_us: u64) -> (u64, u64) {
         let phase = check.prefix() % step_us;
         let mut grids = (GRIDS_US.into_iter()).filter(|&grid_us| grid_us <= self.grid_us);
         // If the interval is not a multiple of the current grid, use the coarsest finer grid that
@@ -92,7 +92,7 @@ impl Schedule {
             // No grid divides the interval, so round each due time, which varies the interval
             // slightly.
             None => {
-                let little = grids.find(|grid_us| grid_us * ODD_PARTS <= step_us);
+                let little = grids.find(|grid_us| grid_us * ROUNDING_DIVISOR <= step_us);
                 (phase, little.unwrap_or(1))
             }
         }
@@ -102,8 +102,8 @@ impl Schedule {
     /// `interval`.
     #[must_use]
     pub fn first(&self, check: CheckId, interval: Duration, from: Time) -> Time {
-        let step = micros(interval);
-        let (phase, grid_us) = self.phase(check, step);
+        let step = clamped_micros(interval);
+        let (phase, grid_us) = self.phase_and_grid_us(check, step);
         let wall = from.0.wrapping_add(self.offset_us);
         // The time from the previous due time to `from`, or 0 if `from` is a due time.
         let past = (wall % step + step - phase) % step;
@@ -142,13 +142,13 @@ impl Schedule {
         align: bool,
         now: Time,
     ) -> NextDue {
-        let step_us = micros(step);
+        let step_us = clamped_micros(step);
         let after = Time(due.0.saturating_add(1));
         let next = if align {
             let on_grid = self.first(check, step, after);
             // After a change of interval or an off-phase probe, the next aligned time may be too
             // close.
-            if on_grid.0 - due.0 < step_us / MOMENT {
+            if on_grid.0 - due.0 < step_us / MIN_GAP_DIVISOR {
                 Time(on_grid.0.saturating_add(step_us))
             } else {
                 on_grid
@@ -156,12 +156,12 @@ impl Schedule {
         } else {
             Time(due.0.saturating_add(step_us))
         };
-        NextDue::after(now, next, step_us)
+        NextDue::first_after(now, next, step_us)
     }
 
     /// Works like an aligned [`next`](Self::next), but approaches the check's phase by at most
     /// one part in [`SLEW_PARTS`] of `step`.
-    pub(crate) fn next_slewed(
+    pub(crate) fn next_due_slewed(
         &self,
         check: CheckId,
         due: Time,
@@ -170,15 +170,15 @@ impl Schedule {
     ) -> NextDue {
         let (nominal, slew) = (due + step, step / SLEW_PARTS);
         let nearest = self.first(check, step, due + step / 2);
-        NextDue::after(
+        NextDue::first_after(
             now,
             nearest.clamp(nominal - slew, nominal + slew),
-            micros(step),
+            clamped_micros(step),
         )
     }
 
     /// Records that the schedule clock has fallen behind the wall clock by a further `by`.
-    pub(crate) fn set_back(&mut self, by: Duration) {
+    pub(crate) fn add_clock_delay(&mut self, by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.offset_us = self.offset_us.wrapping_add(by_us);
     }
@@ -186,7 +186,7 @@ impl Schedule {
 
 impl NextDue {
     /// Returns the first time after `now` in the series that starts at `next`.
-    fn after(now: Time, next: Time, step_us: u64) -> Self {
+    fn first_after(now: Time, next: Time, step_us: u64) -> Self {
         let skipped = now.0.checked_sub(next.0).map_or(0, |us| us / step_us + 1);
         Self {
             due: Time(next.0.saturating_add(skipped.saturating_mul(step_us))),
@@ -217,7 +217,7 @@ pub fn step(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) 
 }
 
 /// Converts `duration` to microseconds, clamped to at least 1 and to a range that cannot overflow.
-fn micros(duration: Duration) -> u64 {
+fn clamped_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros())
         .unwrap_or(u64::MAX / 4)
         .clamp(1, u64::MAX / 4)
@@ -231,7 +231,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn check(n: u64) -> CheckId {
+    fn check_id(n: u64) -> CheckId {
         CheckId::of_canonical(&n.to_le_bytes())
     }
 
@@ -240,8 +240,8 @@ mod tests {
         let wall = 1_700_000_000_123_456;
         let here = Schedule::new(Time(5), wall);
         let there = Schedule::new(Time(9_999_999_999), wall);
-        let first_here = here.first(check(1), SECOND, Time(5));
-        let first_there = there.first(check(1), SECOND, Time(9_999_999_999));
+        let first_here = here.first(check_id(1), SECOND, Time(5));
+        let first_there = there.first(check_id(1), SECOND, Time(9_999_999_999));
         assert_eq!(first_here.0 - 5, first_there.0 - 9_999_999_999);
     }
 
@@ -250,7 +250,7 @@ mod tests {
         let schedule = Schedule::new(Time(0), 1_700_000_000_000_000);
         let mut buckets = [0_u32; 10];
         for n in 0..10_000 {
-            let due = schedule.first(check(n), SECOND, Time(0));
+            let due = schedule.first(check_id(n), SECOND, Time(0));
             buckets[usize::try_from(due.0 / 100_000).unwrap()] += 1;
         }
         for count in buckets {
@@ -259,12 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_is_skipped_and_counted() {
+    fn missed_due_times_are_skipped_and_counted() {
         let schedule = Schedule::new(Time(0), 0);
-        let due = schedule.first(check(1), SECOND, Time(0));
-        let on_time = schedule.next(check(1), due, SECOND, true, due + SECOND / 2);
+        let due = schedule.first(check_id(1), SECOND, Time(0));
+        let on_time = schedule.next(check_id(1), due, SECOND, true, due + SECOND / 2);
         assert_eq!((on_time.due, on_time.skipped), (due + SECOND, 0));
-        let stalled = schedule.next(check(1), due, SECOND, true, due + SECOND * 3 + SECOND / 2);
+        let stalled = schedule.next(
+            check_id(1),
+            due,
+            SECOND,
+            true,
+            due + SECOND * 3 + SECOND / 2,
+        );
         assert_eq!((stalled.due, stalled.skipped), (due + SECOND * 4, 3));
     }
 
@@ -272,26 +278,26 @@ mod tests {
     fn coming_back_from_a_fast_step_rejoins_the_grid() {
         let schedule = Schedule::new(Time(0), 0);
         let fast = SECOND / 5;
-        let base = schedule.first(check(1), SECOND, Time(0));
-        let fast_due = schedule.next(check(1), base, fast, false, base).due;
+        let base = schedule.first(check_id(1), SECOND, Time(0));
+        let fast_due = schedule.next(check_id(1), base, fast, false, base).due;
         assert_eq!(fast_due, base + fast);
         let back = schedule
-            .next(check(1), fast_due, SECOND, true, fast_due)
+            .next(check_id(1), fast_due, SECOND, true, fast_due)
             .due;
         assert_eq!(back, base + SECOND);
         // If the aligned time is too close to the previous probe, the following one is used.
         let late_due = base + SECOND - fast / 2;
         let back = schedule
-            .next(check(1), late_due, SECOND, true, late_due)
+            .next(check_id(1), late_due, SECOND, true, late_due)
             .due;
         assert_eq!(back, base + SECOND * 2);
     }
 
     #[test]
-    fn few_checks_start_together_and_many_as_they_are() {
+    fn the_batching_grid_follows_the_probe_rate() {
         let mut schedule = Schedule::new(Time(0), 0).shifted(777_777);
         let instants = |schedule: &Schedule, checks: u64, interval| {
-            let due = |n| schedule.first(check(n), interval, Time(0));
+            let due = |n| schedule.first(check_id(n), interval, Time(0));
             (0..checks)
                 .map(due)
                 .collect::<std::collections::BTreeSet<_>>()
@@ -323,7 +329,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn gathering_moves_nothing_by_more_than_the_grid_and_skips_nothing(
+        fn batching_shifts_by_less_than_the_grid_and_skips_nothing(
             n in any::<u64>(),
             shift in any::<u64>(),
             from in 0_u64..1 << 50,
@@ -334,21 +340,21 @@ mod tests {
             let mut gathered = plain.shifted(shift);
             gathered.gather(per_1000_s);
             let interval = Duration::from_micros(interval_us);
-            let due = gathered.first(check(n), interval, Time(from));
+            let due = gathered.first(check_id(n), interval, Time(from));
             prop_assert!(due.0 >= from && due.0 - from < interval_us);
-            let own = plain.first(check(n), interval, Time(from));
+            let own = plain.first(check_id(n), interval, Time(from));
             let apart = due.0.abs_diff(own.0);
             prop_assert!(apart.min(interval_us - apart) < GRIDS_US[0]);
-            let next = gathered.first(check(n), interval, Time(due.0 + 1));
+            let next = gathered.first(check_id(n), interval, Time(due.0 + 1));
             let apart = (next.0 - due.0).abs_diff(interval_us);
             let on_a_grid = GRIDS_US.iter().any(|&grid_us| {
                 grid_us <= gathered.grid_us && interval_us.is_multiple_of(grid_us)
             });
-            prop_assert!(apart == 0 || !on_a_grid && apart < interval_us / ODD_PARTS + 1);
+            prop_assert!(apart == 0 || !on_a_grid && apart < interval_us / ROUNDING_DIVISOR + 1);
             // The rounding errors do not accumulate.
-            let many = |due: Time, _| gathered.next(check(n), due, interval, true, due).due;
+            let many = |due: Time, _| gathered.next(check_id(n), due, interval, true, due).due;
             let last = (0..50).fold(due, many);
-            prop_assert!((last.0 - due.0).abs_diff(50 * interval_us) <= interval_us / ODD_PARTS);
+            prop_assert!((last.0 - due.0).abs_diff(50 * interval_us) <= interval_us / ROUNDING_DIVISOR);
         }
 
         #[test]
@@ -362,14 +368,14 @@ mod tests {
             let schedule = Schedule::new(Time(boot), wall);
             let interval = Duration::from_micros(interval_us);
             let from = Time(boot + ahead);
-            let due = schedule.first(check(n), interval, from);
+            let due = schedule.first(check_id(n), interval, from);
             prop_assert!(due >= from && due.0 - from.0 < interval_us);
             let due_wall = wall + ahead + (due.0 - from.0);
-            prop_assert_eq!(due_wall % interval_us, check(n).prefix() % interval_us);
+            prop_assert_eq!(due_wall % interval_us, check_id(n).prefix() % interval_us);
         }
 
         #[test]
-        fn the_next_due_time_is_ahead_and_no_burst(
+        fn the_next_due_time_is_in_the_future_and_not_too_close(
             n in any::<u64>(),
             due in 0_u64..1 << 40,
             late in 0_u64..1 << 34,
@@ -379,9 +385,9 @@ mod tests {
             let schedule = Schedule::new(Time(0), 77);
             let interval = Duration::from_micros(interval_us);
             let now = Time(due + late);
-            let next = schedule.next(check(n), Time(due), interval, align, now);
+            let next = schedule.next(check_id(n), Time(due), interval, align, now);
             prop_assert!(next.due > now);
-            prop_assert!(next.due.0 - due >= interval_us / MOMENT);
+            prop_assert!(next.due.0 - due >= interval_us / MIN_GAP_DIVISOR);
         }
     }
 }

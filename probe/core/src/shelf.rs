@@ -3,8 +3,8 @@
 
 #![expect(
     clippy::disallowed_types,
-    reason = "no lock is waited for: what lies here is one thread's at a time, and the \
-              interfaces cannot say so"
+    reason = "the mutex is never contended, because only one thread uses the value at a time, \
+              but the TLS libraries require `Sync`"
 )]
 
 use core::fmt;
@@ -15,10 +15,10 @@ use std::sync::{Mutex, PoisonError};
 pub struct Shelf<T>(Mutex<T>);
 
 impl<T> Shelf<T> {
-    /// Calls `f` with exclusive access to the value, and returns its result.
-    pub fn with<R>(&self, look: impl FnOnce(&mut T) -> R) -> R {
+    /// Calls `access` with exclusive access to the value, and returns its result.
+    pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         // Ignore poisoning, because the value is consistent between calls.
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -30,10 +30,10 @@ impl SocketMode {
     ];
 
     /// Returns the mode for `transport`. With a PROXY header, the probe always sends first.
-    pub(crate) const fn of(transport: Transport, is_headed: bool) -> Self {
+    pub(crate) const fn for_transport(transport: Transport, has_proxy_header: bool) -> Self {
         match transport {
             Transport::HalfOpen => Self::HalfOpen,
-            Transport::Stream { origin_first, .. } if origin_first && !is_headed => {
+            Transport::Stream { origin_first, .. } if origin_first && !has_proxy_header => {
                 Self::OriginFirst
             }
             Transport::Stream { .. } => Self::Full,

@@ -67,12 +67,12 @@ impl Stats {
             skipped: 0,
             transitions: 0,
             reopened: 0,
-            lateness_us: histogram(),
+            lateness_us: new_histogram(),
             kinds: std::array::from_fn(|_| KindStats {
-                connect_us: histogram(),
-                tls_us: histogram(),
-                first_byte_us: histogram(),
-                total_us: histogram(),
+                connect_us: new_histogram(),
+                tls_us: new_histogram(),
+                first_byte_us: new_histogram(),
+                total_us: new_histogram(),
             }),
             checks: 0,
             slots: 0,
@@ -129,12 +129,12 @@ impl Stats {
         self.skipped += other.skipped;
         self.transitions += other.transitions;
         self.reopened += other.reopened;
-        merge(&mut self.lateness_us, &other.lateness_us);
+        merge_histogram(&mut self.lateness_us, &other.lateness_us);
         for (sum, part) in self.kinds.iter_mut().zip(&other.kinds) {
-            merge(&mut sum.connect_us, &part.connect_us);
-            merge(&mut sum.tls_us, &part.tls_us);
-            merge(&mut sum.first_byte_us, &part.first_byte_us);
-            merge(&mut sum.total_us, &part.total_us);
+            merge_histogram(&mut sum.connect_us, &part.connect_us);
+            merge_histogram(&mut sum.tls_us, &part.tls_us);
+            merge_histogram(&mut sum.first_byte_us, &part.first_byte_us);
+            merge_histogram(&mut sum.total_us, &part.total_us);
         }
         self.checks += other.checks;
         self.slots += other.slots;
@@ -153,17 +153,17 @@ impl Stats {
         self.skipped = 0;
         self.transitions = 0;
         self.reopened = 0;
-        clear(&mut self.lateness_us);
+        clear_histogram(&mut self.lateness_us);
         for kind in &mut self.kinds {
-            clear(&mut kind.connect_us);
-            clear(&mut kind.tls_us);
-            clear(&mut kind.first_byte_us);
-            clear(&mut kind.total_us);
+            clear_histogram(&mut kind.connect_us);
+            clear_histogram(&mut kind.tls_us);
+            clear_histogram(&mut kind.first_byte_us);
+            clear_histogram(&mut kind.total_us);
         }
     }
 
     /// Increments the counter for `outcome`.
-    pub(crate) fn count(&mut self, outcome: Outcome) {
+    pub(crate) fn count_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::NotMeasured(unmeasured) => {
                 self.by_unmeasured[usize::from(unmeasured.code() - FIRST_UNMEASURED)] += 1;
@@ -175,7 +175,7 @@ impl Stats {
     }
 
     /// Records the timings of a measured probe in the histograms of the kind with index `kind`.
-    pub(crate) fn time(&mut self, kind: usize, phases: &Phases) {
+    pub(crate) fn record_timings(&mut self, kind: usize, phases: &Phases) {
         let kind = &mut self.kinds[kind];
         if let Some(us) = phases.connect_us {
             kind.connect_us.saturating_record(u64::from(us).max(1));
@@ -199,19 +199,20 @@ impl Default for Stats {
 
 const FIRST_UNMEASURED: u8 = Unmeasured::ALL[0].code();
 
-fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("constant bounds that fit")
+fn new_histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LONGEST_US, DIGITS)
+        .expect("the constant histogram bounds are valid")
 }
 
 /// Resets `histogram` unless it is empty. Most histograms belong to kinds that the thread does not
 /// probe, and resetting them every second would waste CPU time.
-fn clear(histogram: &mut Histogram<u64>) {
+fn clear_histogram(histogram: &mut Histogram<u64>) {
     if !histogram.is_empty() {
         histogram.reset();
     }
 }
 
-fn merge(sum: &mut Histogram<u64>, part: &Histogram<u64>) {
+fn merge_histogram(sum: &mut Histogram<u64>, part: &Histogram<u64>) {
     if part.is_empty() {
         return;
     }

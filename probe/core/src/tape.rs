@@ -30,7 +30,7 @@ pub struct Cut {
 }
 
 impl Cut {
-    fn add(&mut self, bytes: &[u8]) {
+    fn append(&mut self, bytes: &[u8]) {
         let room = TAPE_BYTES - self.head.len();
         self.head.extend_from_slice(&bytes[..room.min(bytes.len())]);
         self.bytes += bytes.len() as u64;
@@ -41,7 +41,7 @@ impl Cut {
 pub type Recorder = Shelf<Tape>;
 
 /// Counts a new connection and discards the data that was recorded for the previous one.
-pub(crate) fn begin(recorder: &Recorder) {
+pub(crate) fn record_connection(recorder: &Recorder) {
     recorder.with(|tape| {
         let connections = tape.connections + 1;
         // Keep the certificates that one TLS library rejected until the other library reports its
@@ -55,16 +55,16 @@ pub(crate) fn begin(recorder: &Recorder) {
     });
 }
 
-pub(crate) fn sent(recorder: &Recorder, bytes: &[u8]) {
-    recorder.with(|tape| tape.sent.add(bytes));
+pub(crate) fn record_sent(recorder: &Recorder, bytes: &[u8]) {
+    recorder.with(|tape| tape.sent.append(bytes));
 }
 
-pub(crate) fn received(recorder: &Recorder, bytes: &[u8]) {
-    recorder.with(|tape| tape.received.add(bytes));
+pub(crate) fn record_received(recorder: &Recorder, bytes: &[u8]) {
+    recorder.with(|tape| tape.received.append(bytes));
 }
 
-pub(crate) fn shook(recorder: &Recorder, told: SessionInfo) {
-    recorder.with(|tape| tape.tls = Some(told));
+pub(crate) fn record_handshake(recorder: &Recorder, info: SessionInfo) {
+    recorder.with(|tape| tape.tls = Some(info));
 }
 
 #[cfg(test)]
@@ -72,18 +72,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tape_is_short_and_counts_on() {
+    fn the_recording_is_truncated_but_counts_all_bytes() {
         let recorder = Recorder::default();
-        begin(&recorder);
+        record_connection(&recorder);
         let long = vec![b'x'; TAPE_BYTES - 1];
         for _ in 0..3 {
-            received(&recorder, &long);
+            record_received(&recorder, &long);
         }
         recorder.with(|tape| {
             assert_eq!(tape.received.head.len(), TAPE_BYTES);
             assert_eq!(tape.received.bytes, 3 * long.len() as u64);
         });
-        begin(&recorder);
+        record_connection(&recorder);
         recorder.with(|tape| assert_eq!((tape.received.bytes, tape.connections), (0, 2)));
     }
 }

@@ -69,8 +69,8 @@ impl Wheel {
             self.nodes.resize(id as usize + 1, idle);
         }
         let tick = at.0.div_ceil(TICK_US).clamp(self.cursor + 1, IDLE - 1);
-        let list = list_of(tick);
-        let next = self.heads[list];
+        let bucket = bucket_of(tick);
+        let next = self.heads[bucket];
         self.nodes[id as usize] = Node {
             tick,
             next,
@@ -79,8 +79,8 @@ impl Wheel {
         if next != NONE {
             self.nodes[next as usize].prev = id;
         }
-        self.heads[list] = id;
-        self.occupied[list / 64] |= 1 << (list % 64);
+        self.heads[bucket] = id;
+        self.occupied[bucket / 64] |= 1 << (bucket % 64);
         self.armed += 1;
     }
 
@@ -92,7 +92,7 @@ impl Wheel {
     }
 
     /// Disarms each timer that is due at `now` and calls `fire` with its id, one tick at a time.
-    pub(crate) fn expire(&mut self, now: Time, mut fire: impl FnMut(u32)) {
+    pub(crate) fn fire_expired(&mut self, now: Time, mut fire: impl FnMut(u32)) {
         let until = now.0 / TICK_US;
         if until <= self.cursor {
             return;
@@ -102,8 +102,8 @@ impl Wheel {
         let from = self.cursor + 1;
         self.cursor = until;
         let mut tick = from;
-        while let Some(found) = self.next_occupied(tick, from + span - tick) {
-            let mut id = self.heads[list_of(found)];
+        while let Some(found) = self.next_occupied_tick(tick, from + span - tick) {
+            let mut id = self.heads[bucket_of(found)];
             while id != NONE {
                 let node = self.nodes[id as usize];
                 if node.tick <= until {
@@ -119,21 +119,21 @@ impl Wheel {
     /// Returns a lower bound on the next deadline, or `None` if no timer is armed. The bound can be
     /// too early if a timer is more than one revolution ahead.
     #[must_use]
-    pub(crate) fn next(&self) -> Option<Time> {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         if self.armed == 0 {
             return None;
         }
-        self.next_occupied(self.cursor + 1, WHEEL_TICKS as u64)
+        self.next_occupied_tick(self.cursor + 1, WHEEL_TICKS as u64)
             .map(|tick| Time(tick * TICK_US))
     }
 
     fn unlink(&mut self, id: u32) {
         let node = self.nodes[id as usize];
         if node.prev == HEAD {
-            let list = list_of(node.tick);
-            self.heads[list] = node.next;
+            let bucket = bucket_of(node.tick);
+            self.heads[bucket] = node.next;
             if node.next == NONE {
-                self.occupied[list / 64] &= !(1 << (list % 64));
+                self.occupied[bucket / 64] &= !(1 << (bucket % 64));
             }
         } else {
             self.nodes[node.prev as usize].next = node.next;
@@ -146,23 +146,23 @@ impl Wheel {
     }
 
     /// Returns the first tick in `tick..tick + span` whose bucket is not empty.
-    fn next_occupied(&self, tick: u64, span: u64) -> Option<u64> {
+    fn next_occupied_tick(&self, tick: u64, span: u64) -> Option<u64> {
         let mut at = tick;
         let end = tick + span;
         while at < end {
-            let list = list_of(at);
-            let word = self.occupied[list / 64] >> (list % 64);
+            let bucket = bucket_of(at);
+            let word = self.occupied[bucket / 64] >> (bucket % 64);
             if word != 0 {
                 let found = at + u64::from(word.trailing_zeros());
                 return (found < end).then_some(found);
             }
-            at += 64 - (list % 64) as u64;
+            at += 64 - (bucket % 64) as u64;
         }
         None
     }
 }
 
-fn list_of(tick: u64) -> usize {
+fn bucket_of(tick: u64) -> usize {
     (tick as usize) & (WHEEL_TICKS - 1)
 }
 
@@ -181,7 +181,7 @@ mod tests {
         Advance(u64),
     }
 
-    fn op() -> impl Strategy<Value = Op> {
+    fn any_op() -> impl Strategy<Value = Op> {
         let round_us = WHEEL_TICKS as u64 * TICK_US;
         prop_oneof![
             (0_u32..40, 0..3 * round_us).prop_map(|(id, at)| Op::Arm(id, at)),
@@ -194,9 +194,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_sorted_map(
+        fn the_wheel_agrees_with_a_sorted_map(
             start in 0..1_u64 << 40,
-            ops in proptest::collection::vec(op(), 0..200),
+            ops in proptest::collection::vec(any_op(), 0..200),
         ) {
             let mut wheel = Wheel::new(Time(start));
             let mut model: BTreeMap<u32, u64> = BTreeMap::new();
@@ -216,7 +216,7 @@ mod tests {
                     Op::Advance(ahead) => {
                         now += ahead;
                         let mut fired = Vec::new();
-                        wheel.expire(Time(now), |id| fired.push(id));
+                        wheel.fire_expired(Time(now), |id| fired.push(id));
                         fired.sort_unstable();
                         let due: Vec<u32> = model
                             .iter()
@@ -231,7 +231,7 @@ mod tests {
                 for id in 0..40 {
                     prop_assert_eq!(wheel.is_armed(id), model.contains_key(&id));
                 }
-                match (wheel.next(), model.values().min()) {
+                match (wheel.next_deadline(), model.values().min()) {
                     (None, None) => {}
                     (Some(next), Some(&least)) => {
                         prop_assert!(next.0 <= least * TICK_US && next.0 > now);
@@ -249,7 +249,7 @@ mod tests {
             wheel.arm(id, Time::from_millis(u64::from(100 - id)));
         }
         let mut fired = Vec::new();
-        wheel.expire(Time::from_millis(100), |id| fired.push(id));
+        wheel.fire_expired(Time::from_millis(100), |id| fired.push(id));
         assert!(fired.is_sorted_by(|a, b| a > b));
         assert_eq!(fired.len(), 100);
     }

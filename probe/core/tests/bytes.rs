@@ -12,9 +12,9 @@ use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, Kind, Schedule, TlsSpec};
 use watchfire_wire::Time;
 
-struct Given(Option<(&'static str, KeyValue)>);
+struct TestKeys(Option<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for TestKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         match &self.0 {
             Some((name, _)) if *name == key => self.0.take().map(|(_, value)| value),
@@ -29,7 +29,7 @@ fn specs() -> Vec<CheckDraft> {
     let of = |kind: &str, key: &'static str, value: KeyValue| {
         let port = if kind == "icmp" { 0 } else { 80 };
         let target = ([192, 0, 2, 7], port).into();
-        let read = Kind::read(kind, &mut Given(Some((key, value))), &target);
+        let read = Kind::read(kind, &mut TestKeys(Some((key, value))), &target);
         let (kind, tls) = read.unwrap().unwrap();
         CheckDraft {
             kind,
@@ -70,7 +70,7 @@ fn specs() -> Vec<CheckDraft> {
 }
 
 /// Generates random bytes or a fragment of a valid response.
-fn piece() -> impl Strategy<Value = Vec<u8>> {
+fn any_chunk() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         proptest::collection::vec(any::<u8>(), 1..200),
         Just(b"HTTP/1.1 200 OK\r\n".to_vec()),
@@ -89,7 +89,7 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
 
 /// Runs one probe of `spec` that receives `pieces` on each of its connections, and returns the
 /// number of outcomes that it reports.
-fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
+fn count_outcomes(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize {
     let now = Time(5_000_000);
     let config = EngineConfig {
         slots: 4,
@@ -139,10 +139,10 @@ fn words(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) -> usize 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
-    fn a_probe_ends_in_one_word(pieces in proptest::collection::vec(piece(), 0..12)) {
+    fn a_probe_ends_in_exactly_one_outcome(pieces in proptest::collection::vec(any_chunk(), 0..12)) {
         let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000).unwrap());
         for spec in specs() {
-            prop_assert_eq!(words(&spec, &pieces, &tls), 1, "{}", spec);
+            prop_assert_eq!(count_outcomes(&spec, &pieces, &tls), 1, "{}", spec);
         }
     }
 }

@@ -14,9 +14,9 @@ use watchfire_wire::{Reason, Time, Unmeasured, Vote};
 
 const START: Time = Time(5_000_000);
 
-struct Given(Vec<(&'static str, KeyValue)>);
+struct TestKeys(Vec<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for TestKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
@@ -27,12 +27,12 @@ impl Keys for Given {
 struct Probe(Engine);
 
 impl Probe {
-    fn begin(silence: &str) -> Self {
+    fn start_udp_probe(silence: &str) -> Self {
         let text = |text: &str| KeyValue::Text(text.to_owned());
         let step = |key: &str, value| KeyValue::Table(vec![(key.to_owned(), text(value))]);
         let steps = KeyValue::List(vec![step("send", "PING"), step("expect", "PONG")]);
         let target = ([192, 0, 2, 7], 7).into();
-        let mut keys = Given(vec![("steps", steps), ("silence", text(silence))]);
+        let mut keys = TestKeys(vec![("steps", steps), ("silence", text(silence))]);
         let (kind, _) = Kind::read("udp", &mut keys, &target).unwrap().unwrap();
         let spec = Arc::new(
             CheckDraft {
@@ -53,16 +53,16 @@ impl Probe {
         let mut engine = Engine::new(config, START);
         engine.ask(spec.id(), &spec, 1, Caps::default(), START);
         let mut probe = Self(engine);
-        assert_eq!(probe.at(0), [SocketAction::Open(0)]);
+        assert_eq!(probe.advance_to(0), [SocketAction::Open(0)]);
         assert_eq!(probe.0.target(0).socket_mode, SocketMode::Udp);
         probe
     }
 
     /// Returns a probe whose socket is connected and whose datagram is ready to send.
-    fn asked(silence: &str) -> Self {
-        let mut probe = Self::begin(silence);
+    fn start_connected(silence: &str) -> Self {
+        let mut probe = Self::start_udp_probe(silence);
         assert_eq!(
-            probe.hears(0, Completion::Connected),
+            probe.complete_at(0, Completion::Connected),
             [SocketAction::Exchange(0)]
         );
         assert_eq!(probe.0.outgoing(0), b"PING");
@@ -70,19 +70,19 @@ impl Probe {
     }
 
     /// Advances to `ms` milliseconds after the start, and returns the engine's actions.
-    fn at(&mut self, ms: u64) -> Vec<SocketAction> {
+    fn advance_to(&mut self, ms: u64) -> Vec<SocketAction> {
         self.0.advance(START + Duration::from_millis(ms));
         let mut actions = Vec::new();
         self.0.take_actions(&mut actions);
         actions
     }
 
-    fn hears(&mut self, ms: u64, event: Completion<'_>) -> Vec<SocketAction> {
+    fn complete_at(&mut self, ms: u64, event: Completion<'_>) -> Vec<SocketAction> {
         self.0.on_event(START + Duration::from_millis(ms), 0, event);
-        self.at(ms)
+        self.advance_to(ms)
     }
 
-    fn came_to(&mut self) -> Option<(Outcome, Vote, bool)> {
+    fn take_result(&mut self) -> Option<(Outcome, Vote, bool)> {
         match self.0.poll_report()?.kind {
             ReportKind::Opinion {
                 outcome,
@@ -90,34 +90,34 @@ impl Probe {
                 phases,
                 ..
             } => Some((outcome, answer, phases.silent)),
-            other => panic!("only a question was asked: {other:?}"),
+            other => panic!("expected a second opinion: {other:?}"),
         }
     }
 }
 
 #[test]
-fn what_nothing_answers_is_sent_again_once_and_then_silence_is_what_the_check_says() {
-    for (silence, came_to) in [
+fn a_request_is_retransmitted_once_and_then_the_silence_key_decides() {
+    for (silence, expected) in [
         ("fail", (Outcome::Fail(Reason::NoAnswer), Vote::Fail, false)),
         // A pass by silence abstains from the vote.
         ("pass", (Outcome::Pass, Vote::Silent, true)),
     ] {
-        let mut probe = Probe::asked(silence);
-        assert_eq!(probe.at(248), []);
-        assert_eq!(probe.at(252), [SocketAction::Exchange(0)]);
-        assert_eq!(probe.at(498), []);
-        assert_eq!(probe.came_to(), None);
-        assert_eq!(probe.at(502), [SocketAction::Cancel(0)]);
-        assert_eq!(probe.came_to(), Some(came_to));
+        let mut probe = Probe::start_connected(silence);
+        assert_eq!(probe.advance_to(248), []);
+        assert_eq!(probe.advance_to(252), [SocketAction::Exchange(0)]);
+        assert_eq!(probe.advance_to(498), []);
+        assert_eq!(probe.take_result(), None);
+        assert_eq!(probe.advance_to(502), [SocketAction::Cancel(0)]);
+        assert_eq!(probe.take_result(), Some(expected));
     }
 }
 
 #[test]
-fn what_is_no_answer_is_passed_over_but_not_for_ever() {
-    let mut probe = Probe::asked("pass");
+fn unexpected_datagrams_are_ignored_up_to_a_limit() {
+    let mut probe = Probe::start_connected("pass");
     for _ in 1..DATAGRAMS {
         assert_eq!(
-            probe.hears(1, Completion::Received(b"?")),
+            probe.complete_at(1, Completion::Received(b"?")),
             [SocketAction::Receive(0)]
         );
     }
@@ -125,48 +125,51 @@ fn what_is_no_answer_is_passed_over_but_not_for_ever() {
         slot: 0,
         reset: false,
     }];
-    assert_eq!(probe.hears(1, Completion::Received(b"")), closes);
+    assert_eq!(probe.complete_at(1, Completion::Received(b"")), closes);
     let failed = Outcome::Fail(Reason::BadContent);
-    assert_eq!(probe.came_to(), Some((failed, Vote::Fail, false)));
-    let mut probe = Probe::asked("fail");
+    assert_eq!(probe.take_result(), Some((failed, Vote::Fail, false)));
+    let mut probe = Probe::start_connected("fail");
     assert_eq!(
-        probe.hears(1, Completion::Received(b"?")),
+        probe.complete_at(1, Completion::Received(b"?")),
         [SocketAction::Receive(0)]
     );
-    assert_eq!(probe.hears(2, Completion::Received(b"PONG")), closes);
-    assert_eq!(probe.came_to(), Some((Outcome::Pass, Vote::Pass, false)));
+    assert_eq!(probe.complete_at(2, Completion::Received(b"PONG")), closes);
+    assert_eq!(
+        probe.take_result(),
+        Some((Outcome::Pass, Vote::Pass, false))
+    );
 }
 
 #[test]
-fn silence_while_we_did_not_look_is_nobodys_word() {
+fn silence_during_a_stall_is_not_measured() {
     for silence in ["fail", "pass"] {
-        let mut probe = Probe::asked(silence);
+        let mut probe = Probe::start_connected(silence);
         probe.0.begin_turn(700_000);
-        assert_eq!(probe.at(700), [SocketAction::Exchange(0)]);
+        assert_eq!(probe.advance_to(700), [SocketAction::Exchange(0)]);
         for ms in [702, 990] {
-            assert_eq!(probe.at(ms), [], "{ms} ms");
+            assert_eq!(probe.advance_to(ms), [], "{ms} ms");
         }
-        assert_eq!(probe.at(1_002), [SocketAction::Cancel(0)]);
+        assert_eq!(probe.advance_to(1_002), [SocketAction::Cancel(0)]);
         let late = Outcome::NotMeasured(Unmeasured::Late);
-        assert_eq!(probe.came_to(), Some((late, Vote::Silent, false)));
+        assert_eq!(probe.take_result(), Some((late, Vote::Silent, false)));
     }
     // The socket is not even connected before the timeout.
-    let mut probe = Probe::begin("pass");
-    assert_eq!(probe.at(252), []);
-    assert_eq!(probe.at(502), [SocketAction::Cancel(0)]);
+    let mut probe = Probe::start_udp_probe("pass");
+    assert_eq!(probe.advance_to(252), []);
+    assert_eq!(probe.advance_to(502), [SocketAction::Cancel(0)]);
     let late = Outcome::NotMeasured(Unmeasured::Late);
-    assert_eq!(probe.came_to().map(|(outcome, ..)| outcome), Some(late));
+    assert_eq!(probe.take_result().map(|(outcome, ..)| outcome), Some(late));
 }
 
 #[test]
-fn an_error_is_ours_unless_the_network_sent_it() {
+fn an_error_is_local_unless_the_network_sent_it() {
     let failed = |during, errno| {
         let mut probe = match during {
-            During::Open | During::Connect => Probe::begin("pass"),
-            _ => Probe::asked("pass"),
+            During::Open | During::Connect => Probe::start_udp_probe("pass"),
+            _ => Probe::start_connected("pass"),
         };
-        probe.hears(1, Completion::Failed { during, errno });
-        probe.came_to().expect("it has ended").0
+        probe.complete_at(1, Completion::Failed { during, errno });
+        probe.take_result().expect("the probe has ended").0
     };
     for (during, errno, unmeasured) in [
         (During::Open, libc::EMFILE, Unmeasured::OutOfFiles),

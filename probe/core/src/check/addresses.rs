@@ -25,7 +25,7 @@ pub enum Addresses {
 impl Addresses {
     /// Returns the byte that identifies this variant in a check's canonical encoding. The values 4
     /// and 6 are reserved for checks with a literal IP address.
-    pub(super) const fn number(&self) -> u8 {
+    pub(super) const fn canonical_tag(&self) -> u8 {
         match self {
             Self::First => 1,
             Self::All(_) => 2,

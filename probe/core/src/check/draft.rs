@@ -28,7 +28,7 @@ pub struct CheckDraft {
     pub target: SocketAddr,
     /// The origin's DNS name, or `None` if the origin is configured by IP address.
     pub name: Option<HostName>,
-    /// Which of the name's addresses are probed.
+    /// The selection of the name's addresses that are probed.
     pub addresses: Addresses,
     /// The protocol of the probes, with its settings.
     pub kind: Kind,
@@ -111,12 +111,12 @@ impl CheckDraft {
     #[must_use]
     pub fn at(&self, address: SocketAddr) -> Self {
         Self {
-            target: self.own_port(address),
+            target: self.with_default_port(address),
             ..self.clone()
         }
     }
 
-    fn own_port(&self, mut address: SocketAddr) -> SocketAddr {
+    fn with_default_port(&self, mut address: SocketAddr) -> SocketAddr {
         if address.port() == 0 {
             address.set_port(self.target.port());
         }
@@ -128,8 +128,12 @@ impl CheckDraft {
     #[doc(alias = "with_addresses")]
     #[must_use]
     pub fn at_all(&self, addresses: &[SocketAddr]) -> Self {
-        let all = || addresses.iter().map(|address| self.own_port(*address));
-        let nowhere = SocketAddr::from(([0; 4], 0));
+        let all = || {
+            addresses
+                .iter()
+                .map(|address| self.with_default_port(*address))
+        };
+        let unresolved = SocketAddr::from(([0; 4], 0));
         let first = addresses.first().copied();
         Self {
             addresses: match &self.addresses {
@@ -137,16 +141,16 @@ impl CheckDraft {
                 Addresses::Any(_) => Addresses::Any(all().collect()),
                 other => other.clone(),
             },
-            ..self.at(first.unwrap_or(nowhere))
+            ..self.at(first.unwrap_or(unresolved))
         }
     }
 
     /// Returns one fixed-address check for each address of an `All` or `Any` check.
-    pub(super) fn parts(&self) -> impl Iterator<Item = Self> + '_ {
+    pub(super) fn per_address_drafts(&self) -> impl Iterator<Item = Self> + '_ {
         let all = self.addresses.several().into_iter();
         all.flat_map(|all| all.iter()).map(|target| Self {
             target: *target,
-            addresses: Addresses::This(self.addresses.number()),
+            addresses: Addresses::This(self.addresses.canonical_tag()),
             ..self.clone()
         })
     }
@@ -169,7 +173,7 @@ impl CheckDraft {
     /// Returns the socket type and connection behaviour that the check's probes need.
     #[must_use]
     pub fn socket_mode(&self) -> SocketMode {
-        SocketMode::of(self.transport(), self.proxy.is_some())
+        SocketMode::for_transport(self.transport(), self.proxy.is_some())
     }
 
     /// Returns the transport that the check's kind uses.

@@ -5,52 +5,52 @@ use core::time::Duration;
 use crate::stream::TlsSpec;
 
 /// Builds the canonical encoding of a check. Every variable-length field has a length prefix.
-pub(crate) struct Canonical(pub(super) Vec<u8>);
+pub(crate) struct CanonicalWriter(pub(super) Vec<u8>);
 
-impl Canonical {
-    pub(crate) fn byte(&mut self, byte: u8) {
+impl CanonicalWriter {
+    pub(crate) fn write_byte(&mut self, byte: u8) {
         self.0.push(byte);
     }
 
-    pub(crate) fn number(&mut self, number: u64) {
+    pub(crate) fn write_u64(&mut self, number: u64) {
         self.0.extend_from_slice(&number.to_be_bytes());
     }
 
-    pub(crate) fn text(&mut self, text: &str) {
-        self.bytes(text.as_bytes());
+    pub(crate) fn write_str(&mut self, text: &str) {
+        self.write_bytes(text.as_bytes());
     }
 
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
+    pub(crate) fn write_bytes(&mut self, bytes: &[u8]) {
+        self.write_u64(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
-    pub(crate) fn duration(&mut self, duration: Duration) {
-        self.number(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+    pub(crate) fn write_duration(&mut self, duration: Duration) {
+        self.write_u64(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
     }
 
-    pub(crate) fn optional_duration(&mut self, duration: Option<Duration>) {
+    pub(crate) fn write_optional_duration(&mut self, duration: Option<Duration>) {
         match duration {
-            None => self.byte(0),
+            None => self.write_byte(0),
             Some(duration) => {
-                self.byte(1);
-                self.duration(duration);
+                self.write_byte(1);
+                self.write_duration(duration);
             }
         }
     }
 
-    pub(crate) fn tls(&mut self, tls: Option<&TlsSpec>) {
+    pub(crate) fn write_tls(&mut self, tls: Option<&TlsSpec>) {
         match tls {
-            None => self.byte(0),
+            None => self.write_byte(0),
             Some(tls) => {
-                self.byte(1);
-                self.text(&tls.server_name);
+                self.write_byte(1);
+                self.write_str(&tls.server_name);
                 match &tls.options {
-                    None => self.byte(u8::from(tls.verify)),
+                    None => self.write_byte(u8::from(tls.verify)),
                     Some(options) => {
-                        self.byte(2 | u8::from(tls.verify));
-                        for byte in options.canonical() {
-                            self.byte(byte);
+                        self.write_byte(2 | u8::from(tls.verify));
+                        for byte in options.digest() {
+                            self.write_byte(byte);
                         }
                     }
                 }

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_in_lower_case_and_nothing_else_is_changed() {
+    fn parsing_only_converts_a_name_to_lower_case() {
         for (text, name) in [
             ("app.example", "app.example"),
             ("App.Example", "app.example"),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_told_from_a_host() {
+    fn service_names_are_distinguished_from_host_names() {
         let service = HostName::parse_service("_Http._tcp.Shop.example").unwrap();
         assert_eq!(service.as_str(), "_http._tcp.shop.example");
         assert_eq!(service.service_of(), Some("shop.example"));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_what_to_write() {
+    fn invalid_names_are_rejected_with_a_hint() {
         let label = "a".repeat(LABEL_BYTES + 1);
         let long = ["a"; 128].join(".");
         for (text, what, hint) in [

@@ -19,7 +19,8 @@ const TARGET_V4: u8 = 1;
 const TARGET_V6: u8 = 2;
 const NAME: u8 = 4;
 const NAME_IS_TRUSTED: u8 = 8;
-/// The flags for the `Host` header, the path and the TLS server name, in the order of [`texts`].
+/// The flags for the `Host` header, the path and the TLS server name, in the order of
+/// [`varying_texts`].
 const TEXTS: [u8; 3] = [16, 32, 64];
 
 /// Terminates a text. UTF-8 never contains this byte.
@@ -39,7 +40,8 @@ impl PackedCheck {
         if self.difference.is_empty() {
             return Arc::clone(&self.template);
         }
-        let draft = apply(&self.template, &self.difference).expect("the packer wrote it");
+        let draft = apply_difference(&self.template, &self.difference)
+            .expect("the packer writes only valid differences");
         Arc::new(CheckSpec::from_valid(draft))
     }
 
@@ -76,7 +78,10 @@ impl CheckSpec {
         if difference.is_empty() {
             return Some(Arc::clone(self));
         }
-        apply(self, difference)?.build().ok().map(Arc::new)
+        apply_difference(self, difference)?
+            .build()
+            .ok()
+            .map(Arc::new)
     }
 }
 
@@ -90,11 +95,11 @@ pub struct CheckPacker {
 impl CheckPacker {
     /// Returns `spec` in compact form.
     pub fn pack(&mut self, spec: &Arc<CheckSpec>) -> PackedCheck {
-        let settings = Settings::of(spec);
+        let settings = Settings::from_draft(spec);
         let hash = self.templates.hasher().hash_one(&settings);
         match self.templates.get(&hash) {
-            Some(template) if Settings::of(&template) == settings => PackedCheck {
-                difference: difference(&template, spec),
+            Some(template) if Settings::from_draft(&template) == settings => PackedCheck {
+                difference: encode_difference(&template, spec),
                 template,
             },
             _ => {
@@ -131,7 +136,7 @@ enum KindSettings<'a> {
 struct HttpSettings<'a>(http::Method, &'a StatusSet, bool, Option<&'a http::Extra>);
 
 impl<'a> Settings<'a> {
-    fn of(draft: &'a CheckDraft) -> Self {
+    fn from_draft(draft: &'a CheckDraft) -> Self {
         let CheckDraft {
             target: _,
             name,
@@ -150,8 +155,8 @@ impl<'a> Settings<'a> {
             has_name: name.is_some(),
             addresses,
             kind: match kind {
-                Kind::Http(spec) => KindSettings::Http(HttpSettings::of(spec)),
-                Kind::H2(spec) => KindSettings::H2(HttpSettings::of(&spec.http)),
+                Kind::Http(spec) => KindSettings::Http(HttpSettings::from_spec(spec)),
+                Kind::H2(spec) => KindSettings::H2(HttpSettings::from_spec(&spec.http)),
                 Kind::Grpc(grpc::Spec {
                     service,
                     host: _,
@@ -180,7 +185,7 @@ impl<'a> Settings<'a> {
 }
 
 impl<'a> HttpSettings<'a> {
-    fn of(spec: &'a http::Spec) -> Self {
+    fn from_spec(spec: &'a http::Spec) -> Self {
         let http::Spec {
             method,
             path: _,
@@ -194,7 +199,7 @@ impl<'a> HttpSettings<'a> {
 }
 
 /// Returns the `Host` header, the path and the TLS server name.
-fn texts(draft: &CheckDraft) -> [Option<&String>; 3] {
+fn varying_texts(draft: &CheckDraft) -> [Option<&String>; 3] {
     let (host, path) = match &draft.kind {
         Kind::Http(spec) => (Some(&spec.host), Some(&spec.path)),
         Kind::H2(spec) => (Some(&spec.http.host), Some(&spec.http.path)),
@@ -204,7 +209,7 @@ fn texts(draft: &CheckDraft) -> [Option<&String>; 3] {
     [host, path, draft.tls.as_ref().map(|tls| &tls.server_name)]
 }
 
-fn texts_mut(draft: &mut CheckDraft) -> [Option<&mut String>; 3] {
+fn varying_texts_mut(draft: &mut CheckDraft) -> [Option<&mut String>; 3] {
     let (host, path) = match &mut draft.kind {
         Kind::Http(spec) => (Some(&mut spec.host), Some(&mut spec.path)),
         Kind::H2(spec) => (Some(&mut spec.http.host), Some(&mut spec.http.path)),
@@ -216,7 +221,7 @@ fn texts_mut(draft: &mut CheckDraft) -> [Option<&mut String>; 3] {
 }
 
 /// Encodes the values in which `draft` differs from `template`, which has the same settings.
-fn difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
+fn encode_difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
     let mut out = Vec::with_capacity(128);
     out.push(0);
     match draft.target {
@@ -243,7 +248,11 @@ fn difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
         out[0] |= NAME | trust;
         write_text(&mut out, &name.to_key(), "");
     }
-    for ((flag, text), shared) in TEXTS.into_iter().zip(texts(draft)).zip(texts(template)) {
+    for ((flag, text), shared) in TEXTS
+        .into_iter()
+        .zip(varying_texts(draft))
+        .zip(varying_texts(template))
+    {
         if let Some((text, shared)) = text.zip(shared).filter(|_| text != shared) {
             out[0] |= flag;
             write_text(&mut out, text, shared);
@@ -255,8 +264,8 @@ fn difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
     }
 }
 
-/// Reverses [`difference`]. Returns `None` if `input` is malformed.
-fn apply(template: &CheckDraft, mut input: &[u8]) -> Option<CheckDraft> {
+/// Reverses [`encode_difference`]. Returns `None` if `input` is malformed.
+fn apply_difference(template: &CheckDraft, mut input: &[u8]) -> Option<CheckDraft> {
     let input = &mut input;
     let [flags] = read_array(input)?;
     let mut draft = template.clone();
@@ -277,7 +286,7 @@ fn apply(template: &CheckDraft, mut input: &[u8]) -> Option<CheckDraft> {
         let name = HostName::from_key(&read_text(input, "")?)?;
         draft.name = Some(name.with_trust(flags & NAME_IS_TRUSTED != 0));
     }
-    for (flag, text) in TEXTS.into_iter().zip(texts_mut(&mut draft)) {
+    for (flag, text) in TEXTS.into_iter().zip(varying_texts_mut(&mut draft)) {
         if flags & flag != 0 {
             let text = text?;
             *text = read_text(input, text)?;
@@ -295,14 +304,14 @@ fn read_array<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
 /// Writes the lengths of the prefix and suffix that `text` has in common with `shared`, and then
 /// the rest of `text`.
 fn write_text(out: &mut Vec<u8>, text: &str, shared: &str) {
-    fn common<'a>(pairs: impl Iterator<Item = (&'a u8, &'a u8)>) -> u8 {
+    fn count_common_bytes<'a>(pairs: impl Iterator<Item = (&'a u8, &'a u8)>) -> u8 {
         let equal = pairs.take_while(|(one, other)| one == other).count();
         u8::try_from(equal).unwrap_or(u8::MAX)
     }
     let (text, shared) = (text.as_bytes(), shared.as_bytes());
-    let prefix = common(text.iter().zip(shared));
+    let prefix = count_common_bytes(text.iter().zip(shared));
     let rest = &text[usize::from(prefix)..];
-    let suffix = common(rest.iter().rev().zip(shared.iter().rev()));
+    let suffix = count_common_bytes(rest.iter().rev().zip(shared.iter().rev()));
     out.extend([prefix, suffix]);
     out.extend_from_slice(&rest[..rest.len() - usize::from(suffix)]);
     out.push(END_OF_TEXT);

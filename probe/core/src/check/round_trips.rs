@@ -1,4 +1,4 @@
-//! How many network round trips a probe takes.
+//! Counts the network round trips that a probe takes.
 
 use core::ops::RangeInclusive;
 

@@ -28,7 +28,8 @@ impl CheckDraft {
     /// Returns the first violation, with its remedy. Every address of the check is validated.
     pub fn build(self) -> Result<CheckSpec, SpecError> {
         self.validate()?;
-        self.parts().try_for_each(|part| part.validate())?;
+        self.per_address_drafts()
+            .try_for_each(|part| part.validate())?;
         Ok(CheckSpec(self))
     }
 }
@@ -48,7 +49,7 @@ impl CheckSpec {
     /// Returns one fixed-address check for each address of an `All` or `Any` check. These parts are
     /// probed in place of the check, and each has its own id.
     pub fn parts(&self) -> impl Iterator<Item = Self> + '_ {
-        self.0.parts().map(Self)
+        self.0.per_address_drafts().map(Self)
     }
 }
 

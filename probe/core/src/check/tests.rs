@@ -15,12 +15,12 @@ use crate::limits::{INTERVAL_MAX, RISE_FALL_MAX, WINDOW_MAX};
 use crate::stream::TlsSpec;
 use crate::stream::proxy::ProxyHeader;
 
-fn target() -> SocketAddr {
+fn test_target() -> SocketAddr {
     "192.0.2.7:8080".parse().unwrap()
 }
 
-fn with_http(change: impl FnOnce(&mut http::Spec)) -> CheckDraft {
-    let mut spec = CheckDraft::http(target(), "/health");
+fn http_draft_with(change: impl FnOnce(&mut http::Spec)) -> CheckDraft {
+    let mut spec = CheckDraft::http(test_target(), "/health");
     if let Kind::Http(http) = &mut spec.kind {
         change(http);
     }
@@ -29,8 +29,8 @@ fn with_http(change: impl FnOnce(&mut http::Spec)) -> CheckDraft {
 
 #[test]
 fn the_defaults_are_valid() {
-    assert_eq!(CheckDraft::tcp(target()).validate(), Ok(()));
-    assert_eq!(CheckDraft::http(target(), "/").validate(), Ok(()));
+    assert_eq!(CheckDraft::tcp(test_target()).validate(), Ok(()));
+    assert_eq!(CheckDraft::http(test_target(), "/").validate(), Ok(()));
     assert_eq!(
         CheckDraft::http("[2001:db8::1]:80".parse().unwrap(), "/").validate(),
         Ok(())
@@ -38,7 +38,7 @@ fn the_defaults_are_valid() {
 }
 
 #[test]
-fn the_name_follows_the_content_and_only_the_content() {
+fn the_id_depends_on_every_setting_and_nothing_else() {
     let tls = |server_name: &str, verify| {
         Some(TlsSpec {
             server_name: server_name.to_owned(),
@@ -46,7 +46,7 @@ fn the_name_follows_the_content_and_only_the_content() {
             options: None,
         })
     };
-    let base = CheckDraft::http(target(), "/health");
+    let base = CheckDraft::http(test_target(), "/health");
     let fast = Some(Duration::from_millis(600));
     let by = |change: fn(&mut Egress)| {
         let mut egress = Box::<Egress>::default();
@@ -57,13 +57,13 @@ fn the_name_follows_the_content_and_only_the_content() {
         }
     };
     let variants = [
-        CheckDraft::tcp(target()),
+        CheckDraft::tcp(test_target()),
         base.clone(),
-        with_http(|http| http.method = Method::Head),
-        with_http(|http| http.path = "/healthz".into()),
-        with_http(|http| http.host = "a.example".into()),
-        with_http(|http| http.expect = "200".parse().unwrap()),
-        with_http(|http| http.reuse = true),
+        http_draft_with(|http| http.method = Method::Head),
+        http_draft_with(|http| http.path = "/healthz".into()),
+        http_draft_with(|http| http.host = "a.example".into()),
+        http_draft_with(|http| http.expect = "200".parse().unwrap()),
+        http_draft_with(|http| http.reuse = true),
         CheckDraft {
             tls: tls("a.example", true),
             ..base.clone()
@@ -74,14 +74,14 @@ fn the_name_follows_the_content_and_only_the_content() {
         },
         CheckDraft {
             tls: tls("a.example", false),
-            ..CheckDraft::tcp(target())
+            ..CheckDraft::tcp(test_target())
         },
         CheckDraft {
             kind: Kind::Tcp(tcp::Spec { half_open: false }),
-            ..CheckDraft::tcp(target())
+            ..CheckDraft::tcp(test_target())
         },
         // Moving a byte from one string to the next must change the id.
-        with_http(|http| {
+        http_draft_with(|http| {
             http.path = "/health1".into();
             http.host = "92.0.2.7:8080".into();
         }),
@@ -93,7 +93,7 @@ fn the_name_follows_the_content_and_only_the_content() {
             proxy: Some(ProxyHeader::V2),
             ..base.clone()
         },
-        by(|egress| egress.source = Some(target().ip())),
+        by(|egress| egress.source = Some(test_target().ip())),
         by(|egress| egress.interface = Some("192.0.2.7".to_owned())),
         by(|egress| egress.mark = Some(7)),
         by(|egress| egress.dscp = Some(7)),
@@ -133,15 +133,15 @@ fn the_name_follows_the_content_and_only_the_content() {
             target: "[2001:db8::1]:8080".parse().unwrap(),
             ..base.clone()
         },
-        named("a.example", &base),
-        named("b.example", &base),
+        with_host_name("a.example", &base),
+        with_host_name("b.example", &base),
     ];
     let ids: HashSet<CheckId> = variants.iter().map(CheckDraft::id).collect();
     assert_eq!(ids.len(), variants.len());
-    assert_eq!(base.id(), CheckDraft::http(target(), "/health").id());
+    assert_eq!(base.id(), CheckDraft::http(test_target(), "/health").id());
 }
 
-fn named(name: &str, like: &CheckDraft) -> CheckDraft {
+fn with_host_name(name: &str, like: &CheckDraft) -> CheckDraft {
     CheckDraft {
         name: Some(HostName::parse(name).unwrap()),
         ..like.clone()
@@ -149,12 +149,12 @@ fn named(name: &str, like: &CheckDraft) -> CheckDraft {
 }
 
 #[test]
-fn a_check_of_a_name_is_the_same_whatever_its_address() {
-    let spec = named("a.example", &CheckDraft::tcp(target()));
+fn the_id_of_a_named_check_ignores_its_address() {
+    let spec = with_host_name("a.example", &CheckDraft::tcp(test_target()));
     let at = |text: &str| SocketAddr::new(text.parse().unwrap(), 0);
-    let nowhere = spec.at(at("0.0.0.0"));
-    assert!(spec.has_address() && !nowhere.has_address());
-    assert_eq!(nowhere.validate(), Ok(()));
+    let unresolved = spec.at(at("0.0.0.0"));
+    assert!(spec.has_address() && !unresolved.has_address());
+    assert_eq!(unresolved.validate(), Ok(()));
     for address in ["0.0.0.0", "192.0.2.8", "2001:db8::7"] {
         assert_eq!(spec.at(at(address)).id(), spec.id());
     }
@@ -165,17 +165,17 @@ fn a_check_of_a_name_is_the_same_whatever_its_address() {
         ..spec.clone()
     };
     assert_ne!(other.id(), spec.id());
-    assert_ne!(CheckDraft::tcp(target()).id(), spec.id());
+    assert_ne!(CheckDraft::tcp(test_target()).id(), spec.id());
     // A host name has its own tag, so its encoding cannot collide with that of an address.
     assert_eq!(spec.canonical()[1], 1);
     assert_eq!(spec.id().to_string(), "1f4720bed3eefb36b3cd67c1b7912fbb");
 }
 
 #[test]
-fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
+fn a_multi_address_check_and_its_parts_have_distinct_ids() {
     let of = |addresses| CheckDraft {
         addresses,
-        ..named("a.example", &CheckDraft::tcp(target()))
+        ..with_host_name("a.example", &CheckDraft::tcp(test_target()))
     };
     let none = || Arc::from([]);
     let (all, any) = (of(Addresses::All(none())), of(Addresses::Any(none())));
@@ -185,12 +185,15 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
     assert_eq!(any.id().to_string(), "b8fbb6c0bf7dc3168469e953227267aa");
     let addresses = ["192.0.2.1:0", "192.0.2.2:0"].map(|text| text.parse().unwrap());
     let two = all.at_all(&addresses);
-    assert_eq!(two.id(), all.id(), "wherever it is");
+    assert_eq!(two.id(), all.id(), "the addresses do not affect the id");
     assert!(two.has_moved(&all) && two.has_address() && !two.has_moved(&two));
-    let parts: Vec<_> = two.parts().map(|part| (part.target, part.id())).collect();
+    let parts: Vec<_> = two
+        .per_address_drafts()
+        .map(|part| (part.target, part.id()))
+        .collect();
     assert_eq!(parts[1].0.to_string(), "192.0.2.2:8080");
     let others = any.at_all(&addresses);
-    assert_ne!(others.parts().next().unwrap().id(), parts[0].1);
+    assert_ne!(others.per_address_drafts().next().unwrap().id(), parts[0].1);
     let ids: HashSet<_> = parts.iter().map(|(_, id)| *id).chain(ids).collect();
     assert_eq!(ids.len(), 5);
     // A fixed-address part differs from a `First` check that currently uses the same address.
@@ -202,8 +205,8 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
         ..CheckDraft::tcp(([0, 0, 0, 0], 0).into())
     };
     assert_eq!(service.validate(), Ok(()));
-    let there = service.at(target());
-    assert_eq!((there.id(), there.target), (service.id(), target()));
+    let there = service.at(test_target());
+    assert_eq!((there.id(), there.target), (service.id(), test_target()));
     assert!(
         there
             .to_string()
@@ -212,9 +215,9 @@ fn a_check_of_all_addresses_is_one_and_each_address_a_part_of_its_own() {
 }
 
 #[test]
-fn the_names_of_checks_are_pinned() {
+fn check_ids_are_pinned() {
     // A change to these values changes the ids of checks in every POP, so it must be deliberate.
-    let id = CheckDraft::tcp(target()).id().to_string();
+    let id = CheckDraft::tcp(test_target()).id().to_string();
     assert_eq!(id, "aa83a727cac2788ec82b6ac31c08ee8b");
     let once = |mut spec: CheckDraft| {
         (spec.interval, spec.timeout) = (Duration::from_millis(700), Duration::from_millis(700));
@@ -288,15 +291,15 @@ fn the_names_of_checks_are_pinned() {
 }
 
 #[test]
-fn the_names_of_checks_over_http_2_are_pinned() {
+fn http2_and_grpc_check_ids_are_pinned() {
     let of = |kind| CheckDraft {
         kind,
-        ..CheckDraft::tcp(target())
+        ..CheckDraft::tcp(test_target())
     };
-    let get = http::Spec::get(&target(), "/health");
+    let get = http::Spec::get(&test_target(), "/health");
     let named = of(Kind::H2(h2::Spec::new(get))).id().to_string();
     assert_eq!(named, "ce6f54d678077cb45155805c1e21b93f");
-    let asks = grpc::Spec::of_server(&target());
+    let asks = grpc::Spec::of_server(&test_target());
     let named = of(Kind::Grpc(asks.clone())).id().to_string();
     assert_eq!(named, "4b5d790e5ec4fd82ef02ec7650f9cb91");
     let variants = [
@@ -328,7 +331,7 @@ fn the_names_of_checks_over_http_2_are_pinned() {
 
 #[test]
 fn times_out_of_bounds_are_refused() {
-    let base = CheckDraft::tcp(target());
+    let base = CheckDraft::tcp(test_target());
     let refused = |spec: CheckDraft| spec.validate().unwrap_err().to_string();
     assert!(
         refused(CheckDraft {
@@ -375,8 +378,8 @@ fn times_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn targets_and_rules_that_mean_nothing_are_refused() {
-    let base = CheckDraft::tcp(target());
+fn invalid_targets_and_rules_are_rejected() {
+    let base = CheckDraft::tcp(test_target());
     for text in [
         "192.0.2.7:0",
         "0.0.0.0:80",
@@ -429,9 +432,9 @@ fn targets_and_rules_that_mean_nothing_are_refused() {
 }
 
 #[test]
-fn people_can_read_it() {
+fn a_check_is_displayed_as_one_line() {
     assert_eq!(
-        CheckDraft::http(target(), "/health").to_string(),
+        CheckDraft::http(test_target(), "/health").to_string(),
         "GET http://192.0.2.7:8080/health (host 192.0.2.7:8080, expects 200-299) \
          every 1s, timeout 500ms, rise 2 fall 3"
     );
@@ -443,7 +446,7 @@ fn a_timeout_may_exceed_every_interval() {
         timeout: Duration::from_secs(30),
         fast_interval: Some(Duration::from_millis(100)),
         down_interval: Some(Duration::from_secs(5)),
-        ..CheckDraft::tcp(target())
+        ..CheckDraft::tcp(test_target())
     };
     assert_eq!(check.build().unwrap().timeout, Duration::from_secs(30));
 }

@@ -92,7 +92,7 @@ impl CheckDraft {
         self.validate_times()?;
         self.kind.validate()?;
         if let Some(tls) = &self.tls {
-            if !self.kind.knows_tls() {
+            if !self.kind.supports_tls() {
                 let what = "this kind of check does not support TLS";
                 return Err(KeyError::new("kind", what, "use a kind that supports TLS").into());
             }
@@ -128,10 +128,10 @@ impl CheckDraft {
     }
 
     fn validate_target(&self) -> Result<(), SpecError> {
-        let is_nowhere = self.name.is_some() && !self.has_address();
+        let is_unresolved = self.name.is_some() && !self.has_address();
         match (self.kind.knows_ports(), self.target.port()) {
             // The SRV record supplies the port once the name is resolved.
-            (true, 0) if is_nowhere && self.service().is_some() => {}
+            (true, 0) if is_unresolved && self.service().is_some() => {}
             (true, 0) => return Err(SpecError::PortZero),
             (false, port) if port > 0 || self.service().is_some() => {
                 return Err(SpecError::Key(KeyError::new(
@@ -142,7 +142,7 @@ impl CheckDraft {
             }
             _ => {}
         }
-        if is_nowhere {
+        if is_unresolved {
             return Ok(());
         }
         if let SocketAddr::V6(v6) = self.target
@@ -170,7 +170,7 @@ impl CheckDraft {
             ("the fast interval", self.fast_interval),
             ("the down interval", self.down_interval),
         ];
-        whole_micros("the timeout", self.timeout)?;
+        validate_whole_micros("the timeout", self.timeout)?;
         if self.timeout < TIMEOUT_MIN {
             return Err(SpecError::TimeoutTooShort(self.timeout));
         }
@@ -185,13 +185,13 @@ impl CheckDraft {
                     value: interval,
                 });
             }
-            whole_micros(name, interval)?;
+            validate_whole_micros(name, interval)?;
         }
         Ok(())
     }
 }
 
-fn whole_micros(name: &'static str, value: Duration) -> Result<(), SpecError> {
+fn validate_whole_micros(name: &'static str, value: Duration) -> Result<(), SpecError> {
     if value.subsec_nanos().is_multiple_of(1_000) {
         Ok(())
     } else {

@@ -17,35 +17,36 @@ use crate::limits::{BACKLOG_MAX, STARTS_PER_TURN, TLS_START_WEIGHT};
 
 impl Dispatcher {
     /// Starts the checks that have waited for a slot, and then a batch of the backlog.
-    pub(super) fn start_due(&mut self, now: Time) {
+    pub(super) fn start_due_probes(&mut self, now: Time) {
         let mut fired = core::mem::take(&mut self.fired);
-        self.slot_waits.expire(now, |index| fired.push(index));
+        self.slot_waits.fire_expired(now, |index| fired.push(index));
         for index in fired.drain(..) {
             if self.is_holding_backlog(index) {
                 self.slot_waits.arm(index, now + BACKLOG_MAX);
             } else {
-                self.give_up(index, now);
+                self.abandon_slot_wait(index, now);
             }
         }
         self.fired = fired;
-        while let Some(index) = self.slots.places.next(self.slots.left()) {
+        while let Some(index) = self.slots.shares.pop_next_waiter(self.slots.free_count()) {
             self.entries[index].flags.clear(CheckFlags::WAITING);
             self.slot_waits.disarm(index);
-            self.launch(index, now);
+            self.launch_probe(index, now);
         }
-        self.timetable.advance(now);
-        self.start_backlog(now);
-        self.start_round(now);
+        self.timetable.advance_clock(now);
+        self.start_backlog_batch(now);
+        self.start_round_robin(now);
     }
 
-    /// Returns when [`start_due`](Self::start_due) has work next, unless a slot is freed earlier.
-    pub(super) fn next_start(&self) -> Option<Time> {
-        let due = self.timetable.next(!self.lacks_slots());
-        due.into_iter().chain(self.slot_waits.next()).min()
+    /// Returns when [`start_due_probes`](Self::start_due_probes) has work next, unless a slot is
+    /// freed earlier.
+    pub(super) fn next_start_time(&self) -> Option<Time> {
+        let due = self.timetable.next_wakeup(!self.lacks_slots());
+        due.into_iter().chain(self.slot_waits.next_deadline()).min()
     }
 
     fn lacks_slots(&self) -> bool {
-        self.slots.places.is_exhausted(self.slots.left())
+        self.slots.shares.is_exhausted(self.slots.free_count())
     }
 
     /// Returns whether the backlog is waiting behind this check for a free slot. Such a wait stops
@@ -53,14 +54,14 @@ impl Dispatcher {
     fn is_holding_backlog(&self, index: u32) -> bool {
         let flags = self.entries[index].flags;
         self.lacks_slots()
-            && self.timetable.backlog().next().is_some()
-            && !flags.any(CheckFlags::SLOW | CheckFlags::ONCE)
+            && self.timetable.iter_backlog().next().is_some()
+            && !flags.contains_any(CheckFlags::SLOW | CheckFlags::SECOND_OPINION)
     }
 
     /// Loads what the next batch needs into the CPU cache. With many checks, each start would
     /// otherwise wait for a chain of cache misses; here the misses of all starts overlap.
     fn prefetch_batch(&self) {
-        let batch = self.timetable.backlog().take(STARTS_PER_TURN as usize);
+        let batch = self.timetable.iter_backlog().take(STARTS_PER_TURN as usize);
         let entries = batch.map(|index| &self.entries[index]);
         for entry in entries.clone() {
             black_box((
@@ -75,14 +76,14 @@ impl Dispatcher {
             let spec = &entry.spec;
             black_box((spec.interval, spec.timeout, spec.target, spec.socket_mode()));
             black_box((entry.caps.gap(), entry.prepared.first().copied()));
-            black_box(self.slots.places.tenant_of(entry.destination));
+            black_box(self.slots.shares.tenant_of(entry.destination));
         }
         for entry in entries {
             entry.caps.prefetch();
         }
     }
 
-    fn start_backlog(&mut self, now: Time) {
+    fn start_backlog_batch(&mut self, now: Time) {
         self.prefetch_batch();
         let mut started = 0;
         while started < STARTS_PER_TURN
@@ -90,21 +91,29 @@ impl Dispatcher {
             && let Some(fired) = self.timetable.pop_backlog()
         {
             let (index, entry) = (fired.index, &mut self.entries[fired.index]);
-            match self.timetable.fall_due(fired, entry, now) {
+            match self.timetable.evaluate_due_check(fired, entry, now) {
                 Due::Stale => {}
                 Due::Missed(skipped) => {
                     self.stats.skipped += skipped;
                     self.conclude_unstarted(index, Unmeasured::Late, now);
                 }
                 Due::Until(until) => {
-                    let (slow, left) = (entry.flags.has(CheckFlags::SLOW), self.slots.left());
+                    let (slow, left) = (
+                        entry.flags.contains(CheckFlags::SLOW),
+                        self.slots.free_count(),
+                    );
                     let is_parked = entry.parked != NONE;
-                    if is_parked || self.slots.places.admits(entry.destination, slow, left) {
-                        let shakes_hands = entry.spec.tls.is_some() && !is_parked;
-                        started += if shakes_hands { TLS_START_WEIGHT } else { 1 };
-                        self.launch(index, now);
+                    if is_parked
+                        || self
+                            .slots
+                            .shares
+                            .can_start_now(entry.destination, slow, left)
+                    {
+                        let needs_handshake = entry.spec.tls.is_some() && !is_parked;
+                        started += if needs_handshake { TLS_START_WEIGHT } else { 1 };
+                        self.launch_probe(index, now);
                     } else {
-                        self.wait(index, until);
+                        self.wait_for_slot(index, until);
                     }
                 }
             }
@@ -113,62 +122,75 @@ impl Dispatcher {
 
     /// Starts the next probe of the check at `index` now, if it would not compete with scheduled
     /// probes. See [`Engine::expedite`](super::Engine::expedite).
-    pub(super) fn expedite(&mut self, index: u32, now: Time) {
+    pub(super) fn expedite_probe(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
-        if !self.timetable.is_idle(index) {
-            return entry.flags.set(CheckFlags::ATTEND);
+        if !self.timetable.is_awaiting_due_time(index) {
+            return entry.flags.set(CheckFlags::REPORT_NEXT);
         }
-        let (slow, left) = (entry.flags.has(CheckFlags::SLOW), self.slots.left());
+        let (slow, left) = (
+            entry.flags.contains(CheckFlags::SLOW),
+            self.slots.free_count(),
+        );
         let has_slot = entry.parked != NONE
-            || self.slots.places.waiting() == 0
-                && self.slots.places.admits(entry.destination, slow, left);
-        if has_slot && !self.timetable.is_stretched(now) && entry.caps.has_spare(now) {
-            entry.flags.set(CheckFlags::ATTEND);
-            self.timetable.bring_forward(index, entry, now);
-            self.launch(index, now);
+            || self.slots.shares.waiting_count() == 0
+                && self
+                    .slots
+                    .shares
+                    .can_start_now(entry.destination, slow, left);
+        if has_slot
+            && !self.timetable.is_schedule_stretched(now)
+            && entry.caps.has_spare_allowance(now)
+        {
+            entry.flags.set(CheckFlags::REPORT_NEXT);
+            self.timetable.make_due_now(index, entry, now);
+            self.launch_probe(index, now);
         }
     }
 
     /// Fills the free slots from the round-robin queue, which only benchmarks use. A check that
     /// rejoins the queue waits for the next turn.
-    fn start_round(&mut self, now: Time) {
-        for _ in 0..self.timetable.in_line() {
-            let Some(index) = self.timetable.first_in_line() else {
+    fn start_round_robin(&mut self, now: Time) {
+        for _ in 0..self.timetable.round_robin_len() {
+            let Some(index) = self.timetable.peek_round_robin() else {
                 break;
             };
             let entry = &mut self.entries[index];
-            let stopped = entry.flags.has(CheckFlags::STOPPED);
-            if !stopped && entry.parked == NONE && self.slots.left() == 0 {
+            let stopped = entry.flags.contains(CheckFlags::STOPPED);
+            if !stopped && entry.parked == NONE && self.slots.free_count() == 0 {
                 break;
             }
-            self.timetable.take_first();
+            self.timetable.pop_round_robin();
             entry.flags.clear(CheckFlags::WAITING);
             if stopped {
                 self.release_if_idle(index);
             } else {
-                self.launch(index, now);
+                self.launch_probe(index, now);
             }
         }
     }
 
     /// Queues a due check for a slot, up to the time `until`.
-    pub(super) fn wait(&mut self, index: u32, until: Time) {
+    pub(super) fn wait_for_slot(&mut self, index: u32, until: Time) {
         let entry = &mut self.entries[index];
         entry.flags.set(CheckFlags::WAITING);
-        let slow = entry.flags.has(CheckFlags::SLOW);
-        self.slots.places.wait(entry.destination, slow, index);
+        let slow = entry.flags.contains(CheckFlags::SLOW);
+        self.slots
+            .shares
+            .enqueue_waiter(entry.destination, slow, index);
         self.slot_waits.arm(index, until);
     }
 
     /// Reports the probe of a check that got no slot in time as not measured.
-    fn give_up(&mut self, index: u32, now: Time) {
+    fn abandon_slot_wait(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
         entry.flags.clear(CheckFlags::WAITING);
-        let slow = entry.flags.has(CheckFlags::SLOW);
-        self.slots.places.forgo(entry.destination, slow, index);
-        if !entry.flags.has(CheckFlags::ONCE) {
+        let slow = entry.flags.contains(CheckFlags::SLOW);
+        self.slots
+            .shares
+            .remove_waiter(entry.destination, slow, index);
+        if !entry.flags.contains(CheckFlags::SECOND_OPINION) {
             self.stats.skipped += self.timetable.reschedule(index, entry, now);
-            self.timetable.shift(index, entry);
+            self.timetable.jitter_due_time(index, entry);
         }
         self.conclude_unstarted(index, Unmeasured::InFlightFull, now);
     }

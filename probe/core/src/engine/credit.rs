@@ -2,7 +2,7 @@
 
 /// The total delay of the probe thread during one probe, which is not held against the origin.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Credit {
+pub(super) struct DelayCredit {
     us: u32,
     /// The number of the last turn that was counted, so that no turn counts twice.
     turn: u32,
@@ -28,7 +28,7 @@ impl Stalls {
         harmless_us: 0,
     };
 
-    fn add(&mut self, us: u32) {
+    fn push_stall(&mut self, us: u32) {
         let shorter_us = self.last_us.min(self.longest_us);
         self.harmless_us = self.harmless_us.saturating_add(shorter_us);
         self.longest_us = self.longest_us.max(self.last_us);
@@ -36,7 +36,7 @@ impl Stalls {
     }
 }
 
-impl Credit {
+impl DelayCredit {
     pub(super) const NONE: Self = Self {
         us: 0,
         turn: 0,
@@ -44,7 +44,7 @@ impl Credit {
     };
 
     /// Returns an empty credit for the next probe, which still remembers the last counted turn.
-    pub(super) const fn anew(self) -> Self {
+    pub(super) const fn for_next_probe(self) -> Self {
         Self {
             turn: self.turn,
             ..Self::NONE
@@ -53,7 +53,7 @@ impl Credit {
 
     /// Records that the probe had I/O to handle in `turn`, which was delayed by `late_us`.
     #[inline]
-    pub(super) const fn needed(&mut self, turn: u32, late_us: u32) {
+    pub(super) const fn add_turn_delay(&mut self, turn: u32, late_us: u32) {
         self.waited = Stalls::NONE;
         if late_us > 0 && self.turn != turn {
             self.turn = turn;
@@ -62,27 +62,27 @@ impl Credit {
     }
 
     /// Records that the whole thread stalled for `late_us` before `turn`.
-    pub(super) fn stalled(&mut self, turn: u32, late_us: u32) {
+    pub(super) fn add_stall(&mut self, turn: u32, late_us: u32) {
         if self.turn != turn {
             self.turn = turn;
             self.us = self.us.saturating_add(late_us);
-            self.waited.add(late_us);
+            self.waited.push_stall(late_us);
         }
     }
 
     /// Returns the total time for which the thread was delayed while an event may have been
     /// pending.
-    pub(super) const fn us(self) -> u32 {
+    pub(super) const fn total_us(self) -> u32 {
         self.us
     }
 
     /// Returns the part of the total delay that can have cost the origin time.
-    pub(super) const fn lost_us(self) -> u32 {
+    pub(super) const fn origin_lost_us(self) -> u32 {
         self.us.saturating_sub(self.waited.harmless_us)
     }
 
     /// Returns `true` if the probe has waited through more than one consecutive stall.
-    pub(super) const fn is_chronic(self) -> bool {
+    pub(super) const fn has_repeated_stalls(self) -> bool {
         self.waited.longest_us > 0
     }
 }

@@ -11,14 +11,14 @@ use watchfire_wire::Unmeasured;
 use super::boundary::During;
 use super::nonces::Nonces;
 use crate::check::CheckSpec;
-use crate::errno::{Blame, Syscall, classify, classify_datagram};
-use crate::kind::Fresh;
+use crate::errno::{Blame, ProbeStep, classify_datagram_errno, classify_errno};
+use crate::kind::ProbeParams;
 use crate::socket_mode::SocketMode;
 
 impl SocketMode {
     /// Returns the time until a probe's first timer fires: the retransmission delay for a datagram,
     /// and the whole `timeout` for a stream.
-    pub(super) fn patience(self, timeout: Duration) -> Duration {
+    pub(super) fn first_timer_delay(self, timeout: Duration) -> Duration {
         if self.is_datagram() {
             timeout / 2
         } else {
@@ -27,23 +27,25 @@ impl SocketMode {
     }
 
     /// Classifies an `errno` that ended a probe at `step` as an origin failure or a local error.
-    pub(super) const fn blame(self, during: During, step: Syscall, errno: i32) -> Blame {
+    pub(super) const fn classify_error(self, during: During, step: ProbeStep, errno: i32) -> Blame {
         match (self, during) {
-            (Self::Echo, During::Open) if errno == libc::EACCES => Blame::Ours(Unmeasured::NoPing),
+            (Self::Echo, During::Open) if errno == libc::EACCES => Blame::Local(Unmeasured::NoPing),
             // Connecting a datagram socket sends no packet.
-            (Self::Udp | Self::Echo, During::Connect) => classify_datagram(Syscall::Open, errno),
-            (Self::Udp | Self::Echo, _) => classify_datagram(step, errno),
-            (Self::HalfOpen | Self::Full | Self::OriginFirst, _) => classify(step, errno),
+            (Self::Udp | Self::Echo, During::Connect) => {
+                classify_datagram_errno(ProbeStep::Open, errno)
+            }
+            (Self::Udp | Self::Echo, _) => classify_datagram_errno(step, errno),
+            (Self::HalfOpen | Self::Full | Self::OriginFirst, _) => classify_errno(step, errno),
         }
     }
 }
 
-impl Fresh {
+impl ProbeParams {
     /// Creates the parameters for a new probe of `spec`. Only datagram probes get a nonce.
-    pub(super) fn of(socket_mode: SocketMode, spec: &CheckSpec, nonces: &mut Nonces) -> Self {
+    pub(super) fn new(socket_mode: SocketMode, spec: &CheckSpec, nonces: &mut Nonces) -> Self {
         Self {
             nonce: if socket_mode.is_datagram() {
-                nonces.next()
+                nonces.next_nonce()
             } else {
                 0
             },

@@ -1,26 +1,26 @@
 //! Assigns due checks to slots, and applies the outcome of each probe to its check.
 //!
-//! Every launched probe reaches [`Dispatcher::conclude`] exactly once, and every opened slot is
-//! eventually closed.
+//! Every launched probe reaches [`Dispatcher::conclude_probe`] exactly once, and every opened slot
+//! is eventually closed.
 
 use std::sync::Arc;
 
 use watchfire_wire::{Time, Unmeasured};
 
 use super::boundary::{Completion, EngineConfig, NONE, Slot, SocketAction, TooManyChecks};
-use super::credit::Credit;
+use super::credit::DelayCredit;
 use super::entry::{CheckFlags, Entries, RunningCheck};
 use super::flight::Stage;
-use super::news::ReportQueue;
 use super::nonces::Nonces;
-use super::probe::{Found, Probe, Then, TimeUp};
+use super::probe::{DeadlineResult, Probe, ProbeAction, ProbeResult};
 use super::report::Report;
+use super::report_queue::ReportQueue;
 use super::sessions::Sessions;
 use super::slots::Slots;
 use super::timetable::Timetable;
 use crate::check::CheckSpec;
 use crate::health::Transition;
-use crate::kind::Fresh;
+use crate::kind::ProbeParams;
 use crate::limits::ASKS;
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
@@ -34,13 +34,13 @@ pub(super) struct Dispatcher {
     pub(super) timetable: Timetable,
     pub(super) slots: Slots,
     pub(super) sessions: Sessions,
-    pub(super) news: ReportQueue,
+    pub(super) reports: ReportQueue,
     pub(super) stats: Stats,
     /// Probes that started up to this time may have lost packets on this host.
     pub(super) local_loss_until: Option<Time>,
     nonces: Nonces,
     /// The number of pending second-opinion probes.
-    asking: usize,
+    pending_opinions: usize,
     /// Fires when a check stops waiting for a slot, in monotonic time.
     pub(super) slot_waits: Wheel,
     /// A reusable buffer for the ids of expired timers.
@@ -54,52 +54,52 @@ impl Dispatcher {
             timetable: Timetable::new(config.pacing, config.schedule, now),
             slots: Slots::new(config.slots, config.pacing, now),
             sessions: Sessions::new(config.tls),
-            news: ReportQueue::default(),
+            reports: ReportQueue::default(),
             stats: Stats::new(),
             local_loss_until: None,
             nonces: Nonces::new(config.seed),
-            asking: 0,
+            pending_opinions: 0,
             slot_waits: Wheel::new(now),
             fired: Vec::new(),
         }
     }
 
     /// Adds a check without scheduling it, and returns its index.
-    pub(super) fn insert(&mut self, entry: RunningCheck) -> Result<u32, TooManyChecks> {
+    pub(super) fn insert_check(&mut self, entry: RunningCheck) -> Result<u32, TooManyChecks> {
         let index = self.entries.insert(entry)?;
         let entry = &mut self.entries[index];
         let addr = entry.spec.target.ip().to_canonical();
-        entry.destination = self.slots.places.enroll(entry.caps.tenant, addr);
+        entry.destination = self.slots.shares.register_check(entry.caps.tenant, addr);
         Ok(index)
     }
 
     /// Queues a second-opinion probe to start as soon as possible. If too many are pending, reports
     /// it as not measured.
-    pub(super) fn ask(&mut self, question: RunningCheck, now: Time) {
-        let (id, ask) = (question.id, question.ask);
-        let until = now + question.spec.timeout;
-        let asked = if self.asking < ASKS {
-            self.insert(question)
+    pub(super) fn queue_second_opinion(&mut self, request: RunningCheck, now: Time) {
+        let (id, ask) = (request.id, request.ask);
+        let until = now + request.spec.timeout;
+        let inserted = if self.pending_opinions < ASKS {
+            self.insert_check(request)
         } else {
             Err(TooManyChecks)
         };
-        match asked {
+        match inserted {
             Ok(index) => {
-                self.asking += 1;
+                self.pending_opinions += 1;
                 if self.timetable.is_scheduled() {
-                    self.wait(index, until);
+                    self.wait_for_slot(index, until);
                 } else {
                     let entry = &mut self.entries[index];
-                    self.timetable.line_up(index, entry, now);
+                    self.timetable.push_round_robin(index, entry, now);
                 }
             }
             Err(TooManyChecks) => {
                 let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
-                self.stats.count(full);
+                self.stats.count_outcome(full);
                 // If the report queue is full as well, drop the request without a report.
-                if self.news.opinions.len() < 2 * ASKS {
-                    let report = Report::opinion(id, ask, full, Phases::default());
-                    self.news.opinions.push_back(report);
+                if self.reports.opinions.len() < 2 * ASKS {
+                    let report = Report::second_opinion(id, ask, full, Phases::default());
+                    self.reports.opinions.push_back(report);
                 }
             }
         }
@@ -107,38 +107,41 @@ impl Dispatcher {
 
     /// Stops the check at `index` and cancels its probe and idle connection. The entry is released
     /// once no slot or queue refers to it.
-    pub(super) fn retire(&mut self, index: u32) {
+    pub(super) fn stop_check(&mut self, index: u32) {
         let entry = &mut self.entries[index];
-        if entry.flags.has(CheckFlags::STOPPED) {
+        if entry.flags.contains(CheckFlags::STOPPED) {
             return;
         }
         entry.flags.set(CheckFlags::STOPPED);
         let flight = core::mem::replace(&mut entry.flight, NONE);
-        if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
+        if entry.flags.contains(CheckFlags::WAITING) && self.timetable.is_scheduled() {
             entry.flags.clear(CheckFlags::WAITING);
-            let slow = entry.flags.has(CheckFlags::SLOW);
-            self.slots.places.forgo(entry.destination, slow, index);
+            let slow = entry.flags.contains(CheckFlags::SLOW);
+            self.slots
+                .shares
+                .remove_waiter(entry.destination, slow, index);
             self.slot_waits.disarm(index);
         }
-        if entry.flags.has(CheckFlags::ONCE) {
-            self.asking -= 1;
+        if entry.flags.contains(CheckFlags::SECOND_OPINION) {
+            self.pending_opinions -= 1;
         }
-        self.timetable.disarm(index);
-        if flight != NONE && self.slots[flight].in_progress() {
-            self.slots.cancel(flight);
+        self.timetable.cancel_timer(index);
+        if flight != NONE && self.slots[flight].is_in_progress() {
+            self.slots.cancel_operation(flight);
         }
-        if let Some(parked) = self.slots.unpark(entry) {
-            self.slots.cancel(parked);
+        if let Some(parked) = self.slots.unpark_connection(entry) {
+            self.slots.cancel_operation(parked);
         }
         self.release_if_idle(index);
     }
 
     /// Cancels all pending second-opinion probes.
-    pub(super) fn retire_questions(&mut self) {
-        let questions = self.entries.iter_mut();
-        let questions = questions.filter(|(_, entry)| entry.flags.has(CheckFlags::ONCE));
-        for index in questions.map(|(index, _)| index).collect::<Vec<_>>() {
-            self.retire(index);
+    pub(super) fn cancel_second_opinions(&mut self) {
+        let requests = self.entries.iter_mut();
+        let requests =
+            requests.filter(|(_, entry)| entry.flags.contains(CheckFlags::SECOND_OPINION));
+        for index in requests.map(|(index, _)| index).collect::<Vec<_>>() {
+            self.stop_check(index);
         }
     }
 
@@ -146,24 +149,24 @@ impl Dispatcher {
     /// differently.
     pub(super) fn retarget(&mut self, index: u32, spec: &Arc<CheckSpec>, caps: Caps) {
         let entry = &mut self.entries[index];
-        if let Some(parked) = self.slots.unpark(entry) {
-            self.slots.cancel(parked);
+        if let Some(parked) = self.slots.unpark_connection(entry) {
+            self.slots.cancel_operation(parked);
         }
-        self.sessions.forget(entry);
+        self.sessions.discard_tls_state(entry);
         // Transfer the check's slots and its queue entry to the new destination.
-        let places = &mut self.slots.places;
+        let shares = &mut self.slots.shares;
         let before = entry.destination;
-        let destination = places.enroll(caps.tenant, spec.target.ip().to_canonical());
-        if entry.flags.has(CheckFlags::WAITING) && self.timetable.is_scheduled() {
-            let slow = entry.flags.has(CheckFlags::SLOW);
-            places.forgo(before, slow, index);
-            places.wait(destination, slow, index);
+        let destination = shares.register_check(caps.tenant, spec.target.ip().to_canonical());
+        if entry.flags.contains(CheckFlags::WAITING) && self.timetable.is_scheduled() {
+            let slow = entry.flags.contains(CheckFlags::SLOW);
+            shares.remove_waiter(before, slow, index);
+            shares.enqueue_waiter(destination, slow, index);
         }
         for _ in 0..entry.slots {
-            places.give(before);
-            places.take(destination);
+            shares.release_slot(before);
+            shares.acquire_slot(destination);
         }
-        places.leave(before);
+        shares.unregister_check(before);
         entry.destination = destination;
         entry.caps_apply = caps.address.is_some() || caps.prefix.is_some();
         entry.caps = caps;
@@ -173,26 +176,29 @@ impl Dispatcher {
     /// Releases the entry of a stopped check if no slot or queue refers to it any more.
     pub(super) fn release_if_idle(&mut self, index: u32) {
         let entry = &mut self.entries[index];
-        let held = CheckFlags::WAITING | CheckFlags::LISTED | CheckFlags::FREE;
-        if entry.flags.has(CheckFlags::STOPPED) && !entry.flags.any(held) && entry.slots == 0 {
-            self.slots.places.leave(entry.destination);
-            self.sessions.forget(entry);
-            self.entries.release(index);
+        let held = CheckFlags::WAITING | CheckFlags::QUEUED | CheckFlags::FREE;
+        if entry.flags.contains(CheckFlags::STOPPED)
+            && !entry.flags.contains_any(held)
+            && entry.slots == 0
+        {
+            self.slots.shares.unregister_check(entry.destination);
+            self.sessions.discard_tls_state(entry);
+            self.entries.release_entry(index);
         }
     }
 
     /// Removes and returns the next report. Second opinions come first.
     pub(super) fn poll_report(&mut self) -> Option<Report> {
-        if let Some(opinion) = self.news.opinions.pop_front() {
+        if let Some(opinion) = self.reports.opinions.pop_front() {
             return Some(opinion);
         }
-        while let Some(&index) = self.news.listed.front() {
+        while let Some(&index) = self.reports.pending_checks.front() {
             let entry = &mut self.entries[index];
             if let Some(report) = entry.take_report() {
                 return Some(report);
             }
-            entry.flags.clear(CheckFlags::LISTED);
-            self.news.listed.pop_front();
+            entry.flags.clear(CheckFlags::QUEUED);
+            self.reports.pending_checks.pop_front();
             self.release_if_idle(index);
         }
         None
@@ -201,23 +207,23 @@ impl Dispatcher {
     /// Ends the probes whose deadlines had passed at `now`.
     pub(super) fn expire_probes(&mut self, now: Time) {
         let mut fired = core::mem::take(&mut self.fired);
-        self.slots.expire(now, |slot| fired.push(slot));
+        self.slots.expire_deadlines(now, |slot| fired.push(slot));
         for slot in fired.drain(..) {
-            self.deadline_passed(slot, now);
+            self.on_deadline(slot, now);
         }
         self.fired = fired;
     }
 
     /// Starts a probe of the check at `index`, on its idle keep-alive connection or on a new one.
-    pub(super) fn launch(&mut self, index: u32, now: Time) {
+    pub(super) fn launch_probe(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
-        if !entry.flags.has(CheckFlags::ONCE) && self.timetable.is_scheduled() {
+        if !entry.flags.contains(CheckFlags::SECOND_OPINION) && self.timetable.is_scheduled() {
             let late_us = self.timetable.lateness_us(entry, now);
             self.stats.lateness_us.saturating_record(late_us.max(1));
         }
         if entry.caps_apply && !entry.caps.take(now) {
             self.stats.skipped += self.timetable.reschedule(index, entry, now);
-            self.timetable.shift(index, entry);
+            self.timetable.jitter_due_time(index, entry);
             return self.conclude_unstarted(index, Unmeasured::RateCapped, now);
         }
         if !entry.spec.has_address() {
@@ -228,33 +234,34 @@ impl Dispatcher {
         }
         self.stats.started += 1;
         let timeout = entry.spec.timeout;
-        let parked = self.slots.unpark(entry);
-        let slot = parked.unwrap_or_else(|| self.slots.occupy(index, entry, now));
+        let parked = self.slots.unpark_connection(entry);
+        let slot = parked.unwrap_or_else(|| self.slots.allocate_slot(index, entry, now));
         entry.flight = slot;
         let flight = &mut self.slots[slot];
-        let fresh = Fresh::of(flight.socket_mode, &entry.spec, &mut self.nonces);
-        let exchange = (!flight.socket_mode.is_half_open()).then(|| entry.spec.kind.begin(fresh));
-        flight.begin(now, exchange);
+        let params = ProbeParams::new(flight.socket_mode, &entry.spec, &mut self.nonces);
+        let exchange =
+            (!flight.socket_mode.is_half_open()).then(|| entry.spec.kind.new_exchange(params));
+        flight.begin_probe(now, exchange);
         if parked.is_none() {
-            self.slots.act(SocketAction::Open(slot));
+            self.slots.push_action(SocketAction::Open(slot));
         } else {
-            let then = self.probe(slot, now).resumed();
-            self.go_on(slot, then, now);
+            let action = self.borrow_probe(slot, now).on_connection_reused();
+            self.perform_action(slot, action, now);
         }
         let flight = &self.slots[slot];
-        if flight.in_progress() {
-            let patience = flight.socket_mode.patience(timeout);
-            self.slots.arm(slot, now + patience);
+        if flight.is_in_progress() {
+            let delay = flight.socket_mode.first_timer_delay(timeout);
+            self.slots.set_deadline(slot, now + delay);
         }
     }
 
     /// Advances the state machine of `slot` with a completion from the driver.
     pub(super) fn on_event(&mut self, now: Time, slot: Slot, event: Completion<'_>) {
-        let flight = self.slots.look_at(slot);
+        let flight = self.slots.credit_delay_and_get(slot);
         match (flight.stage, event) {
             (Stage::Closing | Stage::Ending, Completion::Closed) => {
                 let index = flight.check;
-                self.slots.vacate(slot, &mut self.entries[index]);
+                self.slots.free_slot(slot, &mut self.entries[index]);
                 self.release_if_idle(index);
             }
             (Stage::Opening, Completion::Connected) => {
@@ -264,39 +271,41 @@ impl Dispatcher {
                 if flight.socket_mode.is_half_open() {
                     // The driver resets a half-open connection without a further action.
                     flight.stage = Stage::Closing;
-                    self.conclude(slot, Outcome::Pass, now);
+                    self.conclude_probe(slot, Outcome::Pass, now);
                 } else {
-                    let then = self.probe(slot, now).connected();
-                    self.go_on(slot, then, now);
+                    let action = self.borrow_probe(slot, now).on_connected();
+                    self.perform_action(slot, action, now);
                 }
             }
             (Stage::Opening, Completion::Failed { during, errno }) => {
-                let outcome = self.probe(slot, now).refused(during, errno);
+                let outcome = self
+                    .borrow_probe(slot, now)
+                    .connect_failure_outcome(during, errno);
                 if self.slots[slot].socket_mode.is_half_open() {
                     self.slots[slot].stage = Stage::Closing;
-                    self.conclude(slot, outcome, now);
+                    self.conclude_probe(slot, outcome, now);
                 } else {
-                    self.finish(slot, outcome, false, now);
+                    self.close_and_conclude(slot, outcome, false, now);
                 }
             }
             (Stage::Exchanging, Completion::Received(bytes)) => {
-                let then = self.probe(slot, now).received(bytes);
-                self.go_on(slot, then, now);
+                let action = self.borrow_probe(slot, now).on_received(bytes);
+                self.perform_action(slot, action, now);
             }
             (Stage::Exchanging, Completion::Eof) => {
-                let then = self.probe(slot, now).ended();
-                self.go_on(slot, then, now);
+                let action = self.borrow_probe(slot, now).on_eof();
+                self.perform_action(slot, action, now);
             }
             (Stage::Exchanging, Completion::Failed { during, errno }) => {
-                let then = self.probe(slot, now).broke(during, errno);
-                self.go_on(slot, then, now);
+                let action = self.borrow_probe(slot, now).on_io_error(during, errno);
+                self.perform_action(slot, action, now);
             }
-            (Stage::Parked, event) => self.idle_ended(slot, event),
+            (Stage::Parked, event) => self.on_idle_connection_event(slot, event),
             (Stage::Ending, _) => {
                 if flight.socket_mode.is_half_open() {
                     flight.stage = Stage::Closing;
                 } else {
-                    self.slots.close(slot, true);
+                    self.slots.close_connection(slot, true);
                 }
             }
             // A driver that follows the `SocketAction` contract never produces these combinations.
@@ -306,149 +315,157 @@ impl Dispatcher {
 
     /// Handles an expired timer of `slot`: retransmits a datagram, extends the deadline or ends the
     /// probe.
-    fn deadline_passed(&mut self, slot: Slot, now: Time) {
+    fn on_deadline(&mut self, slot: Slot, now: Time) {
         let flight = &mut self.slots[slot];
-        if !flight.in_progress() {
+        if !flight.is_in_progress() {
             return;
         }
-        if flight.socket_mode.is_datagram() && !flight.repeated {
+        if flight.socket_mode.is_datagram() && !flight.retransmitted {
             // Half of the timeout has passed without a response, so a datagram may have been lost.
-            flight.repeated = true;
+            flight.retransmitted = true;
             let until = flight.started + self.entries[flight.check].spec.timeout;
             let is_sent = flight.stage == Stage::Exchanging;
-            self.slots.arm(slot, until);
+            self.slots.set_deadline(slot, until);
             if is_sent {
-                self.slots.act(SocketAction::Exchange(slot));
+                self.slots.push_action(SocketAction::Exchange(slot));
             }
             return;
         }
-        match self.probe(slot, now).time_is_up() {
-            TimeUp::NotYet(until) => self.slots.arm(slot, until),
-            TimeUp::Ended(outcome) => {
-                self.slots.cancel(slot);
-                self.conclude(slot, outcome, now);
+        match self.borrow_probe(slot, now).on_deadline() {
+            DeadlineResult::Extended(until) => self.slots.set_deadline(slot, until),
+            DeadlineResult::Ended(outcome) => {
+                self.slots.cancel_operation(slot);
+                self.conclude_probe(slot, outcome, now);
             }
-            TimeUp::Forgotten => self.give_up_kept(slot, now),
+            DeadlineResult::StaleKeepAlive => self.restart_on_stale_keep_alive(slot, now),
         }
     }
 
     /// Borrows the state of the probe on `slot` together with that of its check.
     #[inline]
-    fn probe(&mut self, slot: Slot, now: Time) -> Probe<'_> {
+    fn borrow_probe(&mut self, slot: Slot, now: Time) -> Probe<'_> {
         let flight = &mut self.slots[slot];
         Probe {
             entry: &mut self.entries[flight.check],
             flight,
             sessions: &mut self.sessions,
-            news: &mut self.news,
+            reports: &mut self.reports,
             now,
         }
     }
 
     /// Performs `action` for the probe on `slot`.
-    fn go_on(&mut self, slot: Slot, then: Then, now: Time) {
-        match then {
-            Then::Exchange => self.slots.act(SocketAction::Exchange(slot)),
-            Then::Receive => self.slots.act(SocketAction::Receive(slot)),
-            Then::End { outcome, reset } => self.finish(slot, outcome, reset, now),
-            Then::Keep { reset } => self.keep(slot, reset, now),
-            Then::Reopen => {
-                self.stats.reopened += 1;
-                self.begin_again(slot, now);
+    fn perform_action(&mut self, slot: Slot, action: ProbeAction, now: Time) {
+        match action {
+            ProbeAction::Exchange => self.slots.push_action(SocketAction::Exchange(slot)),
+            ProbeAction::Receive => self.slots.push_action(SocketAction::Receive(slot)),
+            ProbeAction::End { outcome, reset } => {
+                self.close_and_conclude(slot, outcome, reset, now)
             }
-            Then::ShakeAgain => self.begin_again(slot, now),
+            ProbeAction::Keep { reset } => self.finish_and_keep_alive(slot, reset, now),
+            ProbeAction::Reopen => {
+                self.stats.reopened += 1;
+                self.restart_probe(slot, now);
+            }
+            ProbeAction::RetryHandshake => self.restart_probe(slot, now),
         }
     }
 
     /// Ends a probe as passed, and keeps its connection open if the keep-alive limit allows it and
     /// the check will be probed again.
-    fn keep(&mut self, slot: Slot, reset: bool, now: Time) {
+    fn finish_and_keep_alive(&mut self, slot: Slot, reset: bool, now: Time) {
         let entry = &mut self.entries[self.slots[slot].check];
-        if !self.slots.may_park(entry) {
-            self.finish(slot, Outcome::Pass, reset, now);
-        } else if entry.flags.any(CheckFlags::STOPPED | CheckFlags::ONCE) {
-            self.finish(slot, Outcome::Pass, true, now);
+        if !self.slots.may_park_connection(entry) {
+            self.close_and_conclude(slot, Outcome::Pass, reset, now);
+        } else if entry
+            .flags
+            .contains_any(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
+        {
+            self.close_and_conclude(slot, Outcome::Pass, true, now);
         } else {
-            self.slots.park(slot, entry);
-            self.conclude(slot, Outcome::Pass, now);
+            self.slots.park_connection(slot, entry);
+            self.conclude_probe(slot, Outcome::Pass, now);
         }
     }
 
     /// Handles an event on an idle keep-alive connection by closing it, because unsolicited data is
     /// not a response (RFC 9112, section 9.2). TLS session tickets and key updates are accepted and
     /// leave the connection open.
-    fn idle_ended(&mut self, slot: Slot, event: Completion<'_>) {
+    fn on_idle_connection_event(&mut self, slot: Slot, event: Completion<'_>) {
         let flight = &mut self.slots[slot];
         let index = flight.check;
         if let (Some(session), Completion::Received(bytes)) = (&mut flight.tls, event)
-            && session.is_housekeeping(bytes)
+            && session.consume_control_messages(bytes)
         {
-            return self.slots.act(SocketAction::Watch(slot));
+            return self.slots.push_action(SocketAction::Watch(slot));
         }
-        self.slots.unpark(&mut self.entries[index]);
+        self.slots.unpark_connection(&mut self.entries[index]);
         self.stats.reopened += 1;
-        self.slots.close(slot, true);
+        self.slots.close_connection(slot, true);
     }
 
     /// Closes the connection on `slot` and restarts its probe on a new one, with the original
     /// deadline.
-    fn begin_again(&mut self, slot: Slot, now: Time) {
+    fn restart_probe(&mut self, slot: Slot, now: Time) {
         let flight = &self.slots[slot];
         let (index, started) = (flight.check, flight.started);
         let credit = flight.credit;
         // If the check was stopped during the probe, the outcome is no longer needed.
         let is_awaited = self.entries[index].flight == slot;
-        if is_awaited && self.slots.left() == 0 {
+        if is_awaited && self.slots.free_count() == 0 {
             let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
-            return self.finish(slot, full, true, now);
+            return self.close_and_conclude(slot, full, true, now);
         }
-        self.slots.disarm(slot);
-        self.slots.close(slot, true);
+        self.slots.clear_deadline(slot);
+        self.slots.close_connection(slot, true);
         if is_awaited {
-            self.begin_on_new(index, started, credit);
+            self.open_new_connection(index, started, credit);
         }
     }
 
     /// Restarts a probe on a new connection, with a full timeout, after its keep-alive connection
     /// timed out without a response. A firewall or NAT may have dropped the idle connection's
     /// state.
-    fn give_up_kept(&mut self, slot: Slot, now: Time) {
+    fn restart_on_stale_keep_alive(&mut self, slot: Slot, now: Time) {
         self.stats.reopened += 1;
-        self.slots.cancel(slot);
+        self.slots.cancel_operation(slot);
         let flight = &self.slots[slot];
-        let (index, credit) = (flight.check, flight.credit.anew());
+        let (index, credit) = (flight.check, flight.credit.for_next_probe());
         if self.entries[index].flight != slot {
             return;
         }
-        if self.slots.left() == 0 {
+        if self.slots.free_count() == 0 {
             let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
-            return self.conclude(slot, full, now);
+            return self.conclude_probe(slot, full, now);
         }
-        self.begin_on_new(index, now, credit);
+        self.open_new_connection(index, now, credit);
     }
 
     /// Opens a new connection for a restarted probe, whose timeout counts from `started` and is
     /// extended by `credit`.
-    fn begin_on_new(&mut self, index: u32, started: Time, credit: Credit) {
+    fn open_new_connection(&mut self, index: u32, started: Time, credit: DelayCredit) {
         let entry = &mut self.entries[index];
-        let fresh = self.slots.occupy(index, entry, started);
-        entry.flight = fresh;
-        let flight = &mut self.slots[fresh];
-        flight.begin(started, Some(entry.spec.kind.begin(Fresh::default())));
+        let slot = self.slots.allocate_slot(index, entry, started);
+        entry.flight = slot;
+        let flight = &mut self.slots[slot];
+        flight.begin_probe(
+            started,
+            Some(entry.spec.kind.new_exchange(ProbeParams::default())),
+        );
         flight.credit = credit;
-        self.slots.arm(fresh, started + entry.spec.timeout);
-        self.slots.act(SocketAction::Open(fresh));
+        self.slots.set_deadline(slot, started + entry.spec.timeout);
+        self.slots.push_action(SocketAction::Open(slot));
     }
 
     /// Closes the connection on `slot` and ends its probe with `outcome`.
-    fn finish(&mut self, slot: Slot, outcome: Outcome, reset: bool, now: Time) {
-        self.slots.close(slot, reset);
-        self.conclude(slot, outcome, now);
+    fn close_and_conclude(&mut self, slot: Slot, outcome: Outcome, reset: bool, now: Time) {
+        self.slots.close_connection(slot, reset);
+        self.conclude_probe(slot, outcome, now);
     }
 
     /// Applies the outcome of the probe on `slot` to its check, and schedules the next probe.
-    fn conclude(&mut self, slot: Slot, outcome: Outcome, now: Time) {
-        self.slots.disarm(slot);
+    fn conclude_probe(&mut self, slot: Slot, outcome: Outcome, now: Time) {
+        self.slots.clear_deadline(slot);
         let flight = &self.slots[slot];
         let index = flight.check;
         let entry = &mut self.entries[index];
@@ -461,13 +478,14 @@ impl Dispatcher {
             Some(until) if flight.started <= until => outcome.excuse_local_loss(),
             _ => outcome,
         };
-        let found = Found::of(flight, entry, outcome, now);
-        if !matches!(found.outcome, Outcome::NotMeasured(_)) {
-            self.stats.time(usize::from(entry.kind), &found.phases);
+        let result = ProbeResult::from_outcome(flight, entry, outcome, now);
+        if !matches!(result.outcome, Outcome::NotMeasured(_)) {
+            self.stats
+                .record_timings(usize::from(entry.kind), &result.phases);
         }
-        if let Some(transition) = self.judge(index, &found, now) {
+        if let Some(transition) = self.record_result(index, &result, now) {
             let (flight, entry) = (&self.slots[slot], &self.entries[index]);
-            self.news.tell_of_turn(flight, entry, transition);
+            self.reports.record_transition(flight, entry, transition);
         }
         let entry = &mut self.entries[index];
         self.stats.skipped += self.timetable.reschedule(index, entry, now);
@@ -475,31 +493,32 @@ impl Dispatcher {
 
     /// Accounts for a due probe that was not started.
     pub(super) fn conclude_unstarted(&mut self, index: u32, unmeasured: Unmeasured, now: Time) {
-        self.judge(index, &Found::nothing(unmeasured), now);
+        self.record_result(index, &ProbeResult::not_started(unmeasured), now);
     }
 
     /// Records `result` in the history, the statistics and the check's health, and queues a report
     /// if one is needed. Returns the transition if the verdict changed.
-    fn judge(&mut self, index: u32, found: &Found, now: Time) -> Option<Transition> {
-        let Found {
+    fn record_result(&mut self, index: u32, result: &ProbeResult, now: Time) -> Option<Transition> {
+        let ProbeResult {
             outcome,
             phases,
-            at_once,
-        } = *found;
+            down_at_once,
+        } = *result;
         let entry = &mut self.entries[index];
-        self.news.tell_of(index, entry, outcome, phases, now);
-        self.stats.count(outcome);
-        self.slots.places.count(entry.destination, outcome);
-        if entry.flags.has(CheckFlags::ONCE) {
-            let report = Report::opinion(entry.id, entry.ask, outcome, phases);
-            self.news.opinions.push_back(report);
-            self.retire(index);
+        self.reports
+            .record_probe(index, entry, outcome, phases, now);
+        self.stats.count_outcome(outcome);
+        self.slots.shares.count_outcome(entry.destination, outcome);
+        if entry.flags.contains(CheckFlags::SECOND_OPINION) {
+            let report = Report::second_opinion(entry.id, entry.ask, outcome, phases);
+            self.reports.opinions.push_back(report);
+            self.stop_check(index);
             return None;
         }
-        let (transition, is_news) = entry.record(outcome, phases, at_once);
+        let (transition, needs_report) = entry.record_outcome(outcome, phases, down_at_once);
         self.stats.transitions += u64::from(transition.is_some());
-        if is_news {
-            self.news.list(index, entry);
+        if needs_report {
+            self.reports.enqueue_check(index, entry);
         }
         transition
     }

@@ -23,7 +23,7 @@ const REPORTED_IN_A_ROW: u32 = 8;
 /// The definition and the probing state of one check.
 #[derive(Debug)]
 pub(super) struct RunningCheck {
-    /// When the current or the next probe is due, on the schedule clock.
+    /// The time at which the current or the next probe is due, on the schedule clock.
     pub(super) due: Time,
     /// The slot of the probe in flight, or `NONE`.
     pub(super) flight: u32,
@@ -95,7 +95,7 @@ impl Entries {
     }
 
     /// Drops the check at `index` and makes the index available for reuse.
-    pub(super) fn release(&mut self, index: u32) {
+    pub(super) fn release_entry(&mut self, index: u32) {
         self[index] = RunningCheck::vacant();
         self.free.push(index);
     }
@@ -114,17 +114,17 @@ impl CheckFlags {
     /// The check is stopped, and its entry is released once its slots are closed.
     pub(super) const STOPPED: u16 = 1;
     /// The next measured outcome is reported even if nothing changes.
-    pub(super) const ATTEND: u16 = 2;
+    pub(super) const REPORT_NEXT: u16 = 2;
     /// The check is due and is waiting for a slot.
     pub(super) const WAITING: u16 = 4;
     /// The check is in the queue of checks with pending reports.
-    pub(super) const LISTED: u16 = 8;
+    pub(super) const QUEUED: u16 = 8;
     /// A report of a measured outcome is pending.
     pub(super) const MEASURED: u16 = 16;
     /// A report of unmeasured probes is pending.
     pub(super) const UNMEASURED: u16 = 32;
     /// The entry serves a second-opinion request and is probed only once.
-    pub(super) const ONCE: u16 = 64;
+    pub(super) const SECOND_OPINION: u16 = 64;
     /// The entry is vacant.
     pub(super) const FREE: u16 = 128;
     /// A recent passing probe matched a `degraded_*` condition.
@@ -136,11 +136,11 @@ impl CheckFlags {
     /// The check's due time is on its phase, apart from any delay of the schedule clock.
     pub(super) const ON_PHASE: u16 = 2_048;
 
-    pub(super) const fn has(self, flag: u16) -> bool {
+    pub(super) const fn contains(self, flag: u16) -> bool {
         self.0 & flag != 0
     }
 
-    pub(super) const fn any(self, flags: u16) -> bool {
+    pub(super) const fn contains_any(self, flags: u16) -> bool {
         self.0 & flags != 0
     }
 
@@ -152,7 +152,7 @@ impl CheckFlags {
         self.0 &= !flag;
     }
 
-    pub(super) const fn assign(&mut self, flag: u16, value: bool) {
+    pub(super) const fn set_to(&mut self, flag: u16, value: bool) {
         if value {
             self.set(flag);
         } else {
@@ -176,7 +176,7 @@ impl RunningCheck {
             parked: NONE,
             slots: 0,
             destination: NONE,
-            flags: CheckFlags(CheckFlags::ATTEND),
+            flags: CheckFlags(CheckFlags::REPORT_NEXT),
             reason: Reason::Passed,
             unmeasured: Unmeasured::NotYet,
             kind: spec.kind.index(spec.tls.is_some()) as u8,
@@ -186,7 +186,7 @@ impl RunningCheck {
             latency_us: 0,
             generation,
             health,
-            prepared: spec.kind.prepare(user_agent, spec.tls.is_some()),
+            prepared: spec.kind.prepare_request(user_agent, spec.tls.is_some()),
             spec: Arc::clone(spec),
             id,
             tls: None,
@@ -197,7 +197,7 @@ impl RunningCheck {
 
     /// Returns the time until the next probe, and whether that probe is aligned to the check's
     /// phase. A destination's rate limit can lengthen the configured interval.
-    pub(super) fn step(&self, hurry: bool) -> (Duration, bool) {
+    pub(super) fn next_interval(&self, hurry: bool) -> (Duration, bool) {
         let (wanted, align) = step(&self.spec, &self.health, hurry);
         let gap = self.caps.gap();
         if gap > wanted {
@@ -210,23 +210,30 @@ impl RunningCheck {
     /// Creates the placeholder for an unused index.
     fn vacant() -> Self {
         thread_local! {
-            static NOBODY: Arc<CheckSpec> =
+            static PLACEHOLDER: Arc<CheckSpec> =
                 Arc::new(CheckDraft::tcp(core::net::SocketAddr::from(([127, 0, 0, 1], 1))).build().unwrap());
         }
-        let nobody = NOBODY.with(Arc::clone);
-        let health = Health::new(nobody.rule);
-        let mut entry = Self::new(CheckId([0; 16]), &nobody, 0, health, Caps::default(), "");
+        let placeholder = PLACEHOLDER.with(Arc::clone);
+        let health = Health::new(placeholder.rule);
+        let mut entry = Self::new(
+            CheckId([0; 16]),
+            &placeholder,
+            0,
+            health,
+            Caps::default(),
+            "",
+        );
         entry.flags = CheckFlags(CheckFlags::STOPPED | CheckFlags::FREE);
         entry
     }
 
     /// Applies `outcome` to the check. Returns the transition, if any, and whether a report is
     /// needed. If `down_at_once` is set, a failure marks the check Down immediately.
-    pub(super) fn record(
+    pub(super) fn record_outcome(
         &mut self,
         outcome: Outcome,
         phases: Phases,
-        at_once: bool,
+        down_at_once: bool,
     ) -> (Option<Transition>, bool) {
         let (passed, reason) = match outcome {
             Outcome::NotMeasured(unmeasured) => return (None, self.record_unmeasured(unmeasured)),
@@ -239,12 +246,12 @@ impl RunningCheck {
         self.flags.clear(CheckFlags::UNMEASURED);
         self.latency_us = phases.total_us;
         let was_contrary = self.health.contrary() > 0;
-        let transition = if at_once && !passed {
+        let transition = if down_at_once && !passed {
             self.health.record_down()
         } else {
             self.health.record(passed)
         };
-        let was_degraded = self.flags.has(CheckFlags::DEGRADED);
+        let was_degraded = self.flags.contains(CheckFlags::DEGRADED);
         if phases.degraded {
             self.flags.set(CheckFlags::DEGRADED);
             self.clean_in_a_row = 0;
@@ -257,16 +264,16 @@ impl RunningCheck {
             }
         }
         // Report the first contradicting outcome, because the POP core correlates early failures.
-        let turned = was_contrary != (self.health.contrary() > 0);
-        let is_news = transition.is_some()
-            || turned
-            || was_degraded != self.flags.has(CheckFlags::DEGRADED)
-            || self.flags.has(CheckFlags::ATTEND);
-        if is_news {
-            self.flags.clear(CheckFlags::ATTEND);
+        let contradiction_changed = was_contrary != (self.health.contrary() > 0);
+        let needs_report = transition.is_some()
+            || contradiction_changed
+            || was_degraded != self.flags.contains(CheckFlags::DEGRADED)
+            || self.flags.contains(CheckFlags::REPORT_NEXT);
+        if needs_report {
+            self.flags.clear(CheckFlags::REPORT_NEXT);
             self.flags.set(CheckFlags::MEASURED);
         }
-        (transition, is_news)
+        (transition, needs_report)
     }
 
     /// Records a probe that was not measured. Returns `true` if a report is needed.
@@ -274,20 +281,21 @@ impl RunningCheck {
         self.unmeasured = unmeasured;
         self.unmeasured_in_a_row = self.unmeasured_in_a_row.saturating_add(1);
         let count = self.unmeasured_in_a_row;
-        let is_news = count <= REPORTED_IN_A_ROW || count.is_power_of_two();
-        if is_news {
+        let needs_report = count <= REPORTED_IN_A_ROW || count.is_power_of_two();
+        if needs_report {
             // Also report the next measured outcome, so that the caller learns of the recovery.
-            self.flags.set(CheckFlags::ATTEND | CheckFlags::UNMEASURED);
+            self.flags
+                .set(CheckFlags::REPORT_NEXT | CheckFlags::UNMEASURED);
         }
-        is_news
+        needs_report
     }
 
     /// Returns the check's next pending report, if any, and clears its flag.
     pub(super) fn take_report(&mut self) -> Option<Report> {
-        if self.flags.has(CheckFlags::STOPPED) {
+        if self.flags.contains(CheckFlags::STOPPED) {
             return None;
         }
-        let kind = if self.flags.has(CheckFlags::MEASURED) {
+        let kind = if self.flags.contains(CheckFlags::MEASURED) {
             self.flags.clear(CheckFlags::MEASURED);
             ReportKind::Measured {
                 verdict: self.health.verdict(),
@@ -295,13 +303,13 @@ impl RunningCheck {
                 contrary: self.health.contrary(),
                 latency_us: self.latency_us,
             }
-        } else if self.flags.has(CheckFlags::UNMEASURED) {
+        } else if self.flags.contains(CheckFlags::UNMEASURED) {
             self.flags.clear(CheckFlags::UNMEASURED);
             ReportKind::Unmeasured {
                 reason: self.unmeasured,
                 in_a_row: self.unmeasured_in_a_row,
             }
-        } else if self.flags.has(CheckFlags::CERTIFICATE)
+        } else if self.flags.contains(CheckFlags::CERTIFICATE)
             && let Some(not_after_s) = self.tls.as_ref().and_then(|tls| tls.not_after_s())
         {
             self.flags.clear(CheckFlags::CERTIFICATE);
@@ -313,7 +321,7 @@ impl RunningCheck {
             check: self.id,
             generation: self.generation,
             kind,
-            degraded: self.flags.has(CheckFlags::DEGRADED),
+            degraded: self.flags.contains(CheckFlags::DEGRADED),
         })
     }
 }

@@ -3,7 +3,7 @@
 use watchfire_wire::Time;
 
 use super::boundary::NONE;
-use super::credit::Credit;
+use super::credit::DelayCredit;
 use super::entry::RunningCheck;
 use crate::kind::AnyExchange;
 use crate::outcome::Phases;
@@ -37,13 +37,13 @@ pub(super) struct Flight {
     /// Whether the exchange's outgoing bytes are being sent.
     pub(super) sending: bool,
     /// Whether the PROXY header has yet to be sent on a plaintext connection.
-    pub(super) headed: bool,
+    pub(super) header_pending: bool,
     /// The PROXY header, followed by the first request if both are sent together.
     pub(super) header: Vec<u8>,
     /// Whether an earlier probe has used this connection.
     pub(super) reused: bool,
     /// Whether the datagram has been retransmitted.
-    pub(super) repeated: bool,
+    pub(super) retransmitted: bool,
     /// The number of datagrams that the probe has received.
     pub(super) datagrams: u8,
     pub(super) started: Time,
@@ -51,65 +51,65 @@ pub(super) struct Flight {
     pub(super) connect_us: u32,
     pub(super) tls_us: u32,
     pub(super) first_byte_us: u32,
-    pub(super) credit: Credit,
+    pub(super) credit: DelayCredit,
     /// The protocol state machine, or `None` if the slot is free or its probe is half-open.
     pub(super) exchange: Option<AnyExchange>,
     pub(super) tls: Option<Box<Session>>,
     /// The first bytes of the response, captured only if the probe can change the verdict.
-    pub(super) heard: Vec<u8>,
+    pub(super) response_head: Vec<u8>,
 }
 
 impl Flight {
-    pub(super) const fn free() -> Self {
+    pub(super) const fn vacant() -> Self {
         Self {
             check: NONE,
             stage: Stage::Free,
             socket_mode: SocketMode::Full,
             sending: false,
-            headed: false,
+            header_pending: false,
             header: Vec::new(),
             reused: false,
-            repeated: false,
+            retransmitted: false,
             datagrams: 0,
             started: Time::ZERO,
             connect_us: NONE,
             tls_us: NONE,
             first_byte_us: NONE,
-            credit: Credit::NONE,
+            credit: DelayCredit::NONE,
             exchange: None,
             tls: None,
-            heard: Vec::new(),
+            response_head: Vec::new(),
         }
     }
 
     /// Resets the per-probe state for a probe that starts at `now`.
-    pub(super) fn begin(&mut self, now: Time, exchange: Option<AnyExchange>) {
+    pub(super) fn begin_probe(&mut self, now: Time, exchange: Option<AnyExchange>) {
         self.started = now;
         self.connect_us = NONE;
         self.tls_us = NONE;
         self.first_byte_us = NONE;
-        self.credit = self.credit.anew();
+        self.credit = self.credit.for_next_probe();
         self.exchange = exchange;
         self.sending = false;
-        self.headed = false;
+        self.header_pending = false;
         self.header.clear();
-        self.repeated = false;
+        self.retransmitted = false;
         self.datagrams = 0;
-        self.heard.clear();
+        self.response_head.clear();
     }
 
     /// Returns the bytes that the driver must send next on this slot.
-    pub(super) fn outgoing<'a>(&'a self, entry: &'a RunningCheck) -> &'a [u8] {
+    pub(super) fn outgoing_bytes<'a>(&'a self, entry: &'a RunningCheck) -> &'a [u8] {
         match (&self.tls, &self.exchange) {
-            (Some(session), _) => session.outgoing(),
-            (None, Some(_)) if self.headed => &self.header,
-            (None, Some(exchange)) => exchange.outgoing(&entry.prepared),
+            (Some(session), _) => session.outgoing_bytes(),
+            (None, Some(_)) if self.header_pending => &self.header,
+            (None, Some(exchange)) => exchange.outgoing_bytes(&entry.prepared),
             (None, None) => &[],
         }
     }
 
     /// Returns `true` if the slot has a probe whose outcome is not known yet.
-    pub(super) const fn in_progress(&self) -> bool {
+    pub(super) const fn is_in_progress(&self) -> bool {
         matches!(self.stage, Stage::Opening | Stage::Exchanging)
     }
 
@@ -119,7 +119,7 @@ impl Flight {
     }
 
     /// Returns the timings of a probe that ends at `now`.
-    pub(super) fn phases(&self, now: Time) -> Phases {
+    pub(super) fn phases_at(&self, now: Time) -> Phases {
         let known = |us: u32| (us != NONE).then_some(us);
         Phases {
             connect_us: known(self.connect_us),

@@ -15,13 +15,13 @@ mod credit;
 mod datagram;
 mod dispatcher;
 mod entry;
+mod fair_share;
 mod flight;
-mod news;
 mod nonces;
-mod places;
 mod probe;
 mod queue;
 mod report;
+mod report_queue;
 mod sessions;
 mod slots;
 mod timetable;
@@ -103,7 +103,7 @@ impl Engine {
             // The caller may not have received the earlier certificate report.
             entry
                 .flags
-                .set(CheckFlags::ATTEND | CheckFlags::CERTIFICATE);
+                .set(CheckFlags::REPORT_NEXT | CheckFlags::CERTIFICATE);
             return Ok(());
         }
         let health = match inherited {
@@ -114,12 +114,12 @@ impl Engine {
             None => Health::new(spec.rule),
         };
         let entry = RunningCheck::new(id, spec, generation, health, caps, &self.user_agent);
-        let index = self.dispatcher.insert(entry)?;
+        let index = self.dispatcher.insert_check(entry)?;
         self.index.insert(id, index);
         let Dispatcher {
             timetable, entries, ..
         } = &mut self.dispatcher;
-        timetable.enter(index, &mut entries[index], first, now);
+        timetable.schedule_first_probe(index, &mut entries[index], first, now);
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl Engine {
     /// address. An idle connection is closed and the TLS session is discarded, because the new
     /// address may be a different server.
     pub fn retarget(&mut self, id: CheckId, spec: &Arc<CheckSpec>, caps: Caps) {
-        debug_assert_eq!(spec.id(), id, "only the address is another");
+        debug_assert_eq!(spec.id(), id, "retargeting must change only the address");
         let Some(&index) = self.index.get(&id) else {
             return;
         };
@@ -145,8 +145,8 @@ impl Engine {
             let Dispatcher {
                 timetable, entries, ..
             } = &mut self.dispatcher;
-            timetable.leave(&entries[index].spec);
-            self.dispatcher.retire(index);
+            timetable.remove_check_rate(&entries[index].spec);
+            self.dispatcher.stop_check(index);
         }
     }
 
@@ -157,7 +157,7 @@ impl Engine {
         for id in ids {
             self.stop(id);
         }
-        self.dispatcher.retire_questions();
+        self.dispatcher.cancel_second_opinions();
         self.dispatcher.slots.cancel_all();
     }
 
@@ -165,14 +165,16 @@ impl Engine {
     /// default is `true`.
     #[doc(alias = "set_fast_interval_enabled")]
     pub const fn set_hurry(&mut self, hurry: bool) {
-        self.dispatcher.timetable.set_hurry(hurry);
+        self.dispatcher.timetable.set_fast_interval_enabled(hurry);
     }
 
     /// Requests a report of the next measured outcome of check `id`, even if nothing changes.
     #[doc(alias = "request_report")]
     pub fn attend(&mut self, id: CheckId) {
         if let Some(&index) = self.index.get(&id) {
-            self.dispatcher.entries[index].flags.set(CheckFlags::ATTEND);
+            self.dispatcher.entries[index]
+                .flags
+                .set(CheckFlags::REPORT_NEXT);
         }
     }
 
@@ -182,7 +184,7 @@ impl Engine {
     /// ignored if the probe would compete with scheduled probes for a slot, a rate cap or CPU time.
     pub fn expedite(&mut self, id: CheckId, now: Time) {
         if let Some(&index) = self.index.get(&id) {
-            self.dispatcher.expedite(index, now);
+            self.dispatcher.expedite_probe(index, now);
         }
     }
 
@@ -192,10 +194,10 @@ impl Engine {
         let Dispatcher {
             sessions, entries, ..
         } = &mut self.dispatcher;
-        sessions.trust(tls);
+        sessions.set_context(tls);
         for (_, entry) in entries.iter_mut() {
             // The cached session was verified against the previous context's trust anchors.
-            sessions.forget(entry);
+            sessions.discard_tls_state(entry);
         }
     }
 
@@ -208,8 +210,8 @@ impl Engine {
         let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
         entry.due = now;
         entry.ask = ask;
-        entry.flags.set(CheckFlags::ONCE);
-        self.dispatcher.ask(entry, now);
+        entry.flags.set(CheckFlags::SECOND_OPINION);
+        self.dispatcher.queue_second_opinion(entry, now);
     }
 
     /// Removes and returns the next pending report. Reports that are not collected are coalesced,
@@ -235,13 +237,13 @@ impl Engine {
     /// probes a single check for display.
     #[doc(alias = "set_recorder")]
     pub fn record(&mut self, recorder: Arc<Recorder>) {
-        self.dispatcher.news.recorder = Some(recorder);
+        self.dispatcher.reports.recorder = Some(recorder);
     }
 
     /// Starts collecting a record of every finished probe for [`take_probed`](Self::take_probed).
     #[doc(alias = "enable_history")]
     pub fn tell_of_probes(&mut self) {
-        self.dispatcher.news.probed.get_or_insert_default();
+        self.dispatcher.reports.history.get_or_insert_default();
     }
 
     /// Moves the records of finished probes to the end of `into`. After
@@ -249,8 +251,8 @@ impl Engine {
     /// unbounded.
     #[doc(alias = "take_finished_probes")]
     pub fn take_probed(&mut self, into: &mut Vec<EndedProbe>) {
-        if let Some(probed) = &mut self.dispatcher.news.probed {
-            into.append(probed);
+        if let Some(history) = &mut self.dispatcher.reports.history {
+            into.append(history);
         }
     }
 
@@ -263,9 +265,9 @@ impl Engine {
             ..
         } = &mut self.dispatcher;
         stats.checks = self.index.len() as u64;
-        stats.slots = u64::from(slots.in_use());
-        stats.parked = u64::from(slots.parked());
-        stats.waiting = (slots.places.waiting() + timetable.in_line()) as u64;
+        stats.slots = u64::from(slots.in_use_count());
+        stats.parked = u64::from(slots.parked_count());
+        stats.waiting = (slots.shares.waiting_count() + timetable.round_robin_len()) as u64;
         stats
     }
 
@@ -273,7 +275,7 @@ impl Engine {
     /// grows by `d` in a period `t`, every interval is stretched by the factor `t / (t - d)`.
     #[must_use]
     pub const fn schedule_delay(&self) -> Duration {
-        self.dispatcher.timetable.delay()
+        self.dispatcher.timetable.schedule_delay()
     }
 
     /// Returns and resets the number of local errors and the total number of outcomes, as input for
@@ -281,7 +283,7 @@ impl Engine {
     /// most tenants.
     #[doc(alias = "take_local_error_counts")]
     pub fn take_trouble(&mut self) -> (u64, u64) {
-        self.dispatcher.slots.places.take_trouble()
+        self.dispatcher.slots.shares.take_local_error_counts()
     }
 }
 
@@ -310,7 +312,7 @@ impl Engine {
     /// `now`, so that the time in between does not count as their latency.
     pub fn advance_from(&mut self, polled: Time, now: Time) {
         self.dispatcher.expire_probes(polled);
-        self.dispatcher.start_due(now);
+        self.dispatcher.start_due_probes(now);
     }
 
     /// Replaces the contents of `into` with the actions that the driver must perform, in order. The
@@ -324,7 +326,7 @@ impl Engine {
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
         let deadline = self.dispatcher.slots.next_deadline();
-        let start = self.dispatcher.next_start();
+        let start = self.dispatcher.next_start_time();
         start.into_iter().chain(deadline).min()
     }
 
@@ -357,7 +359,7 @@ impl Engine {
     /// [`Completion::Connected`]; otherwise the line is `PROXY UNKNOWN`.
     pub fn set_addresses(&mut self, slot: Slot, local: SocketAddr, peer: SocketAddr) {
         if self.needs_addresses(slot) && self.dispatcher.slots[slot].stage == Stage::Opening {
-            self.dispatcher.slots[slot].header = proxy::v1_line(local, peer);
+            self.dispatcher.slots[slot].header = proxy::format_v1_line(local, peer);
         }
     }
 
@@ -372,12 +374,12 @@ impl Engine {
     #[must_use]
     pub fn outgoing(&self, slot: Slot) -> &[u8] {
         let flight = &self.dispatcher.slots[slot];
-        flight.outgoing(&self.dispatcher.entries[flight.check])
+        flight.outgoing_bytes(&self.dispatcher.entries[flight.check])
     }
 
     /// Returns the number of slots that hold a connection, including those that are closing.
     #[must_use]
     pub const fn slots_in_use(&self) -> u32 {
-        self.dispatcher.slots.in_use()
+        self.dispatcher.slots.in_use_count()
     }
 }

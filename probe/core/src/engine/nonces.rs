@@ -13,7 +13,7 @@ impl Nonces {
         Self { seed, drawn: 0 }
     }
 
-    pub(super) fn next(&mut self) -> u128 {
+    pub(super) fn next_nonce(&mut self) -> u128 {
         self.drawn += 1;
         let hash = blake3::keyed_hash(&self.seed, &self.drawn.to_le_bytes());
         let (nonce, _) = hash.as_bytes().split_at(16);

@@ -1,4 +1,4 @@
-//! What an engine reports to the POP core.
+//! The reports that an engine sends to the POP core.
 
 use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict, Vote};
 
@@ -61,7 +61,7 @@ pub enum ReportKind {
 }
 
 impl Report {
-    pub(super) const fn opinion(
+    pub(super) const fn second_opinion(
         check: CheckId,
         ask: u64,
         outcome: Outcome,

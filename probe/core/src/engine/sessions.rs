@@ -21,44 +21,45 @@ impl Sessions {
         }
     }
 
-    /// Starts a handshake for `entry`. If `is_watched` is set, the session also records a chain
+    /// Starts a handshake for `entry`. If `is_recorded` is set, the session also records a chain
     /// that fails verification.
-    pub(super) fn begin(
+    pub(super) fn start_handshake(
         &mut self,
         entry: &mut RunningCheck,
-        is_watched: bool,
+        is_recorded: bool,
         now: Time,
     ) -> Result<Box<Session>, Outcome> {
         let (Some(client), Some(tls)) = (&mut self.client, &entry.spec.tls) else {
             return Err(Outcome::NotMeasured(Unmeasured::Unsupported));
         };
         let memory = entry.tls.get_or_insert_with(|| {
-            let remembers = !entry.flags.has(CheckFlags::ONCE) && tls.resumes();
-            Box::new(TlsMemory::new(remembers, entry.id))
+            let stores_sessions =
+                !entry.flags.contains(CheckFlags::SECOND_OPINION) && tls.resumes_sessions();
+            Box::new(TlsMemory::new(stores_sessions, entry.id))
         });
-        if is_watched {
-            memory.be_curious();
+        if is_recorded {
+            memory.capture_rejected_chain();
         }
-        client.connect(tls, entry.spec.kind.alpn(), memory, now)
+        client.connect(tls, entry.spec.kind.required_alpn(), memory, now)
     }
 
     /// Returns whether the connection of `entry` may stay open. It must be closed when a full
     /// handshake is due.
     #[inline]
-    pub(super) fn may_keep(&self, entry: &RunningCheck, now: Time) -> bool {
+    pub(super) fn may_keep_alive(&self, entry: &RunningCheck, now: Time) -> bool {
         match (&entry.tls, &self.client) {
-            (Some(memory), Some(client)) => !memory.wants_full(now, client.wall_s()),
+            (Some(memory), Some(client)) => !memory.needs_full_handshake(now, client.wall_s()),
             _ => true,
         }
     }
 
     /// Discards the TLS state of `entry`.
-    pub(super) fn forget(&mut self, entry: &mut RunningCheck) {
+    pub(super) fn discard_tls_state(&mut self, entry: &mut RunningCheck) {
         entry.tls = None;
     }
 
     /// Uses `context` for all later handshakes, and discards the cached verifications.
-    pub(super) fn trust(&mut self, context: Arc<TlsContext>) {
+    pub(super) fn set_context(&mut self, context: Arc<TlsContext>) {
         self.client = Some(TlsClient::new(context));
     }
 }

@@ -7,8 +7,8 @@ use watchfire_wire::Time;
 
 use super::boundary::{NONE, Pacing, Slot, SocketAction};
 use super::entry::RunningCheck;
+use super::fair_share::SlotShares;
 use super::flight::{Flight, Stage};
-use super::places::Places;
 use super::turn::Turn;
 use crate::limits::{PARKED_PERCENT, SLOTS};
 use crate::wheel::Wheel;
@@ -26,7 +26,7 @@ pub(super) struct Slots {
     actions: Vec<SocketAction>,
     turn: Turn,
     /// The slot usage of each tenant, and the due checks that wait for a slot.
-    pub(super) places: Places,
+    pub(super) shares: SlotShares,
 }
 
 impl Index<Slot> for Slots {
@@ -64,36 +64,41 @@ impl Slots {
             deadlines: Wheel::new(now),
             actions: Vec::new(),
             turn: Turn::default(),
-            places: Places::default(),
+            shares: SlotShares::default(),
         }
     }
 
     /// Returns the number of slots that hold a connection, including those that are closing.
-    pub(super) const fn in_use(&self) -> u32 {
+    pub(super) const fn in_use_count(&self) -> u32 {
         self.in_use
     }
 
     /// Returns the number of free slots.
     #[inline]
-    pub(super) const fn left(&self) -> u32 {
+    pub(super) const fn free_count(&self) -> u32 {
         self.max - self.in_use
     }
 
     /// Returns the number of idle keep-alive connections.
-    pub(super) const fn parked(&self) -> u32 {
+    pub(super) const fn parked_count(&self) -> u32 {
         self.parked
     }
 
     /// Allocates a slot for the check at `index`. The caller must ensure that one is free.
     #[inline]
-    pub(super) fn occupy(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> Slot {
+    pub(super) fn allocate_slot(
+        &mut self,
+        index: u32,
+        entry: &mut RunningCheck,
+        now: Time,
+    ) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
-            self.flights.push(Flight::free());
+            self.flights.push(Flight::vacant());
             (self.flights.len() - 1) as Slot
         });
         entry.slots += 1;
         self.in_use += 1;
-        self.places.take(entry.destination);
+        self.shares.acquire_slot(entry.destination);
         let flight = &mut self.flights[slot as usize];
         flight.check = index;
         flight.stage = Stage::Opening;
@@ -105,58 +110,58 @@ impl Slots {
 
     /// Frees `slot` after its connection has been closed.
     #[inline]
-    pub(super) fn vacate(&mut self, slot: Slot, entry: &mut RunningCheck) {
+    pub(super) fn free_slot(&mut self, slot: Slot, entry: &mut RunningCheck) {
         let flight = &mut self.flights[slot as usize];
         flight.stage = Stage::Free;
         flight.tls = None;
         flight.exchange = None;
-        flight.heard = Vec::new();
+        flight.response_head = Vec::new();
         flight.header = Vec::new();
         self.in_use -= 1;
         self.free.push(slot);
         entry.slots -= 1;
-        self.places.give(entry.destination);
+        self.shares.release_slot(entry.destination);
     }
 
     /// Returns `true` if the keep-alive limits allow the check `entry` to keep a connection open.
-    pub(super) fn may_park(&self, entry: &RunningCheck) -> bool {
+    pub(super) fn may_park_connection(&self, entry: &RunningCheck) -> bool {
         let room = self.parked_max.saturating_sub(self.parked);
-        self.places.may_park(entry.destination, room)
+        self.shares.may_park_connection(entry.destination, room)
     }
 
     /// Keeps the connection on `slot` open for the next probe of `entry`, and watches it for
     /// events.
-    pub(super) fn park(&mut self, slot: Slot, entry: &mut RunningCheck) {
+    pub(super) fn park_connection(&mut self, slot: Slot, entry: &mut RunningCheck) {
         self.flights[slot as usize].stage = Stage::Parked;
         entry.parked = slot;
         self.parked += 1;
-        self.places.parked(entry.destination, true);
+        self.shares.update_parked_count(entry.destination, true);
         self.actions.push(SocketAction::Watch(slot));
     }
 
     /// Removes and returns the idle connection of `entry`, if any. The caller must reuse or close
     /// it.
     #[inline]
-    pub(super) fn unpark(&mut self, entry: &mut RunningCheck) -> Option<Slot> {
+    pub(super) fn unpark_connection(&mut self, entry: &mut RunningCheck) -> Option<Slot> {
         let parked = core::mem::replace(&mut entry.parked, NONE);
         if parked == NONE {
             return None;
         }
         self.parked -= 1;
-        self.places.parked(entry.destination, false);
+        self.shares.update_parked_count(entry.destination, false);
         Some(parked)
     }
 
     /// Queues `action` for the driver.
     #[inline]
-    pub(super) fn act(&mut self, action: SocketAction) {
+    pub(super) fn push_action(&mut self, action: SocketAction) {
         self.actions.push(action);
     }
 
     /// Queues the close of `slot`. `reset` requests a TCP reset and is ignored for datagram
     /// sockets.
     #[inline]
-    pub(super) fn close(&mut self, slot: Slot, reset: bool) {
+    pub(super) fn close_connection(&mut self, slot: Slot, reset: bool) {
         let flight = &mut self.flights[slot as usize];
         flight.stage = Stage::Closing;
         let reset = reset && !flight.socket_mode.is_datagram();
@@ -164,7 +169,7 @@ impl Slots {
     }
 
     /// Cancels the pending operation and the deadline of `slot`.
-    pub(super) fn cancel(&mut self, slot: Slot) {
+    pub(super) fn cancel_operation(&mut self, slot: Slot) {
         self.flights[slot as usize].stage = Stage::Ending;
         self.deadlines.disarm(slot);
         self.actions.push(SocketAction::Cancel(slot));
@@ -173,45 +178,45 @@ impl Slots {
     /// Cancels every probe in progress.
     pub(super) fn cancel_all(&mut self) {
         for slot in 0..self.flights.len() as Slot {
-            if self[slot].in_progress() {
-                self.cancel(slot);
+            if self[slot].is_in_progress() {
+                self.cancel_operation(slot);
             }
         }
     }
 
     /// Sets the deadline of the probe on `slot` to `until`.
     #[inline]
-    pub(super) fn arm(&mut self, slot: Slot, until: Time) {
+    pub(super) fn set_deadline(&mut self, slot: Slot, until: Time) {
         self.deadlines.arm(slot, until);
     }
 
     /// Removes the deadline of the probe on `slot`.
     #[inline]
-    pub(super) fn disarm(&mut self, slot: Slot) {
+    pub(super) fn clear_deadline(&mut self, slot: Slot) {
         self.deadlines.disarm(slot);
     }
 
     /// Calls `fire` with each slot whose deadline has passed at `now`.
-    pub(super) fn expire(&mut self, now: Time, fire: impl FnMut(Slot)) {
-        self.deadlines.expire(now, fire);
+    pub(super) fn expire_deadlines(&mut self, now: Time, fire: impl FnMut(Slot)) {
+        self.deadlines.fire_expired(now, fire);
     }
 
     /// Returns a lower bound on the next probe deadline, or `None` if there is no deadline.
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.deadlines.next()
+        self.deadlines.next_deadline()
     }
 
     /// Begins a turn of the driver that was delayed by `late_us`, and credits the affected probes.
     pub(super) fn begin_turn(&mut self, late_us: u64) {
-        self.turn.begin(late_us, &mut self.flights);
+        self.turn.begin_turn(late_us, &mut self.flights);
     }
 
     /// Credits the current turn's delay to the probe on `slot`, which has an event, and returns its
     /// state.
     #[inline]
-    pub(super) fn look_at(&mut self, slot: Slot) -> &mut Flight {
+    pub(super) fn credit_delay_and_get(&mut self, slot: Slot) -> &mut Flight {
         let flight = &mut self.flights[slot as usize];
-        self.turn.credit(flight);
+        self.turn.credit_delay(flight);
         flight
     }
 
@@ -219,6 +224,6 @@ impl Slots {
     pub(super) fn take_actions(&mut self, into: &mut Vec<SocketAction>) {
         into.clear();
         core::mem::swap(&mut self.actions, into);
-        self.turn.hand_over(into);
+        self.turn.record_submitted(into);
     }
 }

@@ -26,9 +26,9 @@ use crate::wheel::Wheel;
 pub(super) struct Timetable {
     pacing: Pacing,
     schedule: Schedule,
-    /// How far the schedule clock is behind the monotonic clock.
+    /// The time by which the schedule clock is behind the monotonic clock.
     delay: Duration,
-    /// When `delay` last grew, in schedule time.
+    /// The time at which `delay` last grew, in schedule time.
     delayed_at: Option<Time>,
     /// Fires when a check is due, in schedule time.
     timers: Wheel,
@@ -40,14 +40,14 @@ pub(super) struct Timetable {
     /// The total number of probes per 1,000 seconds, at the checks' base intervals.
     per_1000_s: u64,
     /// Whether a check whose verdict is in doubt is probed at its fast interval.
-    hurry: bool,
+    use_fast_interval: bool,
 }
 
 /// An entry of the backlog.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fired {
     pub(super) index: u32,
-    /// When the thread noticed that the check was due, in schedule time.
+    /// The time at which the thread noticed that the check was due, in schedule time.
     at: Time,
 }
 
@@ -73,12 +73,12 @@ impl Timetable {
             backlog: VecDeque::new(),
             round: VecDeque::new(),
             per_1000_s: 0,
-            hurry: true,
+            use_fast_interval: true,
         }
     }
 
-    pub(super) const fn set_hurry(&mut self, hurry: bool) {
-        self.hurry = hurry;
+    pub(super) const fn set_fast_interval_enabled(&mut self, use_fast_interval: bool) {
+        self.use_fast_interval = use_fast_interval;
     }
 
     /// Returns `true` if checks have due times, and `false` if they are probed round-robin.
@@ -87,86 +87,97 @@ impl Timetable {
     }
 
     /// Returns the total time that the schedule clock has lost.
-    pub(super) const fn delay(&self) -> Duration {
+    pub(super) const fn schedule_delay(&self) -> Duration {
         self.delay
     }
 
     /// Converts monotonic time to schedule time.
     #[inline]
-    fn clock(&self, now: Time) -> Time {
+    fn to_schedule_time(&self, now: Time) -> Time {
         now - self.delay
     }
 
     /// Returns the time since the check was due, on the schedule clock.
     #[inline]
     pub(super) fn lateness_us(&self, entry: &RunningCheck, now: Time) -> u64 {
-        self.clock(now).0.saturating_sub(entry.due.0)
+        self.to_schedule_time(now).0.saturating_sub(entry.due.0)
     }
 
     /// Schedules the first probe of a check.
-    pub(super) fn enter(&mut self, index: u32, entry: &mut RunningCheck, first: First, now: Time) {
-        self.per_1000_s += per_1000_s(&entry.spec);
+    pub(super) fn schedule_first_probe(
+        &mut self,
+        index: u32,
+        entry: &mut RunningCheck,
+        first: First,
+        now: Time,
+    ) {
+        self.per_1000_s += probes_per_1000_s(&entry.spec);
         self.schedule.gather(self.per_1000_s);
         if !self.is_scheduled() {
-            return self.line_up(index, entry, now);
+            return self.push_round_robin(index, entry, now);
         }
         let first = match first {
-            First::At(at) => First::At(self.clock(at)),
+            First::At(at) => First::At(self.to_schedule_time(at)),
             First::Phase { .. } | First::AfterPhase(_) => first,
         };
         entry
             .flags
-            .assign(CheckFlags::ON_PHASE, first == First::PHASE);
-        entry.due = (self.schedule).begin(entry.id, entry.spec.interval, first, self.clock(now));
+            .set_to(CheckFlags::ON_PHASE, first == First::PHASE);
+        entry.due = (self.schedule).begin(
+            entry.id,
+            entry.spec.interval,
+            first,
+            self.to_schedule_time(now),
+        );
         self.timers.arm(index, entry.due);
     }
 
     /// Removes a stopped check from the rate that determines the batching of starts.
-    pub(super) fn leave(&mut self, spec: &CheckSpec) {
-        self.per_1000_s -= per_1000_s(spec);
+    pub(super) fn remove_check_rate(&mut self, spec: &CheckSpec) {
+        self.per_1000_s -= probes_per_1000_s(spec);
         self.schedule.gather(self.per_1000_s);
     }
 
     /// Appends a check to the round-robin queue.
-    pub(super) fn line_up(&mut self, index: u32, entry: &mut RunningCheck, due: Time) {
+    pub(super) fn push_round_robin(&mut self, index: u32, entry: &mut RunningCheck, due: Time) {
         entry.due = due;
         entry.flags.set(CheckFlags::WAITING);
         self.round.push_back(index);
     }
 
     /// Returns the number of checks in the round-robin queue.
-    pub(super) fn in_line(&self) -> usize {
+    pub(super) fn round_robin_len(&self) -> usize {
         self.round.len()
     }
 
     /// Returns the first check in the round-robin queue.
-    pub(super) fn first_in_line(&self) -> Option<u32> {
+    pub(super) fn peek_round_robin(&self) -> Option<u32> {
         self.round.front().copied()
     }
 
     /// Removes the first check from the round-robin queue.
-    pub(super) fn take_first(&mut self) {
+    pub(super) fn pop_round_robin(&mut self) {
         self.round.pop_front();
     }
 
     /// Advances the schedule clock as far as the backlog allows, and appends the checks that are
     /// due to the backlog.
-    pub(super) fn advance(&mut self, now: Time) {
+    pub(super) fn advance_clock(&mut self, now: Time) {
         if let Some(oldest) = self.backlog.front() {
-            let lost = self.clock(now).since(oldest.at + BACKLOG_MAX);
+            let lost = self.to_schedule_time(now).since(oldest.at + BACKLOG_MAX);
             if !lost.is_zero() {
                 self.delay += lost;
-                self.delayed_at = Some(self.clock(now));
-                self.schedule.set_back(lost);
+                self.delayed_at = Some(self.to_schedule_time(now));
+                self.schedule.add_clock_delay(lost);
             }
         }
-        let at = self.clock(now);
+        let at = self.to_schedule_time(now);
         let backlog = &mut self.backlog;
-        (self.timers).expire(at, |index| backlog.push_back(Fired { index, at }));
+        (self.timers).fire_expired(at, |index| backlog.push_back(Fired { index, at }));
     }
 
     /// Returns the checks in the backlog, oldest first.
-    pub(super) fn backlog(&self) -> impl Iterator<Item = u32> + Clone {
+    pub(super) fn iter_backlog(&self) -> impl Iterator<Item = u32> + Clone {
         self.backlog.iter().map(|fired| fired.index)
     }
 
@@ -178,9 +189,9 @@ impl Timetable {
 
     /// Returns when the timetable needs the next turn. `can_start` is `false` while the backlog is
     /// waiting for free slots.
-    pub(super) fn next(&self, can_start: bool) -> Option<Time> {
+    pub(super) fn next_wakeup(&self, can_start: bool) -> Option<Time> {
         let next = match self.backlog.front() {
-            None => self.timers.next()?,
+            None => self.timers.next_deadline()?,
             Some(oldest) if can_start => oldest.at,
             // Nothing can start, but the delay must stay up to date.
             Some(oldest) => oldest.at + 2 * BACKLOG_MAX,
@@ -189,40 +200,48 @@ impl Timetable {
     }
 
     /// Returns whether a check is waiting for its due time.
-    pub(super) fn is_idle(&self, index: u32) -> bool {
+    pub(super) fn is_awaiting_due_time(&self, index: u32) -> bool {
         self.timers.is_armed(index)
     }
 
     /// Returns whether overload has just delayed the schedule.
-    pub(super) fn is_stretched(&self, now: Time) -> bool {
-        (self.delayed_at).is_some_and(|at| self.clock(now).since(at) <= BACKLOG_MAX)
+    pub(super) fn is_schedule_stretched(&self, now: Time) -> bool {
+        (self.delayed_at).is_some_and(|at| self.to_schedule_time(now).since(at) <= BACKLOG_MAX)
     }
 
     /// Makes an idle check due now. The caller must start its probe.
-    pub(super) fn bring_forward(&mut self, index: u32, entry: &mut RunningCheck, now: Time) {
+    pub(super) fn make_due_now(&mut self, index: u32, entry: &mut RunningCheck, now: Time) {
         self.timers.disarm(index);
-        entry.due = self.clock(now);
+        entry.due = self.to_schedule_time(now);
         entry.flags.clear(CheckFlags::ON_PHASE);
     }
 
     /// Cancels the timer of a check.
-    pub(super) fn disarm(&mut self, index: u32) {
+    pub(super) fn cancel_timer(&mut self, index: u32) {
         self.timers.disarm(index);
     }
 
     /// Decides what to do with an entry of the backlog. Reschedules a missed check.
     #[inline]
-    pub(super) fn fall_due(&mut self, fired: Fired, entry: &mut RunningCheck, now: Time) -> Due {
+    pub(super) fn evaluate_due_check(
+        &mut self,
+        fired: Fired,
+        entry: &mut RunningCheck,
+        now: Time,
+    ) -> Due {
         // The index may belong to another check by now.
-        let not_due = CheckFlags::STOPPED | CheckFlags::ONCE | CheckFlags::WAITING;
-        if entry.flags.any(not_due) || entry.flight != NONE || self.timers.is_armed(fired.index) {
+        let not_due = CheckFlags::STOPPED | CheckFlags::SECOND_OPINION | CheckFlags::WAITING;
+        if entry.flags.contains_any(not_due)
+            || entry.flight != NONE
+            || self.timers.is_armed(fired.index)
+        {
             return Due::Stale;
         }
-        let (step, _) = entry.step(self.hurry);
+        let (step, _) = entry.next_interval(self.use_fast_interval);
         let late = fired.at.since(entry.due);
         if late > step / 2 {
             // The probe that fell due is not started either.
-            Due::Missed(self.set_next(fired.index, entry, now) + 1)
+            Due::Missed(self.schedule_next_probe(fired.index, entry, now) + 1)
         } else if entry.unmeasured_in_a_row > 0 {
             // Several misses in a row would cost the check its verdict.
             Due::Until(now + step * SLOT_WAIT_INTERVALS)
@@ -234,21 +253,24 @@ impl Timetable {
     /// Schedules the next probe of a check. Returns the number of due times that were skipped.
     #[inline]
     pub(super) fn reschedule(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
-        if entry.flags.any(CheckFlags::STOPPED | CheckFlags::ONCE) {
+        if entry
+            .flags
+            .contains_any(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
+        {
             return 0;
         }
         if !self.is_scheduled() {
-            self.line_up(index, entry, now);
+            self.push_round_robin(index, entry, now);
             return 0;
         }
-        self.set_next(index, entry, now)
+        self.schedule_next_probe(index, entry, now)
     }
 
     #[inline]
-    fn set_next(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
-        let (step, align) = entry.step(self.hurry);
-        let now = self.clock(now);
-        let was_on_phase = align && entry.flags.has(CheckFlags::ON_PHASE);
+    fn schedule_next_probe(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
+        let (step, align) = entry.next_interval(self.use_fast_interval);
+        let now = self.to_schedule_time(now);
+        let was_on_phase = align && entry.flags.contains(CheckFlags::ON_PHASE);
         let schedule = &self.schedule;
         let next = match self.delayed_at.filter(|_| was_on_phase) {
             None => schedule.next(entry.id, entry.due, step, align, now),
@@ -258,9 +280,9 @@ impl Timetable {
             }
             // A delay moves all checks off their phases together. If they all jumped back, the
             // burst could overload the thread again.
-            Some(_) => schedule.next_slewed(entry.id, entry.due, step, now),
+            Some(_) => schedule.next_due_slewed(entry.id, entry.due, step, now),
         };
-        entry.flags.assign(CheckFlags::ON_PHASE, align);
+        entry.flags.set_to(CheckFlags::ON_PHASE, align);
         entry.due = next.due;
         self.timers.arm(index, next.due);
         next.skipped
@@ -268,11 +290,11 @@ impl Timetable {
 
     /// Moves the next probe of a throttled check off its phase, by a different offset each time.
     /// With fixed phases, a rate limit would always admit the same checks.
-    pub(super) fn shift(&mut self, index: u32, entry: &mut RunningCheck) {
+    pub(super) fn jitter_due_time(&mut self, index: u32, entry: &mut RunningCheck) {
         if !self.timers.is_armed(index) {
             return;
         }
-        let (step, _) = entry.step(self.hurry);
+        let (step, _) = entry.next_interval(self.use_fast_interval);
         let step_us = u64::try_from(step.as_micros()).unwrap_or(u64::MAX).max(1);
         let part = entry.id.prefix().rotate_left(entry.unmeasured_in_a_row) % step_us;
         // The delay is between 0.5 and 1.5 intervals, so the average rate is unchanged.
@@ -283,7 +305,7 @@ impl Timetable {
 }
 
 /// Returns how often a check is due in 1,000 seconds.
-fn per_1000_s(spec: &CheckSpec) -> u64 {
+fn probes_per_1000_s(spec: &CheckSpec) -> u64 {
     let interval_us = u64::try_from(spec.interval.as_micros()).unwrap_or(u64::MAX);
     1_000_000_000 / interval_us.max(1)
 }

@@ -18,29 +18,31 @@ pub(super) struct Turn {
 impl Turn {
     /// Begins a turn that was delayed by `late_us`. Credits the delay to the operations of the
     /// previous turn, which may have started that much later, and to all probes if it is a stall.
-    pub(super) fn begin(&mut self, late_us: u64, flights: &mut [Flight]) {
+    pub(super) fn begin_turn(&mut self, late_us: u64, flights: &mut [Flight]) {
         let late = u32::try_from(late_us).unwrap_or(u32::MAX);
         self.late_us = if late_us > PUNCTUAL_US { late } else { 0 };
         self.number = self.number.wrapping_add(1);
         // Count even short delays, because they add up over the many turns of a long response.
         for slot in self.submitted.drain(..) {
-            flights[slot as usize].credit.needed(self.number, late);
+            flights[slot as usize]
+                .credit
+                .add_turn_delay(self.number, late);
         }
         if late_us >= STALL_US {
             for flight in flights {
-                flight.credit.stalled(self.number, late);
+                flight.credit.add_stall(self.number, late);
             }
         }
     }
 
     /// Credits this turn's delay to a probe that has an event, which may have been seen late.
     #[inline]
-    pub(super) const fn credit(&self, flight: &mut Flight) {
-        flight.credit.needed(self.number, self.late_us);
+    pub(super) const fn credit_delay(&self, flight: &mut Flight) {
+        flight.credit.add_turn_delay(self.number, self.late_us);
     }
 
     /// Remembers the slots of `actions`, so that the next turn's delay is credited to them.
-    pub(super) fn hand_over(&mut self, actions: &[SocketAction]) {
+    pub(super) fn record_submitted(&mut self, actions: &[SocketAction]) {
         for action in actions {
             if let SocketAction::Open(slot)
             | SocketAction::Exchange(slot)

@@ -7,7 +7,7 @@
 use watchfire_wire::Reason;
 
 use super::connection::{STREAM, TABLE_BYTES};
-use super::frame::{self, FrameHeader, Frames, Take};
+use super::frame::{self, FrameHandler, FrameHeader, Frames};
 use super::hpack::{Decoder, FIELD_OVERHEAD};
 use crate::limits::{
     HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
@@ -25,25 +25,25 @@ pub(crate) enum StreamProgress {
 }
 
 /// The callbacks through which a check kind receives the parts of a response, in order.
-pub(crate) trait Hears {
+pub(crate) trait ResponseHandler {
     /// Handles one response header.
-    fn header(&mut self, name: &[u8], value: &[u8]);
+    fn on_header(&mut self, name: &[u8], value: &[u8]);
 
     /// Discards the headers so far, because they belong to an interim response.
-    fn again(&mut self);
+    fn discard_headers(&mut self);
 
     /// Handles the final `status`, after all of its headers.
     ///
     /// # Errors
     ///
     /// Fails if the status or the headers do not meet the check's expectations.
-    fn head(&mut self, status: u16) -> Result<(), Reason>;
+    fn on_status(&mut self, status: u16) -> Result<(), Reason>;
 
     /// Handles a part of the body. Returns `true` if no more of the body is needed.
-    fn content(&mut self, content: &[u8]) -> bool;
+    fn on_body(&mut self, content: &[u8]) -> bool;
 
     /// Handles one trailer field.
-    fn trailer(&mut self, _name: &[u8], _value: &[u8]) {}
+    fn on_trailer(&mut self, _name: &[u8], _value: &[u8]) {}
 }
 
 /// The client side of one HTTP/2 connection, which carries a single request.
@@ -81,7 +81,7 @@ struct Stream {
     /// Whether the request was HEAD, so that the response has no body regardless of its headers.
     head_only: bool,
     /// Whether the origin's initial SETTINGS frame has been received.
-    greeted: bool,
+    has_settings: bool,
     /// Whether a HEADERS frame has been received.
     answered: bool,
     /// The fragments of a header block that continues in a CONTINUATION frame.
@@ -101,7 +101,7 @@ struct Stream {
     /// The origin's `SETTINGS_INITIAL_WINDOW_SIZE`.
     initial_window: i64,
     /// The number of frames without content, which is limited to detect floods.
-    spent: u32,
+    contentless_frames: u32,
     /// The encoded acknowledgements that have not been sent yet.
     acks: Vec<u8>,
 }
@@ -119,7 +119,7 @@ impl Http2Client {
                 decoder: Decoder::new(TABLE_BYTES as usize),
                 stage: Stage::Head,
                 head_only,
-                greeted: false,
+                has_settings: false,
                 answered: false,
                 block: Vec::new(),
                 unfinished: None,
@@ -130,7 +130,7 @@ impl Http2Client {
                 flow: 0,
                 windows: [left, left],
                 initial_window: FIRST_WINDOW,
-                spent: 0,
+                contentless_frames: 0,
                 acks: Vec::new(),
             },
             sending: Sending::Nothing,
@@ -138,12 +138,12 @@ impl Http2Client {
     }
 
     /// Makes the request the outgoing data, once the connection is established.
-    pub(crate) const fn connected(&mut self) {
+    pub(crate) const fn on_connected(&mut self) {
         self.sending = Sending::Request;
     }
 
     /// Records that the outgoing bytes have been sent.
-    pub(crate) fn flushed(&mut self) {
+    pub(crate) fn on_sent(&mut self) {
         if self.sending == Sending::Acks {
             self.stream.acks.clear();
         }
@@ -151,7 +151,7 @@ impl Http2Client {
     }
 
     /// Returns the bytes to send now: the request `prepared`, or pending acknowledgements.
-    pub(crate) fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    pub(crate) fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         match self.sending {
             Sending::Nothing => &[],
             Sending::Request => prepared,
@@ -160,18 +160,22 @@ impl Http2Client {
     }
 
     /// Returns `true` if acknowledgements are waiting to be sent.
-    pub(crate) fn has_to_send(&self) -> bool {
+    pub(crate) fn has_pending_acks(&self) -> bool {
         self.sending == Sending::Acks && !self.stream.acks.is_empty()
     }
 
     /// Parses the next `bytes` and passes the response to `handler`. Any result other than `More`
     /// is final.
-    pub(crate) fn feed(&mut self, bytes: &[u8], hears: &mut impl Hears) -> StreamProgress {
-        let mut conversation = Conversation {
+    pub(crate) fn feed_bytes(
+        &mut self,
+        bytes: &[u8],
+        handler: &mut impl ResponseHandler,
+    ) -> StreamProgress {
+        let mut driver = StreamDriver {
             stream: &mut self.stream,
-            hears,
+            handler,
         };
-        match self.frames.feed(bytes, &mut conversation) {
+        match self.frames.feed_bytes(bytes, &mut driver) {
             None => StreamProgress::More,
             Some(Ok(())) => StreamProgress::Done,
             Some(Err(reason)) => StreamProgress::Failed(reason),
@@ -200,18 +204,18 @@ const LARGEST_WINDOW: i64 = (1 << 31) - 1;
 type End = Option<Result<(), Reason>>;
 
 /// Applies incoming frames to the stream state, and forwards the response to a handler.
-struct Conversation<'a, H> {
+struct StreamDriver<'a, H> {
     stream: &'a mut Stream,
-    hears: &'a mut H,
+    handler: &'a mut H,
 }
 
-impl<H: Hears> Take<Result<(), Reason>> for Conversation<'_, H> {
-    fn begins(&mut self, head: &FrameHeader) -> End {
-        self.stream.begins(head).err().map(Err)
+impl<H: ResponseHandler> FrameHandler<Result<(), Reason>> for StreamDriver<'_, H> {
+    fn on_frame_header(&mut self, head: &FrameHeader) -> End {
+        self.stream.validate_frame_header(head).err().map(Err)
     }
 
-    fn whole(&mut self, head: &FrameHeader, payload: &[u8]) -> End {
-        match self.take(head, payload) {
+    fn on_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> End {
+        match self.handle_frame(head, payload) {
             Ok(false) => None,
             Ok(true) => Some(Ok(())),
             Err(reason) => Some(Err(reason)),
@@ -222,10 +226,10 @@ impl<H: Hears> Take<Result<(), Reason>> for Conversation<'_, H> {
 impl Stream {
     /// Verifies that a frame with the header `head` is allowed now and is within the size and flood
     /// limits.
-    fn begins(&mut self, head: &FrameHeader) -> Result<(), Reason> {
-        if !self.greeted {
+    fn validate_frame_header(&mut self, head: &FrameHeader) -> Result<(), Reason> {
+        if !self.has_settings {
             match head.kind {
-                frame::SETTINGS if head.stream == 0 && !head.has(frame::ACK) => {}
+                frame::SETTINGS if head.stream == 0 && !head.has_flag(frame::ACK) => {}
                 // A server may reject the connection before it sends its settings.
                 frame::GOAWAY if head.stream == 0 => {}
                 frame::DATA..=frame::CONTINUATION if head.length <= HTTP2_FRAME_BYTES => {
@@ -237,36 +241,36 @@ impl Stream {
         if head.length > HTTP2_FRAME_BYTES {
             return Err(Reason::Http2FrameSize);
         }
-        let goes_on = head.kind == frame::CONTINUATION && head.stream == STREAM;
-        if self.unfinished.is_some() != goes_on {
+        let is_continuation = head.kind == frame::CONTINUATION && head.stream == STREAM;
+        if self.unfinished.is_some() != is_continuation {
             return Err(Reason::Http2Protocol);
         }
         if head.kind != frame::DATA || head.length == 0 {
-            self.spent += 1;
-            if self.spent > HTTP2_FRAMES {
+            self.contentless_frames += 1;
+            if self.contentless_frames > HTTP2_FRAMES {
                 return Err(Reason::Http2Flood);
             }
         }
         Ok(())
     }
 
-    fn settings(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
+    fn on_settings(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         const ENABLE_PUSH: u16 = 2;
         const INITIAL_WINDOW_SIZE: u16 = 4;
         const MAX_FRAME_SIZE: u16 = 5;
         if head.stream != 0 {
             return Err(Reason::Http2Protocol);
         }
-        if head.has(frame::ACK) {
-            return fits(payload.is_empty());
+        if head.has_flag(frame::ACK) {
+            return require_frame_size(payload.is_empty());
         }
         let (settings, rest) = payload.as_chunks::<6>();
-        fits(rest.is_empty())?;
+        require_frame_size(rest.is_empty())?;
         for &[a, b, c, d, e, f] in settings {
             let value = u32::from_be_bytes([c, d, e, f]);
             match u16::from_be_bytes([a, b]) {
                 // A server must not enable push.
-                ENABLE_PUSH => allowed(value == 0)?,
+                ENABLE_PUSH => require_protocol_rule(value == 0)?,
                 INITIAL_WINDOW_SIZE => {
                     let value = i64::from(value);
                     let window = self.windows[1] + value - self.initial_window;
@@ -276,28 +280,28 @@ impl Stream {
                     self.windows[1] = window;
                     self.initial_window = value;
                 }
-                MAX_FRAME_SIZE => allowed((1 << 14..1 << 24).contains(&value))?,
+                MAX_FRAME_SIZE => require_protocol_rule((1 << 14..1 << 24).contains(&value))?,
                 _ => {}
             }
         }
-        self.greeted = true;
-        frame::put(frame::SETTINGS, frame::ACK, 0, &[], &mut self.acks);
+        self.has_settings = true;
+        frame::write_frame(frame::SETTINGS, frame::ACK, 0, &[], &mut self.acks);
         Ok(())
     }
 
-    fn ping(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        allowed(head.stream == 0)?;
-        fits(payload.len() == 8)?;
-        if !head.has(frame::ACK) {
-            frame::put(frame::PING, frame::ACK, 0, payload, &mut self.acks);
+    fn on_ping(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
+        require_protocol_rule(head.stream == 0)?;
+        require_frame_size(payload.len() == 8)?;
+        if !head.has_flag(frame::ACK) {
+            frame::write_frame(frame::PING, frame::ACK, 0, payload, &mut self.acks);
         }
         Ok(())
     }
 
     /// Handles a GOAWAY frame. It fails the probe unless it reports no error and lets this request
     /// complete.
-    fn goaway(head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        allowed(head.stream == 0)?;
+    fn on_goaway(head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
+        require_protocol_rule(head.stream == 0)?;
         let (numbers, _) = payload.as_chunks::<4>();
         let [last, error, ..] = numbers else {
             return Err(Reason::Http2FrameSize);
@@ -309,10 +313,10 @@ impl Stream {
         Ok(())
     }
 
-    fn window_update(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
+    fn on_window_update(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
         let bytes = payload.try_into().map_err(|_| Reason::Http2FrameSize)?;
         let more = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
-        allowed(more > 0 && head.stream <= STREAM)?;
+        require_protocol_rule(more > 0 && head.stream <= STREAM)?;
         let window = &mut self.windows[usize::from(head.stream == STREAM)];
         *window += more;
         if *window > LARGEST_WINDOW {
@@ -328,7 +332,7 @@ impl Stream {
 
     /// Handles the end of the stream. Returns `Ok(true)` unless the body contradicts
     /// `content-length`.
-    fn end(&self) -> Result<bool, Reason> {
+    fn on_end_stream(&self) -> Result<bool, Reason> {
         match self.length {
             Some(length) if self.has_content() && length != self.body => Err(Reason::BadBody),
             _ => Ok(true),
@@ -336,28 +340,28 @@ impl Stream {
     }
 }
 
-impl<H: Hears> Conversation<'_, H> {
+impl<H: ResponseHandler> StreamDriver<'_, H> {
     /// Handles one complete frame. Returns `true` if no more of the response is needed.
-    fn take(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
+    fn handle_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         match head.kind {
-            frame::DATA => return self.data(head, payload),
-            frame::HEADERS => return self.headers(head, payload),
+            frame::DATA => return self.on_data(head, payload),
+            frame::HEADERS => return self.on_headers(head, payload),
             frame::CONTINUATION => {
                 let ends = stream.unfinished.ok_or(Reason::Http2Protocol)?;
-                return self.block(head, payload, ends);
+                return self.on_header_fragment(head, payload, ends);
             }
-            frame::SETTINGS => stream.settings(head, payload)?,
-            frame::PING => stream.ping(head, payload)?,
-            frame::GOAWAY => Stream::goaway(head, payload)?,
-            frame::WINDOW_UPDATE => stream.window_update(head, payload)?,
+            frame::SETTINGS => stream.on_settings(head, payload)?,
+            frame::PING => stream.on_ping(head, payload)?,
+            frame::GOAWAY => Stream::on_goaway(head, payload)?,
+            frame::WINDOW_UPDATE => stream.on_window_update(head, payload)?,
             frame::PRIORITY => {
-                allowed(head.stream != 0)?;
-                fits(payload.len() == 5)?;
+                require_protocol_rule(head.stream != 0)?;
+                require_frame_size(payload.len() == 5)?;
             }
             frame::RST_STREAM => {
-                fits(payload.len() == 4)?;
-                allowed(head.stream == STREAM)?;
+                require_frame_size(payload.len() == 4)?;
+                require_protocol_rule(head.stream == STREAM)?;
                 return Err(Reason::Http2Reset);
             }
             frame::PUSH_PROMISE => return Err(Reason::Http2Protocol),
@@ -367,65 +371,70 @@ impl<H: Hears> Conversation<'_, H> {
         Ok(false)
     }
 
-    fn data(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
+    fn on_data(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
-        allowed(head.stream == STREAM && stream.stage == Stage::Body)?;
+        require_protocol_rule(head.stream == STREAM && stream.stage == Stage::Body)?;
         stream.flow += head.length as u32;
         if stream.flow > HTTP2_WINDOW_BYTES {
             return Err(Reason::Http2FlowControl);
         }
-        let content = head.unpadded(payload)?;
+        let content = head.strip_padding(payload)?;
         stream.body += content.len() as u64;
         let too_long = stream.length.is_some_and(|length| stream.body > length);
         if !content.is_empty() && (too_long || !stream.has_content()) {
             return Err(Reason::BadBody);
         }
-        let enough = self.hears.content(content);
-        if head.has(frame::END_STREAM) {
-            return self.stream.end();
+        let enough = self.handler.on_body(content);
+        if head.has_flag(frame::END_STREAM) {
+            return self.stream.on_end_stream();
         }
         Ok(enough)
     }
 
-    fn headers(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
-        allowed(head.stream == STREAM)?;
+    fn on_headers(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
+        require_protocol_rule(head.stream == STREAM)?;
         self.stream.answered = true;
-        let mut block = head.unpadded(payload)?;
-        if head.has(frame::WITH_PRIORITY) {
+        let mut block = head.strip_padding(payload)?;
+        if head.has_flag(frame::WITH_PRIORITY) {
             block = block.get(5..).ok_or(Reason::Http2FrameSize)?;
         }
-        self.block(head, block, head.has(frame::END_STREAM))
+        self.on_header_fragment(head, block, head.has_flag(frame::END_STREAM))
     }
 
     /// Handles one fragment of a header block, and decodes the block once it is complete. `ends` is
     /// the END_STREAM flag.
-    fn block(&mut self, head: &FrameHeader, piece: &[u8], ends: bool) -> Result<bool, Reason> {
+    fn on_header_fragment(
+        &mut self,
+        head: &FrameHeader,
+        piece: &[u8],
+        ends: bool,
+    ) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         if stream.block.len() + piece.len() > HEAD_BYTES {
             return Err(Reason::HeadersTooLarge);
         }
-        if !head.has(frame::END_HEADERS) {
+        if !head.has_flag(frame::END_HEADERS) {
             stream.block.extend_from_slice(piece);
             stream.unfinished = Some(ends);
             return Ok(false);
         }
         stream.unfinished = None;
         if stream.block.is_empty() {
-            return self.fields(piece, ends);
+            return self.on_header_block(piece, ends);
         }
         stream.block.extend_from_slice(piece);
         let block = core::mem::take(&mut stream.block);
-        self.fields(&block, ends)
+        self.on_header_block(&block, ends)
     }
 
     /// Decodes and validates a complete header block, which holds response headers or trailers.
-    fn fields(&mut self, block: &[u8], ends: bool) -> Result<bool, Reason> {
+    fn on_header_block(&mut self, block: &[u8], ends: bool) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         let in_head = stream.stage == Stage::Head;
         let (mut size, mut count) = (0, 0);
         let mut status = None;
         let mut length = None;
-        let hears = &mut *self.hears;
+        let handler = &mut *self.handler;
         stream.decoder.decode(block, |name, value| {
             size += name.len() + value.len() + FIELD_OVERHEAD;
             count += 1;
@@ -434,50 +443,54 @@ impl<H: Hears> Conversation<'_, H> {
             }
             if name.first() == Some(&b':') {
                 // The only pseudo-header allowed is a single `:status` before all other fields.
-                allowed(in_head && count == 1 && name == b":status")?;
-                status = Some(status_of(value).ok_or(Reason::Http2Protocol)?);
+                require_protocol_rule(in_head && count == 1 && name == b":status")?;
+                status = Some(parse_status(value).ok_or(Reason::Http2Protocol)?);
                 return Ok(());
             }
-            allowed(is_field(name, value))?;
+            require_protocol_rule(is_valid_field(name, value))?;
             if in_head {
                 if name == b"content-length" {
-                    let number = content_length(value).ok_or(Reason::BadBody)?;
+                    let number = parse_content_length(value).ok_or(Reason::BadBody)?;
                     if length.is_some_and(|length| length != number) {
                         return Err(Reason::BadBody);
                     }
                     length = Some(number);
                 }
-                hears.header(name, value);
+                handler.on_header(name, value);
             } else {
-                hears.trailer(name, value);
+                handler.on_trailer(name, value);
             }
             Ok(())
         })?;
         if !in_head {
-            allowed(ends)?;
-            return stream.end();
+            require_protocol_rule(ends)?;
+            return stream.on_end_stream();
         }
         let status = status.ok_or(Reason::Http2Protocol)?;
         if status < 200 {
             // HTTP/2 has no status 101, and an interim response must not end the stream.
-            allowed(status != 101 && !ends)?;
+            require_protocol_rule(status != 101 && !ends)?;
             stream.interim += 1;
             if stream.interim > INTERIM_HEADS {
                 return Err(Reason::Http2Flood);
             }
-            hears.again();
+            handler.discard_headers();
             return Ok(false);
         }
         stream.status = status;
         stream.length = length;
-        hears.head(status)?;
+        handler.on_status(status)?;
         stream.stage = Stage::Body;
-        if ends { stream.end() } else { Ok(false) }
+        if ends {
+            stream.on_end_stream()
+        } else {
+            Ok(false)
+        }
     }
 }
 
 /// The connection-specific header names that HTTP/2 forbids (RFC 9113, section 8.2.2).
-pub(super) const OF_CONNECTIONS: [&str; 5] = [
+pub(super) const CONNECTION_HEADERS: [&str; 5] = [
     "connection",
     "keep-alive",
     "proxy-connection",
@@ -487,17 +500,19 @@ pub(super) const OF_CONNECTIONS: [&str; 5] = [
 
 /// Returns `true` if a field has a valid lower-case name that is not connection-specific, and a
 /// value without NUL, CR or LF (RFC 9113, section 8.2.1).
-fn is_field(name: &[u8], value: &[u8]) -> bool {
-    let small = |&byte: &u8| crate::kind::http::is_token(byte) && !byte.is_ascii_uppercase();
+fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
+    let small = |&byte: &u8| crate::kind::http::is_token_char(byte) && !byte.is_ascii_uppercase();
     !name.is_empty()
         && name.iter().all(small)
         && !value
             .iter()
             .any(|byte| matches!(byte, b'\0' | b'\r' | b'\n'))
-        && !OF_CONNECTIONS.iter().any(|known| known.as_bytes() == name)
+        && !CONNECTION_HEADERS
+            .iter()
+            .any(|known| known.as_bytes() == name)
 }
 
-fn status_of(value: &[u8]) -> Option<u16> {
+fn parse_status(value: &[u8]) -> Option<u16> {
     let digits: &[u8; 3] = value.try_into().ok()?;
     let is_status = digits.iter().all(u8::is_ascii_digit) && digits[0] != b'0';
     is_status.then(|| {
@@ -507,14 +522,14 @@ fn status_of(value: &[u8]) -> Option<u16> {
     })
 }
 
-fn content_length(value: &[u8]) -> Option<u64> {
+fn parse_content_length(value: &[u8]) -> Option<u64> {
     let all_digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     let text = core::str::from_utf8(value).ok().filter(|_| all_digits)?;
     text.parse().ok()
 }
 
 /// Fails with a protocol error unless `holds` is true.
-const fn allowed(holds: bool) -> Result<(), Reason> {
+const fn require_protocol_rule(holds: bool) -> Result<(), Reason> {
     if holds {
         Ok(())
     } else {
@@ -523,7 +538,7 @@ const fn allowed(holds: bool) -> Result<(), Reason> {
 }
 
 /// Fails with a frame size error unless `holds` is true.
-const fn fits(holds: bool) -> Result<(), Reason> {
+const fn require_frame_size(holds: bool) -> Result<(), Reason> {
     if holds {
         Ok(())
     } else {

@@ -13,7 +13,7 @@ pub(super) const STREAM: u32 = 1;
 
 /// Returns the payload of the client's SETTINGS frame. It disables the dynamic table and push, and
 /// sets the initial window and the maximum header list size.
-pub(super) fn settings() -> Vec<u8> {
+pub(super) fn settings_payload() -> Vec<u8> {
     let pairs: [(u16, u32); 4] = [
         (1, TABLE_BYTES),
         (2, 0),

@@ -34,7 +34,7 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let &[a, b, c, kind, flags, d, e, f, g] = bytes.first_chunk::<HEAD_BYTES>()?;
         Some(Self {
             length: u32::from_be_bytes([0, a, b, c]) as usize,
@@ -44,7 +44,7 @@ impl FrameHeader {
         })
     }
 
-    pub(super) const fn has(&self, flag: u8) -> bool {
+    pub(super) const fn has_flag(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
@@ -53,8 +53,8 @@ impl FrameHeader {
     /// # Errors
     ///
     /// Fails if the pad length is missing or exceeds the payload.
-    pub(super) fn unpadded<'a>(&self, payload: &'a [u8]) -> Result<&'a [u8], Reason> {
-        if !self.has(PADDED) {
+    pub(super) fn strip_padding<'a>(&self, payload: &'a [u8]) -> Result<&'a [u8], Reason> {
+        if !self.has_flag(PADDED) {
             return Ok(payload);
         }
         let (&padding, rest) = payload.split_first().ok_or(Reason::Http2FrameSize)?;
@@ -64,7 +64,7 @@ impl FrameHeader {
 }
 
 /// Encodes a frame and appends it to `out`.
-pub(super) fn put(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
     let [_, length @ ..] = (payload.len() as u32).to_be_bytes();
     out.extend(length);
     out.extend([kind, flags]);
@@ -74,13 +74,13 @@ pub(super) fn put(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Ve
 
 /// The callbacks of a frame reader. A result of `Some` stops the reader and is returned to its
 /// caller.
-pub(super) trait Take<T> {
+pub(super) trait FrameHandler<T> {
     /// Handles a frame header before the payload is buffered, so that the frame can be rejected
     /// early.
-    fn begins(&mut self, head: &FrameHeader) -> Option<T>;
+    fn on_frame_header(&mut self, head: &FrameHeader) -> Option<T>;
 
     /// Handles a complete frame.
-    fn whole(&mut self, head: &FrameHeader, payload: &[u8]) -> Option<T>;
+    fn on_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> Option<T>;
 }
 
 /// Reassembles frames from a byte stream.
@@ -92,16 +92,20 @@ pub(super) struct Frames {
 
 impl Frames {
     /// Passes the frames in `bytes` to `handler` until it returns a result.
-    pub(super) fn feed<T>(&mut self, bytes: &[u8], take: &mut impl Take<T>) -> Option<T> {
+    pub(super) fn feed_bytes<T>(
+        &mut self,
+        bytes: &[u8],
+        handler: &mut impl FrameHandler<T>,
+    ) -> Option<T> {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let answer = if self.partial.is_empty() {
-                self.next(&mut rest, take)
+            let result = if self.partial.is_empty() {
+                self.read_frame(&mut rest, handler)
             } else {
-                self.go_on(&mut rest, take)
+                self.continue_frame(&mut rest, handler)
             };
-            if answer.is_some() {
-                return answer;
+            if result.is_some() {
+                return result;
             }
         }
         None
@@ -109,18 +113,18 @@ impl Frames {
 
     /// Reads a frame that starts at `rest`. It is buffered only if `rest` does not contain all of
     /// it.
-    fn next<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
-        let Some(head) = FrameHeader::read(rest) else {
+    fn read_frame<T>(&mut self, rest: &mut &[u8], handler: &mut impl FrameHandler<T>) -> Option<T> {
+        let Some(head) = FrameHeader::parse(rest) else {
             self.partial.extend_from_slice(rest);
             *rest = &[];
             return None;
         };
-        if let Some(answer) = take.begins(&head) {
-            return Some(answer);
+        if let Some(result) = handler.on_frame_header(&head) {
+            return Some(result);
         }
         if let Some((frame, after)) = rest.split_at_checked(HEAD_BYTES + head.length) {
             *rest = after;
-            return take.whole(&head, &frame[HEAD_BYTES..]);
+            return handler.on_frame(&head, &frame[HEAD_BYTES..]);
         }
         self.partial.extend_from_slice(rest);
         *rest = &[];
@@ -128,30 +132,37 @@ impl Frames {
     }
 
     /// Appends bytes from `rest` to the buffered frame, and handles the frame once it is complete.
-    fn go_on<T>(&mut self, rest: &mut &[u8], take: &mut impl Take<T>) -> Option<T> {
+    fn continue_frame<T>(
+        &mut self,
+        rest: &mut &[u8],
+        handler: &mut impl FrameHandler<T>,
+    ) -> Option<T> {
         if self.partial.len() < HEAD_BYTES {
-            self.fill(HEAD_BYTES, rest);
-            let head = FrameHeader::read(&self.partial)?;
-            if let Some(answer) = take.begins(&head) {
-                return Some(answer);
+            self.fill_partial(HEAD_BYTES, rest);
+            let head = FrameHeader::parse(&self.partial)?;
+            if let Some(result) = handler.on_frame_header(&head) {
+                return Some(result);
             }
         }
-        let head = FrameHeader::read(&self.partial)?;
+        let head = FrameHeader::parse(&self.partial)?;
         let whole = HEAD_BYTES + head.length;
-        self.fill(whole, rest);
+        self.fill_partial(whole, rest);
         if self.partial.len() < whole {
             return None;
         }
-        let answer = take.whole(&head, &self.partial[HEAD_BYTES..]);
+        let result = handler.on_frame(&head, &self.partial[HEAD_BYTES..]);
         self.partial.clear();
-        answer
+        result
     }
 
-    fn fill(&mut self, length: usize, rest: &mut &[u8]) {
+    fn fill_partial(&mut self, length: usize, rest: &mut &[u8]) {
         let count = (length - self.partial.len()).min(rest.len());
         self.partial.extend_from_slice(&rest[..count]);
         *rest = &rest[count..];
     }
 }
 
-const _: () = assert!(HTTP2_FRAME_BYTES == 16_384, "less may not be announced");
+const _: () = assert!(
+    HTTP2_FRAME_BYTES == 16_384,
+    "HTTP/2 allows no smaller frame size"
+);

@@ -21,7 +21,7 @@ pub(super) struct Decoder {
     table: VecDeque<(Vec<u8>, Vec<u8>)>,
     size: usize,
     /// The maximum table size that the peer has selected, in bytes.
-    most: usize,
+    max_size: usize,
     /// The announced upper bound for the table size, in bytes.
     limit: usize,
     name: Vec<u8>,
@@ -34,7 +34,7 @@ impl Decoder {
         Self {
             table: VecDeque::new(),
             size: 0,
-            most: limit,
+            max_size: limit,
             limit,
             name: Vec::new(),
             value: Vec::new(),
@@ -52,42 +52,42 @@ impl Decoder {
         mut field: impl FnMut(&[u8], &[u8]) -> Result<(), Reason>,
     ) -> Result<(), Reason> {
         let mut rest = block;
-        let mut any = false;
+        let mut has_fields = false;
         while let Some(&first) = rest.first() {
-            self.step(first, &mut rest, any, &mut field)?;
-            any |= first >> 5 != 1;
+            self.decode_representation(first, &mut rest, has_fields, &mut field)?;
+            has_fields |= first >> 5 != 1;
         }
         Ok(())
     }
 
-    fn step(
+    fn decode_representation(
         &mut self,
         first: u8,
         rest: &mut &[u8],
-        any: bool,
+        has_fields: bool,
         field: &mut impl FnMut(&[u8], &[u8]) -> Result<(), Reason>,
     ) -> Result<(), Reason> {
-        const LIES: Reason = Reason::Http2Compression;
+        const MALFORMED: Reason = Reason::Http2Compression;
         match first {
             // An indexed field.
             0x80.. => {
-                let (name, value) = self.field(integer(rest, 7)?)?;
+                let (name, value) = self.lookup_field(decode_integer(rest, 7)?)?;
                 field(name, value)
             }
             // A dynamic table size update, which must precede all fields.
             0x20..0x40 => {
-                let most = integer(rest, 5)?;
-                if any || most > self.limit {
-                    return Err(LIES);
+                let max_size = decode_integer(rest, 5)?;
+                if has_fields || max_size > self.limit {
+                    return Err(MALFORMED);
                 }
-                self.most = most;
-                self.evict(0);
+                self.max_size = max_size;
+                self.evict_to_fit(0);
                 Ok(())
             }
             // A literal field. The prefix 01 requests incremental indexing.
             _ => {
-                let remember = first & 0xc0 == 0x40;
-                let index = integer(rest, if remember { 6 } else { 4 })?;
+                let is_indexed = first & 0xc0 == 0x40;
+                let index = decode_integer(rest, if is_indexed { 6 } else { 4 })?;
                 let (mut name, mut value) = (
                     core::mem::take(&mut self.name),
                     core::mem::take(&mut self.value),
@@ -95,14 +95,14 @@ impl Decoder {
                 name.clear();
                 value.clear();
                 if index == 0 {
-                    string(rest, &mut name)?;
+                    decode_string(rest, &mut name)?;
                 } else {
-                    name.extend_from_slice(self.field(index)?.0);
+                    name.extend_from_slice(self.lookup_field(index)?.0);
                 }
-                string(rest, &mut value)?;
+                decode_string(rest, &mut value)?;
                 field(&name, &value)?;
-                if remember {
-                    self.remember(&name, &value);
+                if is_indexed {
+                    self.insert_entry(&name, &value);
                 }
                 (self.name, self.value) = (name, value);
                 Ok(())
@@ -110,7 +110,7 @@ impl Decoder {
         }
     }
 
-    fn field(&self, index: usize) -> Result<(&[u8], &[u8]), Reason> {
+    fn lookup_field(&self, index: usize) -> Result<(&[u8], &[u8]), Reason> {
         let known = index.checked_sub(1).ok_or(Reason::Http2Compression)?;
         if let Some((name, value)) = FIELDS.get(known) {
             return Ok((name.as_bytes(), value.as_bytes()));
@@ -121,18 +121,18 @@ impl Decoder {
         }
     }
 
-    fn remember(&mut self, name: &[u8], value: &[u8]) {
+    fn insert_entry(&mut self, name: &[u8], value: &[u8]) {
         let size = name.len() + value.len() + FIELD_OVERHEAD;
-        self.evict(size);
-        if size <= self.most {
+        self.evict_to_fit(size);
+        if size <= self.max_size {
             self.table.push_front((name.to_vec(), value.to_vec()));
             self.size += size;
         }
     }
 
     /// Evicts entries until `bytes` more bytes fit or the table is empty (RFC 7541, section 4.4).
-    fn evict(&mut self, bytes: usize) {
-        while self.size + bytes > self.most {
+    fn evict_to_fit(&mut self, bytes: usize) {
+        while self.size + bytes > self.max_size {
             let Some((name, value)) = self.table.pop_back() else {
                 break;
             };
@@ -146,7 +146,7 @@ impl Decoder {
 const INTEGER_BYTES: u32 = 4;
 
 /// Decodes an integer with a prefix of `bits` bits from `rest`.
-fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, Reason> {
+fn decode_integer(rest: &mut &[u8], bits: u32) -> Result<usize, Reason> {
     let mut next = || {
         let (&byte, after) = rest.split_first().ok_or(Reason::Http2Compression)?;
         *rest = after;
@@ -157,9 +157,9 @@ fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, Reason> {
     if value < full {
         return Ok(value);
     }
-    for place in 0..INTEGER_BYTES {
+    for group in 0..INTEGER_BYTES {
         let byte = next()?;
-        value += (byte & 0x7f) << (7 * place);
+        value += (byte & 0x7f) << (7 * group);
         if byte & 0x80 == 0 {
             return Ok(value);
         }
@@ -167,9 +167,9 @@ fn integer(rest: &mut &[u8], bits: u32) -> Result<usize, Reason> {
     Err(Reason::Http2Compression)
 }
 
-fn string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Reason> {
+fn decode_string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Reason> {
     let coded = rest.first().is_some_and(|first| first & 0x80 != 0);
-    let length = integer(rest, 7)?;
+    let length = decode_integer(rest, 7)?;
     let (bytes, after) = rest
         .split_at_checked(length)
         .ok_or(Reason::Http2Compression)?;
@@ -184,26 +184,26 @@ fn string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Reason> {
 
 /// Appends a field to `block`, as an index if the static table has it. If `secret` is set, a
 /// literal is marked as never indexed.
-pub(super) fn encode(name: &str, value: &str, secret: bool, block: &mut Vec<u8>) {
+pub(super) fn encode_field(name: &str, value: &str, secret: bool, block: &mut Vec<u8>) {
     let whole = FIELDS.iter().position(|known| *known == (name, value));
     if let Some(index) = whole {
-        return put_integer(0x80, 7, index + 1, block);
+        return encode_integer(0x80, 7, index + 1, block);
     }
     let first = if secret { 0x10 } else { 0 };
     let known = FIELDS.iter().position(|(known, _)| *known == name);
-    put_integer(first, 4, known.map_or(0, |index| index + 1), block);
+    encode_integer(first, 4, known.map_or(0, |index| index + 1), block);
     if known.is_none() {
-        put_string(name, block);
+        encode_string(name, block);
     }
-    put_string(value, block);
+    encode_string(value, block);
 }
 
-fn put_string(text: &str, block: &mut Vec<u8>) {
-    put_integer(0, 7, text.len(), block);
+fn encode_string(text: &str, block: &mut Vec<u8>) {
+    encode_integer(0, 7, text.len(), block);
     block.extend_from_slice(text.as_bytes());
 }
 
-fn put_integer(first: u8, bits: u32, value: usize, block: &mut Vec<u8>) {
+fn encode_integer(first: u8, bits: u32, value: usize, block: &mut Vec<u8>) {
     let full = (1 << bits) - 1;
     if value < full {
         block.push(first | value as u8);
@@ -224,13 +224,13 @@ mod tests {
 
     use super::*;
 
-    fn bytes(hex: &str) -> Vec<u8> {
+    fn from_hex(hex: &str) -> Vec<u8> {
         let digits: Vec<u32> = hex.chars().filter_map(|c| c.to_digit(16)).collect();
         let pairs = digits.chunks(2);
         pairs.map(|pair| (pair[0] * 16 + pair[1]) as u8).collect()
     }
 
-    fn fields(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>, Reason> {
+    fn decode_fields(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>, Reason> {
         let mut fields = Vec::new();
         decoder.decode(block, |name, value| {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -242,33 +242,36 @@ mod tests {
 
     /// Decodes the header blocks of an example from RFC 7541, appendix C, and asserts the fields
     /// and the table size after each.
-    fn example(limit: usize, blocks: &[(&str, &[&str], usize)]) {
+    fn assert_example(limit: usize, blocks: &[(&str, &[&str], usize)]) {
         let mut decoder = Decoder::new(limit);
         for (hex, wanted, size) in blocks {
-            let found = fields(&mut decoder, &bytes(hex)).unwrap();
+            let found = decode_fields(&mut decoder, &from_hex(hex)).unwrap();
             assert_eq!(&found, wanted);
             assert_eq!(decoder.size, *size);
         }
     }
 
     #[test]
-    fn integers_of_c1() {
-        assert_eq!(integer(&mut &b"\x0a"[..], 5), Ok(10));
-        assert_eq!(integer(&mut &b"\x1f\x9a\x0a"[..], 5), Ok(1_337));
-        assert_eq!(integer(&mut &b"\x2a"[..], 8), Ok(42));
+    fn integers_match_rfc_appendix_c1() {
+        assert_eq!(decode_integer(&mut &b"\x0a"[..], 5), Ok(10));
+        assert_eq!(decode_integer(&mut &b"\x1f\x9a\x0a"[..], 5), Ok(1_337));
+        assert_eq!(decode_integer(&mut &b"\x2a"[..], 8), Ok(42));
         let mut out = Vec::new();
-        put_integer(0, 5, 1_337, &mut out);
+        encode_integer(0, 5, 1_337, &mut out);
         assert_eq!(out, b"\x1f\x9a\x0a");
-        for lies in [&b""[..], b"\x1f", b"\x1f\xff\xff\xff\xff\x01"] {
-            assert_eq!(integer(&mut &lies[..], 5), Err(Reason::Http2Compression));
+        for malformed in [&b""[..], b"\x1f", b"\x1f\xff\xff\xff\xff\x01"] {
+            assert_eq!(
+                decode_integer(&mut &malformed[..], 5),
+                Err(Reason::Http2Compression)
+            );
         }
     }
 
     #[test]
-    fn fields_of_c2() {
+    fn fields_match_rfc_appendix_c2() {
         let literal = "400a 6375 7374 6f6d 2d6b 6579 0d63 7573 746f 6d2d 6865 6164 6572";
-        example(4_096, &[(literal, &["custom-key=custom-header"], 55)]);
-        example(
+        assert_example(4_096, &[(literal, &["custom-key=custom-header"], 55)]);
+        assert_example(
             4_096,
             &[(
                 "040c 2f73 616d 706c 652f 7061 7468",
@@ -277,12 +280,12 @@ mod tests {
             )],
         );
         let never = "1008 7061 7373 776f 7264 0673 6563 7265 74";
-        example(4_096, &[(never, &["password=secret"], 0)]);
-        example(4_096, &[("82", &[":method=GET"], 0)]);
+        assert_example(4_096, &[(never, &["password=secret"], 0)]);
+        assert_example(4_096, &[("82", &[":method=GET"], 0)]);
     }
 
     #[test]
-    fn requests_of_c3_and_c4() {
+    fn requests_match_rfc_appendices_c3_and_c4() {
         let first: &[&str] = &[
             ":method=GET",
             ":scheme=http",
@@ -308,7 +311,7 @@ mod tests {
             "8287 85bf 4088 25a8 49e9 5ba9 7d7f 8925 a849 e95b b8e8 b4bf",
         ];
         for [one, two, three] in [plain, coded] {
-            example(
+            assert_example(
                 4_096,
                 &[(one, first, 57), (two, second, 110), (three, third, 164)],
             );
@@ -316,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_of_c5_and_c6_evict() {
+    fn eviction_matches_rfc_appendices_c5_and_c6() {
         let date = "date=Mon, 21 Oct 2013 20:13:21 GMT";
         let location = "location=https://www.example.com";
         let first = [":status=302", "cache-control=private", date, location];
@@ -347,7 +350,7 @@ mod tests {
              9587 3160 65c0 03ed 4ee5 b106 3d50 07",
         ];
         for [one, two, three] in [plain, coded] {
-            example(
+            assert_example(
                 256,
                 &[
                     (one, &first, 222),
@@ -359,11 +362,11 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_lie_are_refused() {
-        let lies = Err(Reason::Http2Compression);
+    fn malformed_blocks_are_rejected() {
+        let malformed = Err(Reason::Http2Compression);
         let mut small = Decoder::new(0);
         // A table with an announced size of zero stores no entries.
-        assert!(fields(&mut small, b"\x20\x40\x01a\x01b").is_ok());
+        assert!(decode_fields(&mut small, b"\x20\x40\x01a\x01b").is_ok());
         for block in [
             // Invalid indexes: zero, the first one past the static table, and a very large one.
             &b"\x80"[..],
@@ -380,12 +383,12 @@ mod tests {
             b"\x00",
             b"\x40\x01a",
         ] {
-            assert_eq!(fields(&mut small, block), lies, "{block:?}");
+            assert_eq!(decode_fields(&mut small, block), malformed, "{block:?}");
         }
     }
 
     #[test]
-    fn what_takes_the_fields_ends_a_bomb() {
+    fn the_callback_can_stop_a_decompression_bomb() {
         // One large field is followed by many references to its index.
         let mut block = b"\x40\x01a\x7f\x81\x1e".to_vec();
         block.extend(core::iter::repeat_n(b'x', 4_000));
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn encoded_fields_round_trip() {
         let mut block = Vec::new();
         let long = "x".repeat(300);
         let given = [
@@ -411,21 +414,21 @@ mod tests {
             (":method", "PUT"),
         ];
         for (name, value) in given {
-            encode(name, value, name == "x-key", &mut block);
+            encode_field(name, value, name == "x-key", &mut block);
         }
         let wanted: Vec<String> = given.map(|(name, value)| format!("{name}={value}")).into();
-        assert_eq!(fields(&mut Decoder::new(0), &block), Ok(wanted));
+        assert_eq!(decode_fields(&mut Decoder::new(0), &block), Ok(wanted));
     }
 
     proptest! {
         #[test]
-        fn junk_ends_and_the_table_keeps_its_bound(
+        fn random_input_keeps_the_table_within_its_limit(
             blocks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..80), 0..8),
             limit in 0_usize..300,
         ) {
             let mut decoder = Decoder::new(limit);
             for block in blocks {
-                let _ = fields(&mut decoder, &block);
+                let _ = decode_fields(&mut decoder, &block);
                 prop_assert!(decoder.size <= limit);
                 let sum: usize = decoder.table.iter().map(|(n, v)| n.len() + v.len() + 32).sum();
                 prop_assert_eq!(sum, decoder.size);

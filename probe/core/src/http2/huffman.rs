@@ -38,9 +38,9 @@ struct Codes {
     symbols: [u16; 257],
 }
 
-static CODES: Codes = codes();
+static CODES: Codes = build_codes();
 
-const fn codes() -> Codes {
+const fn build_codes() -> Codes {
     let mut codes = Codes {
         first: [0; LONGEST + 1],
         count: [0; LONGEST + 1],
@@ -92,7 +92,7 @@ pub(super) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
 mod tests {
     use super::*;
 
-    fn decoded(bytes: &[u8]) -> Option<Vec<u8>> {
+    fn decode_to_vec(bytes: &[u8]) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         decode(bytes, &mut out).map(|()| out)
     }
@@ -105,13 +105,13 @@ mod tests {
         assert_eq!(CODES.first[30] + CODES.count[30] - 1, 0x3fff_ffff);
         assert_eq!(CODES.symbols[256], END);
         let url = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
-        assert_eq!(decoded(url).as_deref(), Some(&b"www.example.com"[..]));
+        assert_eq!(decode_to_vec(url).as_deref(), Some(&b"www.example.com"[..]));
     }
 
     #[test]
-    fn padding_that_lies_is_no_string() {
+    fn invalid_padding_is_rejected() {
         // The code of "0" is 00000, and three one bits pad the byte.
-        assert_eq!(decoded(b"\x07").as_deref(), Some(&b"0"[..]));
+        assert_eq!(decode_to_vec(b"\x07").as_deref(), Some(&b"0"[..]));
         for bytes in [
             &b"\x00"[..],
             b"\x06",
@@ -119,18 +119,18 @@ mod tests {
             b"\xff",
             b"\xff\xff\xff\xff",
         ] {
-            assert_eq!(decoded(bytes), None, "{bytes:?}");
+            assert_eq!(decode_to_vec(bytes), None, "{bytes:?}");
         }
         // Two complete codes are followed by six zero bits, which are not valid padding.
-        assert_eq!(decoded(b"\x00\x00"), None);
-        assert_eq!(decoded(b""), Some(Vec::new()));
+        assert_eq!(decode_to_vec(b"\x00\x00"), None);
+        assert_eq!(decode_to_vec(b""), Some(Vec::new()));
     }
 
     #[test]
-    fn whatever_comes_is_read_to_its_end_or_refused() {
+    fn random_input_is_rejected_or_has_bounded_output() {
         for seed in 0..=u8::MAX {
             let bytes: Vec<u8> = (0..64_u8).map(|at| at.wrapping_mul(seed) ^ seed).collect();
-            if let Some(text) = decoded(&bytes) {
+            if let Some(text) = decode_to_vec(&bytes) {
                 assert!(text.len() <= bytes.len() * 8 / 5);
             }
         }

@@ -9,14 +9,14 @@ mod connection;
 mod frame;
 mod hpack;
 mod huffman;
-mod legible;
+mod readable;
 mod request;
 mod static_table;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use client::{Hears, Http2Client, StreamProgress};
-pub(crate) use legible::legible;
+pub(crate) use client::{Http2Client, ResponseHandler, StreamProgress};
+pub(crate) use readable::to_readable;
 pub(crate) use request::{FORBIDDEN, Http2Request};
 
 /// The ALPN identifier of HTTP/2.

@@ -1,7 +1,7 @@
 //! Builds the client's first flight: the preface, the settings and the complete request.
 
-use super::client::OF_CONNECTIONS;
-use super::connection::{PREFACE, STREAM, settings};
+use super::client::CONNECTION_HEADERS;
+use super::connection::{PREFACE, STREAM, settings_payload};
 use super::frame::{self, END_HEADERS, END_STREAM};
 use super::hpack;
 use crate::limits::{
@@ -10,7 +10,7 @@ use crate::limits::{
 };
 
 /// The connection-specific headers of HTTP/1.1, which a check must not send over HTTP/2.
-pub(crate) const FORBIDDEN: [&str; 5] = OF_CONNECTIONS;
+pub(crate) const FORBIDDEN: [&str; 5] = CONNECTION_HEADERS;
 
 /// The contents of one HTTP/2 request.
 pub(crate) struct Http2Request<'a> {
@@ -31,23 +31,23 @@ impl Http2Request<'_> {
     /// limit, and its invalid characters are removed.
     pub(crate) fn build(&self) -> Box<[u8]> {
         let mut out = PREFACE.to_vec();
-        frame::put(frame::SETTINGS, 0, 0, &settings(), &mut out);
+        frame::write_frame(frame::SETTINGS, 0, 0, &settings_payload(), &mut out);
         // The connection's window must be raised separately from that of the stream.
         let more = HTTP2_WINDOW_BYTES - 65_535;
-        frame::put(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes(), &mut out);
-        let block = self.block();
+        frame::write_frame(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes(), &mut out);
+        let block = self.encode_header_block();
         let (flags, body) = (END_HEADERS, self.body);
         let ends = if body.is_empty() { END_STREAM } else { 0 };
-        frame::put(frame::HEADERS, flags | ends, STREAM, &block, &mut out);
+        frame::write_frame(frame::HEADERS, flags | ends, STREAM, &block, &mut out);
         if !body.is_empty() {
-            frame::put(frame::DATA, END_STREAM, STREAM, body, &mut out);
+            frame::write_frame(frame::DATA, END_STREAM, STREAM, body, &mut out);
         }
         out.into_boxed_slice()
     }
 
-    fn block(&self) -> Vec<u8> {
+    fn encode_header_block(&self) -> Vec<u8> {
         let mut block = Vec::new();
-        let mut put = |name: &str, value: &str| hpack::encode(name, value, false, &mut block);
+        let mut put = |name: &str, value: &str| hpack::encode_field(name, value, false, &mut block);
         put(":method", self.method);
         put(":scheme", if self.tls { "https" } else { "http" });
         put(":authority", self.authority);
@@ -72,7 +72,7 @@ impl Http2Request<'_> {
             put("content-length", &self.body.len().to_string());
         }
         for (name, value) in self.own {
-            hpack::encode(&name.to_ascii_lowercase(), value, true, &mut block);
+            hpack::encode_field(&name.to_ascii_lowercase(), value, true, &mut block);
         }
         block
     }

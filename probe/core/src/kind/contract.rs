@@ -6,7 +6,7 @@ use core::net::SocketAddr;
 
 use watchfire_wire::{Reason, Unmeasured};
 
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
@@ -33,7 +33,7 @@ pub(crate) trait CheckKind: Sized {
 
     /// Parses the kind's settings from `keys`. `target` is the origin's address, which some
     /// defaults use.
-    fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError>;
+    fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError>;
 
     /// Validates the settings as a whole and enforces their limits.
     fn validate(&self) -> Result<(), KeyError> {
@@ -41,31 +41,31 @@ pub(crate) trait CheckKind: Sized {
     }
 
     /// Writes the part of the canonical encoding that follows the kind's tag, including `tls`.
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical);
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter);
 
     /// Returns the transport that a probe needs. `tls` is set if the check uses TLS.
     fn transport(&self, tls: bool) -> Transport;
 
     /// Builds the request bytes that all probes of the check send. It is called once per check.
-    fn prepare(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
+    fn prepare_request(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
         Box::default()
     }
 
     /// Creates the protocol state for a new probe.
-    fn begin(&self, fresh: Fresh) -> Self::Exchange;
+    fn new_exchange(&self, params: ProbeParams) -> Self::Exchange;
 
     /// Formats the check as one line without secrets. `target` is the origin's address for display.
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
     /// Returns the head of the request for display, with secrets redacted. Returns `None` if
     /// secrets could be anywhere in the request.
-    fn sent(&self, _prepared: &[u8]) -> Option<String> {
+    fn redacted_request(&self, _prepared: &[u8]) -> Option<String> {
         None
     }
 
     /// Converts the first bytes that were sent or received into lines of text, without redacting
     /// secrets. Returns `None` if the bytes should be shown as they are.
-    fn legible(_bytes: &[u8]) -> Option<Vec<u8>> {
+    fn to_readable(_bytes: &[u8]) -> Option<Vec<u8>> {
         None
     }
 
@@ -75,7 +75,7 @@ pub(crate) trait CheckKind: Sized {
     }
 
     /// Returns the maximum amount of a response body that one probe reads, in bytes.
-    fn body_bytes(&self) -> u64 {
+    fn max_body_bytes(&self) -> u64 {
         0
     }
 }
@@ -87,31 +87,31 @@ pub(crate) trait Exchange {
     type Spec;
 
     /// Returns the first action on a new or reused connection.
-    fn connected(&mut self, spec: &Self::Spec) -> Next;
+    fn on_connected(&mut self, spec: &Self::Spec) -> Next;
 
     /// Consumes all of the received `bytes`, and returns the next action or the result.
     fn receive(&mut self, spec: &Self::Spec, bytes: &[u8]) -> Next;
 
     /// Returns the result if the origin closes the stream. It is never called for datagrams.
-    fn ended(&mut self, _spec: &Self::Spec) -> Next {
+    fn on_eof(&mut self, _spec: &Self::Spec) -> Next {
         Next::Fail(Reason::ClosedEarly)
     }
 
     /// Returns the result of a datagram probe that has timed out or reached its limit of datagrams
     /// without a valid response.
-    fn waited(&mut self, _spec: &Self::Spec) -> Next {
+    fn on_no_response(&mut self, _spec: &Self::Spec) -> Next {
         Next::Fail(Reason::NoAnswer)
     }
 
     /// Records that the outgoing bytes have been sent.
-    fn flushed(&mut self) {}
+    fn on_sent(&mut self) {}
 
     /// Returns the bytes to send now: a part of `prepared`, or bytes that the exchange owns.
     ///
     /// Owned bytes must not move until they are sent, so they must be on the heap, and only an
     /// exchange without keep-alive may have any. If there are prepared bytes, the first message
     /// must be a prefix of them.
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
 
     /// Returns `true` if the received bytes include the beginning of the response.
     fn has_answered(&self) -> bool {
@@ -120,7 +120,7 @@ pub(crate) trait Exchange {
 
     /// Returns the result that replaces a timeout or a connection reset, if the data received so
     /// far determines one.
-    fn broke_off(&self, _spec: &Self::Spec) -> Option<Next> {
+    fn partial_result(&self, _spec: &Self::Spec) -> Option<Next> {
         None
     }
 
@@ -143,7 +143,7 @@ pub(crate) trait Exchange {
 
 /// The values that an exchange needs for one particular probe.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Fresh {
+pub(crate) struct ProbeParams {
     /// An unpredictable value that the response must echo. It is zero for stream probes.
     pub(crate) nonce: u128,
     /// Whether the origin has an IPv6 address.

@@ -18,9 +18,9 @@ use core::fmt;
 use core::net::SocketAddr;
 use std::borrow::Cow;
 
-pub(crate) use contract::{CheckKind, Exchange, Fresh, Next, Transport};
+pub(crate) use contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
 
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
@@ -61,7 +61,7 @@ macro_rules! kinds {
             port: <$module::Spec as CheckKind>::PORT,
             alpn: <$module::Spec as CheckKind>::ALPN,
             has_heads: <$module::Spec as CheckKind>::HAS_HEADS,
-            legible: <$module::Spec as CheckKind>::legible,
+            to_readable: <$module::Spec as CheckKind>::to_readable,
         },)*];
 
         impl Kind {
@@ -81,7 +81,7 @@ macro_rules! kinds {
                         .iter()
                         .position(|known| *known == name)
                     {
-                        let read = <$module::Spec as CheckKind>::read(keys, target);
+                        let read = <$module::Spec as CheckKind>::from_keys(keys, target);
                         return Some(read.map(|spec| (Self::$name(spec), tls == 1)));
                     }
                 )*
@@ -89,10 +89,10 @@ macro_rules! kinds {
             }
 
             /// Returns the index of this kind in [`KINDS`].
-            const fn place(&self) -> usize {
-                enum Place { $($name,)* }
+            const fn registry_index(&self) -> usize {
+                enum RegistryIndex { $($name,)* }
                 match self {
-                    $(Self::$name(_) => Place::$name as usize,)*
+                    $(Self::$name(_) => RegistryIndex::$name as usize,)*
                 }
             }
 
@@ -102,11 +102,11 @@ macro_rules! kinds {
                 }
             }
 
-            pub(crate) fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
+            pub(crate) fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
                 match self {
                     $(Self::$name(spec) => {
-                        out.byte(<$module::Spec as CheckKind>::TAG);
-                        CheckKind::canonical(spec, tls, out);
+                        out.write_byte(<$module::Spec as CheckKind>::TAG);
+                        CheckKind::write_canonical(spec, tls, out);
                     })*
                 }
             }
@@ -117,15 +117,15 @@ macro_rules! kinds {
                 }
             }
 
-            pub(crate) fn prepare(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
+            pub(crate) fn prepare_request(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
                 match self {
-                    $(Self::$name(spec) => CheckKind::prepare(spec, user_agent, tls),)*
+                    $(Self::$name(spec) => CheckKind::prepare_request(spec, user_agent, tls),)*
                 }
             }
 
-            pub(crate) fn begin(&self, fresh: Fresh) -> AnyExchange {
+            pub(crate) fn new_exchange(&self, params: ProbeParams) -> AnyExchange {
                 match self {
-                    $(Self::$name(spec) => AnyExchange::$name(CheckKind::begin(spec, fresh)),)*
+                    $(Self::$name(spec) => AnyExchange::$name(CheckKind::new_exchange(spec, params)),)*
                 }
             }
 
@@ -147,7 +147,7 @@ macro_rules! kinds {
             pub fn sent(&self, user_agent: &str, tls: bool) -> Option<String> {
                 match self {
                     $(Self::$name(spec) => {
-                        CheckKind::sent(spec, &CheckKind::prepare(spec, user_agent, tls))
+                        CheckKind::redacted_request(spec, &CheckKind::prepare_request(spec, user_agent, tls))
                     })*
                 }
             }
@@ -164,15 +164,15 @@ macro_rules! kinds {
             #[must_use]
             pub fn body_bytes(&self) -> u64 {
                 match self {
-                    $(Self::$name(spec) => CheckKind::body_bytes(spec),)*
+                    $(Self::$name(spec) => CheckKind::max_body_bytes(spec),)*
                 }
             }
         }
 
         impl AnyExchange {
-            pub(crate) fn connected(&mut self, kind: &Kind) -> Next {
+            pub(crate) fn on_connected(&mut self, kind: &Kind) -> Next {
                 match (self, kind) {
-                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.connected(spec),)*
+                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.on_connected(spec),)*
                     $((Self::$name(_), _) => Next::More,)*
                 }
             }
@@ -185,36 +185,36 @@ macro_rules! kinds {
                 }
             }
 
-            pub(crate) fn ended(&mut self, kind: &Kind) -> Next {
+            pub(crate) fn on_eof(&mut self, kind: &Kind) -> Next {
                 match (self, kind) {
-                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.ended(spec),)*
+                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.on_eof(spec),)*
                     $((Self::$name(_), _) => Next::More,)*
                 }
             }
 
-            pub(crate) fn waited(&mut self, kind: &Kind) -> Next {
+            pub(crate) fn on_no_response(&mut self, kind: &Kind) -> Next {
                 match (self, kind) {
-                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.waited(spec),)*
+                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.on_no_response(spec),)*
                     $((Self::$name(_), _) => Next::More,)*
                 }
             }
 
-            pub(crate) fn flushed(&mut self) {
+            pub(crate) fn on_sent(&mut self) {
                 match self {
-                    $(Self::$name(exchange) => exchange.flushed(),)*
+                    $(Self::$name(exchange) => exchange.on_sent(),)*
                 }
             }
 
-            pub(crate) fn broke_off(&self, kind: &Kind) -> Option<Next> {
+            pub(crate) fn partial_result(&self, kind: &Kind) -> Option<Next> {
                 match (self, kind) {
-                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.broke_off(spec),)*
+                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.partial_result(spec),)*
                     $((Self::$name(_), _) => None,)*
                 }
             }
 
-            pub(crate) fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+            pub(crate) fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
                 match self {
-                    $(Self::$name(exchange) => exchange.outgoing(prepared),)*
+                    $(Self::$name(exchange) => exchange.outgoing_bytes(prepared),)*
                 }
             }
 
@@ -271,24 +271,24 @@ kinds! {
 
 /// The plain and TLS names of all kinds, in registry order. [`Stats::kinds`](crate::Stats::kinds)
 /// uses the same indexes.
-pub const KIND_KEYS: [&str; first_key(KINDS.len())] = {
-    let mut keys = [""; first_key(KINDS.len())];
-    let mut place = 0;
-    while place < KINDS.len() {
+pub const KIND_KEYS: [&str; first_key_index(KINDS.len())] = {
+    let mut keys = [""; first_key_index(KINDS.len())];
+    let mut index = 0;
+    while index < KINDS.len() {
         let mut at = 0;
-        while at < KINDS[place].names.len() {
-            keys[first_key(place) + at] = KINDS[place].names[at];
+        while at < KINDS[index].names.len() {
+            keys[first_key_index(index) + at] = KINDS[index].names[at];
             at += 1;
         }
-        place += 1;
+        index += 1;
     }
     keys
 };
 
 /// Returns the index in [`KIND_KEYS`] of the first name of the kind `KINDS[index]`.
-const fn first_key(place: usize) -> usize {
+const fn first_key_index(index: usize) -> usize {
     let (mut keys, mut at) = (0, 0);
-    while at < place {
+    while at < index {
         keys += KINDS[at].names.len();
         at += 1;
     }
@@ -310,7 +310,7 @@ pub struct About {
     pub(crate) alpn: Option<&'static str>,
     /// Whether the kind's messages begin with HTTP headers.
     pub has_heads: bool,
-    legible: fn(&[u8]) -> Option<Vec<u8>>,
+    to_readable: fn(&[u8]) -> Option<Vec<u8>>,
 }
 
 /// Returns the default port of the kind called `name`, which a `Host` header omits. Returns
@@ -335,33 +335,33 @@ impl Kind {
     /// Returns the index of the kind's plain or TLS name in [`KIND_KEYS`].
     #[must_use]
     pub const fn index(&self, tls: bool) -> usize {
-        let place = self.place();
-        let in_tls = tls && KINDS[place].names.len() > 1;
-        first_key(place) + in_tls as usize
+        let index = self.registry_index();
+        let in_tls = tls && KINDS[index].names.len() > 1;
+        first_key_index(index) + in_tls as usize
     }
 
     /// Returns `true` if the kind's protocol has port numbers.
     #[doc(alias = "uses_ports")]
     #[must_use]
     pub const fn knows_ports(&self) -> bool {
-        !matches!(KINDS[self.place()].port, Some(0))
+        !matches!(KINDS[self.registry_index()].port, Some(0))
     }
 
     /// Returns `true` if the kind has a TLS variant.
-    pub(crate) const fn knows_tls(&self) -> bool {
-        KINDS[self.place()].names.len() > 1
+    pub(crate) const fn supports_tls(&self) -> bool {
+        KINDS[self.registry_index()].names.len() > 1
     }
 
     /// Returns `true` if a probe exchanges data over a TCP stream, so that a PROXY header can
     /// precede it.
     #[must_use]
     pub const fn carries_bytes(&self, tls: bool) -> bool {
-        tls || KINDS[self.place()].carries_bytes
+        tls || KINDS[self.registry_index()].carries_bytes
     }
 
     /// Returns the ALPN protocol that the kind requires, if any.
-    pub(crate) const fn alpn(&self) -> Option<&'static str> {
-        KINDS[self.place()].alpn
+    pub(crate) const fn required_alpn(&self) -> Option<&'static str> {
+        KINDS[self.registry_index()].alpn
     }
 
     /// Returns `true` if the kind's messages, in [readable form](Self::legible), begin with HTTP
@@ -369,7 +369,7 @@ impl Kind {
     #[doc(alias = "has_http_headers")]
     #[must_use]
     pub const fn has_heads(&self) -> bool {
-        KINDS[self.place()].has_heads
+        KINDS[self.registry_index()].has_heads
     }
 
     /// Converts the first `bytes` that were sent or received into lines of text. Secrets are not
@@ -377,8 +377,8 @@ impl Kind {
     #[doc(alias = "to_readable")]
     #[must_use]
     pub fn legible<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let legible = KINDS[self.place()].legible;
-        legible(bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
+        let to_readable = KINDS[self.registry_index()].to_readable;
+        to_readable(bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
     }
 
     /// Returns `true` if the check keeps its connection alive from one probe to the next.

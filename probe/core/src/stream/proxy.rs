@@ -13,7 +13,7 @@ use crate::keys::{self, KeyError, Keys};
 const V1_LINE_BYTES: usize = 107;
 
 /// Returns the version 1 line for a connection from `local` to `peer`.
-pub(crate) fn v1_line(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
+pub(crate) fn format_v1_line(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     // A connection between IPv4-mapped addresses is IPv4 on the wire.
     let (from, to) = (local.ip().to_canonical(), peer.ip().to_canonical());
     let family = if to.is_ipv4() { "TCP4" } else { "TCP6" };
@@ -53,7 +53,7 @@ impl ProxyHeader {
     }
 
     /// Returns the header that names no addresses.
-    pub(crate) const fn bytes(self) -> &'static [u8] {
+    pub(crate) const fn bytes_without_addresses(self) -> &'static [u8] {
         match self {
             Self::V1 => b"PROXY UNKNOWN\r\n",
             // The signature is followed by version 2 with LOCAL, no address family, and length 0.
@@ -66,7 +66,7 @@ impl ProxyHeader {
     #[must_use]
     pub fn split(bytes: &[u8]) -> (Option<Self>, &[u8]) {
         for header in [Self::V1, Self::V2] {
-            if let Some(rest) = bytes.strip_prefix(header.bytes()) {
+            if let Some(rest) = bytes.strip_prefix(header.bytes_without_addresses()) {
                 return (Some(header), rest);
             }
         }
@@ -77,7 +77,7 @@ impl ProxyHeader {
         }
     }
 
-    pub(crate) const fn number(self) -> u8 {
+    pub(crate) const fn canonical_tag(self) -> u8 {
         match self {
             Self::V1 => 1,
             Self::V2 => 2,

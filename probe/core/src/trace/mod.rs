@@ -5,18 +5,18 @@
 //! check. Beyond `FULLY_TRACED_CHECKS`, a ring holds `TRACED_PASSES` probes until one of them
 //! does not pass. A stopped check is remembered until another check takes its index.
 
-mod cell;
-mod shown;
+mod packed_probe;
+mod redact;
 
 use std::collections::{HashMap, VecDeque};
 
 use watchfire_wire::{Cause, CheckId, Time, Verdict};
 
-use self::cell::{PackedProbe, ProbeFacts};
+use self::packed_probe::{PackedProbe, ProbeFacts};
 use crate::limits::{FULLY_TRACED_CHECKS, TRACED_ANSWERS, TRACED_PASSES, TRACED_PROBES};
 use crate::outcome::{Outcome, Phases};
 
-pub(crate) use self::shown::shown;
+pub(crate) use self::redact::redact_head;
 
 /// A finished probe, as the engine reports it for the history.
 #[derive(Debug)]
@@ -56,10 +56,10 @@ pub struct Trace {
     cells: usize,
     /// The ring buffer of each check, at the engine's index of the check.
     rings: Vec<Ring>,
-    places: HashMap<CheckId, u32>,
+    index_by_check: HashMap<CheckId, u32>,
     answers: VecDeque<Excerpt>,
     /// The maximum number of checks that have a history.
-    most: u32,
+    max_checks: u32,
 }
 
 /// The ring buffer of one check's recent probes.
@@ -114,12 +114,12 @@ pub struct Traced {
 }
 
 impl Trace {
-    /// Creates an empty history for up to `most` checks. The probes of checks with a higher index
-    /// are not recorded.
+    /// Creates an empty history for up to `max_checks` checks. The probes of checks with a higher
+    /// index are not recorded.
     #[must_use]
-    pub fn new(most: u32) -> Self {
+    pub fn new(max_checks: u32) -> Self {
         Self {
-            most,
+            max_checks,
             ..Self::default()
         }
     }
@@ -148,26 +148,26 @@ impl Trace {
             turned,
         } = probed;
         if let Some(turned) = turned {
-            self.answered(check, at, outcome.cause(), *turned);
+            self.store_excerpt(check, at, outcome.cause(), *turned);
         }
-        if place >= self.most {
+        if place >= self.max_checks {
             return;
         }
-        let place_of = place as usize;
-        while self.rings.len() <= place_of {
+        let index = place as usize;
+        while self.rings.len() <= index {
             if self.rings.len() == self.rings.capacity() {
                 self.rings.reserve_exact(self.rings.len() / 8 + 16);
             }
-            self.rings.push(Ring::of(CheckId([0; 16]), at));
+            self.rings.push(Ring::new(CheckId([0; 16]), at));
         }
-        let ring = &mut self.rings[place_of];
+        let ring = &mut self.rings[index];
         if ring.check != check {
-            if self.places.get(&ring.check) == Some(&place) {
-                self.places.remove(&ring.check);
+            if self.index_by_check.get(&ring.check) == Some(&place) {
+                self.index_by_check.remove(&ring.check);
             }
             self.cells -= ring.cells.len();
-            *ring = Ring::of(check, at);
-            self.places.insert(check, place);
+            *ring = Ring::new(check, at);
+            self.index_by_check.insert(check, place);
         }
         let facts = ProbeFacts {
             ago_ms: at.0.saturating_sub(ring.last.0) / 1_000,
@@ -186,7 +186,7 @@ impl Trace {
         ring.last = at;
     }
 
-    fn answered(&mut self, check: CheckId, at: Time, cause: Cause, turned: Deciding) {
+    fn store_excerpt(&mut self, check: CheckId, at: Time, cause: Cause, turned: Deciding) {
         let same = |it: &Excerpt| it.check == check && it.to == turned.to;
         if let Some(before) = self.answers.iter().position(same) {
             self.answers.remove(before);
@@ -207,7 +207,7 @@ impl Trace {
     #[doc(alias = "get")]
     #[must_use]
     pub fn of(&self, check: CheckId) -> Option<Traced> {
-        let place = *self.places.get(&check)? as usize;
+        let place = *self.index_by_check.get(&check)? as usize;
         let ring = &self.rings[place];
         let cells = &ring.cells;
         let mut at = ring.last;
@@ -240,14 +240,14 @@ impl Trace {
         self.cells * size_of::<PackedProbe>()
             + self.rings.capacity() * size_of::<Ring>()
             // `HashMap` has a load factor of 7/8 and one control byte per bucket.
-            + self.places.capacity() * 8 / 7 * (size_of::<(CheckId, u32)>() + 1)
+            + self.index_by_check.capacity() * 8 / 7 * (size_of::<(CheckId, u32)>() + 1)
             + self.answers.capacity() * size_of::<Excerpt>()
             + self.answers.iter().map(texts).sum::<usize>()
     }
 }
 
 impl Ring {
-    fn of(check: CheckId, at: Time) -> Self {
+    fn new(check: CheckId, at: Time) -> Self {
         Self {
             check,
             cells: Box::default(),
@@ -290,11 +290,11 @@ mod tests {
     use super::*;
     use crate::limits::{TRACED_CHECKS, TRACED_TEXT_BYTES};
 
-    fn id(n: u32) -> CheckId {
+    fn check_id(n: u32) -> CheckId {
         CheckId::of_canonical(&n.to_le_bytes())
     }
 
-    fn probed(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {
+    fn ended_probe(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {
         EndedProbe {
             place,
             check,
@@ -309,17 +309,22 @@ mod tests {
     }
 
     #[test]
-    fn the_last_probes_of_a_check_are_there_in_order_with_their_times() {
+    fn recent_probes_are_returned_in_order_with_their_times() {
         let mut trace = Trace::new(100);
         for n in 0..200_u64 {
             let outcome = match n % 2 {
                 0 => Outcome::Pass,
                 _ => Outcome::Fail(Reason::BadStatus),
             };
-            trace.record(probed(7, id(7), 5_000 + 1_000 * n, outcome));
-            trace.record(probed(8, id(8), 5_000 + 1_000 * n, Outcome::Pass));
+            trace.record(ended_probe(7, check_id(7), 5_000 + 1_000 * n, outcome));
+            trace.record(ended_probe(
+                8,
+                check_id(8),
+                5_000 + 1_000 * n,
+                Outcome::Pass,
+            ));
         }
-        let Traced { probes, answers } = trace.of(id(7)).unwrap();
+        let Traced { probes, answers } = trace.of(check_id(7)).unwrap();
         assert_eq!((probes.len(), answers.len()), (TRACED_PROBES, 0));
         assert_eq!(probes[63].at, Time(204_000_000));
         for (n, probe) in probes.iter().enumerate() {
@@ -330,7 +335,7 @@ mod tests {
             );
             assert_eq!(probe.cause.code(), if n % 2 == 1 { 10 } else { 0 });
         }
-        assert!(trace.of(id(9)).is_none());
+        assert!(trace.of(check_id(9)).is_none());
     }
 
     #[test]
@@ -344,9 +349,14 @@ mod tests {
                 } else {
                     Outcome::Pass
                 };
-                trace.record(probed(FULLY_TRACED_CHECKS, id(0), n as u64, outcome));
+                trace.record(ended_probe(
+                    FULLY_TRACED_CHECKS,
+                    check_id(0),
+                    n as u64,
+                    outcome,
+                ));
             }
-            let probes = trace.of(id(0)).unwrap().probes;
+            let probes = trace.of(check_id(0)).unwrap().probes;
             let kept: Vec<_> = probes
                 .iter()
                 .map(|it| it.phases.total_us as usize)
@@ -357,26 +367,26 @@ mod tests {
     }
 
     #[test]
-    fn a_place_changes_hands_and_a_place_too_many_has_nothing() {
+    fn indexes_are_reused_and_those_beyond_the_limit_are_ignored() {
         let mut trace = Trace::new(20);
-        trace.record(probed(3, id(1), 10, Outcome::Pass));
-        trace.record(probed(3, id(2), 20, Outcome::Pass));
-        assert!(trace.of(id(1)).is_none());
-        assert_eq!(trace.of(id(2)).unwrap().probes.len(), 1);
+        trace.record(ended_probe(3, check_id(1), 10, Outcome::Pass));
+        trace.record(ended_probe(3, check_id(2), 20, Outcome::Pass));
+        assert!(trace.of(check_id(1)).is_none());
+        assert_eq!(trace.of(check_id(2)).unwrap().probes.len(), 1);
         // The check returns at another index, and its old index is reused.
-        trace.record(probed(4, id(2), 30, Outcome::Pass));
-        trace.record(probed(3, id(3), 40, Outcome::Pass));
-        assert_eq!(trace.of(id(2)).unwrap().probes[0].at, Time(30_000));
-        trace.record(probed(20, id(4), 40, Outcome::Pass));
-        assert!(trace.of(id(4)).is_none());
+        trace.record(ended_probe(4, check_id(2), 30, Outcome::Pass));
+        trace.record(ended_probe(3, check_id(3), 40, Outcome::Pass));
+        assert_eq!(trace.of(check_id(2)).unwrap().probes[0].at, Time(30_000));
+        trace.record(ended_probe(20, check_id(4), 40, Outcome::Pass));
+        assert!(trace.of(check_id(4)).is_none());
     }
 
     #[test]
-    fn all_of_it_at_twenty_thousand_checks_stays_within_its_memory() {
+    fn twenty_thousand_checks_stay_within_the_memory_budget() {
         let mut trace = Trace::new(TRACED_CHECKS);
         for n in 0..20_000 {
             for at in 0..2 {
-                let mut it = probed(n, id(n), at, Outcome::Fail(Reason::BadStatus));
+                let mut it = ended_probe(n, check_id(n), at, Outcome::Fail(Reason::BadStatus));
                 it.turned = Some(Box::new(Deciding {
                     to: Verdict::Up,
                     answer: "x".repeat(TRACED_TEXT_BYTES),
@@ -391,13 +401,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_each_verdict_is_kept() {
+    fn the_latest_response_for_each_verdict_is_stored() {
         let mut trace = Trace::new(20);
         for (at, to) in [Verdict::Up, Verdict::Down, Verdict::Up, Verdict::Down]
             .into_iter()
             .enumerate()
         {
-            let mut it = probed(0, id(0), at as u64, Outcome::Pass);
+            let mut it = ended_probe(0, check_id(0), at as u64, Outcome::Pass);
             it.turned = Some(Box::new(Deciding {
                 to,
                 answer: format!("{at}\n"),
@@ -405,8 +415,8 @@ mod tests {
             }));
             trace.record(it);
         }
-        let answers = trace.of(id(0)).unwrap().answers;
-        let said: Vec<_> = answers.iter().map(|it| (it.to, &*it.answer)).collect();
-        assert_eq!(said, [(Verdict::Up, "2\n"), (Verdict::Down, "3\n")]);
+        let answers = trace.of(check_id(0)).unwrap().answers;
+        let stored: Vec<_> = answers.iter().map(|it| (it.to, &*it.answer)).collect();
+        assert_eq!(stored, [(Verdict::Up, "2\n"), (Verdict::Down, "3\n")]);
     }
 }

@@ -8,7 +8,7 @@ use watchfire_probe_core::engine::{Inherited, Start};
 use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
 use watchfire_wire::{CheckId, Verdict};
 
-use crate::world::{Net, SECOND, World, tcp};
+use crate::world::{Net, SECOND, World, tcp_check};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const UP: Option<Inherited> = Some(Inherited {
@@ -17,55 +17,55 @@ const UP: Option<Inherited> = Some(Inherited {
     passing: false,
 });
 
-fn slow(n: u16) -> CheckDraft {
+fn long_interval_check(n: u16) -> CheckDraft {
     CheckDraft {
         interval: INTERVAL,
         fast_interval: Some(Duration::from_millis(200)),
-        ..tcp(n)
+        ..tcp_check(n)
     }
 }
 
 /// Returns a thread with one check, shortly after its first probe.
-fn after_first_probe() -> (World, CheckId) {
+fn world_after_first_probe() -> (World, CheckId) {
     let mut world = World::new(16);
-    let id = world.start(&slow(1), UP);
+    let id = world.start_check(&long_interval_check(1), UP);
     while world.starts.is_empty() {
-        world.run(SECOND);
+        world.run_for(SECOND);
     }
-    world.run(SECOND);
+    world.run_for(SECOND);
     world.reports.clear();
     (world, id)
 }
 
-fn expedite(world: &mut World, id: CheckId) {
+fn expedite_check(world: &mut World, id: CheckId) {
     world.engine.expedite(id, world.now);
-    world.act();
+    world.perform_actions();
 }
 
 #[test]
 fn the_probe_starts_at_once_and_the_check_keeps_its_phase() {
-    let (mut world, id) = after_first_probe();
+    let (mut world, id) = world_after_first_probe();
     let requested = world.now;
     // The second request finds the probe in flight.
-    expedite(&mut world, id);
-    expedite(&mut world, id);
-    world.run(INTERVAL);
+    expedite_check(&mut world, id);
+    expedite_check(&mut world, id);
+    world.run_for(INTERVAL);
     let [first, early, regular] = world.starts[..] else {
         panic!("{:?}", world.starts);
     };
     assert_eq!(early, requested);
     // Timers have a resolution of one millisecond.
     assert!(regular.since(first).abs_diff(INTERVAL) <= Duration::from_millis(1));
-    assert_eq!(world.verdicts(), [Verdict::Up]);
+    assert_eq!(world.reported_verdicts(), [Verdict::Up]);
 }
 
 #[test]
 fn a_failure_continues_at_the_fast_interval() {
-    let (mut world, id) = after_first_probe();
+    let (mut world, id) = world_after_first_probe();
     world.net = Net::Refuses;
-    expedite(&mut world, id);
-    world.run(Duration::from_millis(410));
-    assert_eq!(world.verdicts(), [Verdict::Up, Verdict::Down]);
+    expedite_check(&mut world, id);
+    world.run_for(Duration::from_millis(410));
+    assert_eq!(world.reported_verdicts(), [Verdict::Up, Verdict::Down]);
     assert_eq!(world.starts.len(), 4);
 }
 
@@ -79,17 +79,17 @@ fn a_request_beyond_a_rate_cap_or_without_a_slot_is_ignored() {
                 address: Some(Cap::new(Arc::clone(&share))),
                 ..Caps::default()
             };
-            let spec = Arc::new(slow(n).build().unwrap());
+            let spec = Arc::new(long_interval_check(n).build().unwrap());
             (world
                 .engine
                 .start(spec.id(), &spec, Start::default(), caps, world.now))
             .unwrap();
         }
         for n in 0..20 {
-            expedite(&mut world, slow(n).id());
+            expedite_check(&mut world, long_interval_check(n).id());
         }
         assert!((1..=started).contains(&world.starts.len()), "{slots} slots");
-        world.run(2 * INTERVAL);
+        world.run_for(2 * INTERVAL);
         assert_eq!(world.engine.stats().not_measured(), 0);
     }
 }
@@ -98,11 +98,11 @@ fn a_request_beyond_a_rate_cap_or_without_a_slot_is_ignored() {
 fn an_overloaded_thread_ignores_the_request() {
     let mut world = World::new(4_096);
     for n in 0..20_000 {
-        world.start(&tcp(n), None);
+        world.start_check(&tcp_check(n), None);
     }
-    let idle = world.start(&slow(30_000), None);
+    let idle = world.start_check(&long_interval_check(30_000), None);
     world.run_at_cost(2 * SECOND, Duration::from_micros(100));
     let before = world.starts.len();
-    expedite(&mut world, idle);
+    expedite_check(&mut world, idle);
     assert_eq!(world.starts.len(), before);
 }

@@ -7,17 +7,23 @@ use watchfire_probe_core::engine::ReportKind;
 use watchfire_probe_core::{CheckDraft, Schedule};
 use watchfire_wire::Time;
 
-use crate::world::{Net, SECOND, World, tcp};
+use crate::world::{Net, SECOND, World, tcp_check};
 
 /// The CPU time of one probe, which gives a capacity of 10,000 probes per second.
 const COST: Duration = Duration::from_micros(100);
 
 /// Returns a thread at twice its capacity, with two intervals.
-fn overloaded() -> World {
+fn overloaded_world() -> World {
     let mut world = World::new(4_096);
     for n in 0..30_000 {
         let interval = if n < 10_000 { SECOND } else { 2 * SECOND };
-        world.start(&CheckDraft { interval, ..tcp(n) }, None);
+        world.start_check(
+            &CheckDraft {
+                interval,
+                ..tcp_check(n)
+            },
+            None,
+        );
     }
     world.run_at_cost(4 * SECOND, COST);
     world
@@ -45,7 +51,7 @@ fn assert_gaps(starts: &[Time], expected: Duration, percent: u32) {
 
 #[test]
 fn twice_the_capacity_doubles_every_interval_and_loses_no_probe() {
-    let mut world = overloaded();
+    let mut world = overloaded_world();
     let delay = world.engine.schedule_delay();
     let starts = starts_during(&mut world, 12 * SECOND);
     assert_eq!(starts.len(), 30_000);
@@ -63,10 +69,16 @@ fn twice_the_capacity_doubles_every_interval_and_loses_no_probe() {
 
 #[test]
 fn the_schedule_resumes_at_once_and_without_a_burst_when_the_load_falls() {
-    let mut world = overloaded();
+    let mut world = overloaded_world();
     for n in 8_000..30_000 {
         let interval = if n < 10_000 { SECOND } else { 2 * SECOND };
-        world.engine.stop(CheckDraft { interval, ..tcp(n) }.id());
+        world.engine.stop(
+            CheckDraft {
+                interval,
+                ..tcp_check(n)
+            }
+            .id(),
+        );
     }
     world.run_at_cost(SECOND / 2, COST);
     let delay = world.engine.schedule_delay();
@@ -81,25 +93,29 @@ fn checks_return_to_their_phases_after_an_overload() {
     let mut world = World::new(64);
     let schedule = Schedule::new(world.now, 1_700_000_000_000_000);
     for n in 0..200 {
-        world.start(&tcp(n), None);
+        world.start_check(&tcp_check(n), None);
     }
     world.delay = Duration::from_millis(450);
-    world.run(3 * SECOND);
+    world.run_for(3 * SECOND);
     let delay = world.engine.schedule_delay();
     assert!((200..800).contains(&delay.subsec_millis()), "{delay:?}");
     world.delay = Duration::from_micros(300);
-    world.run(70 * SECOND);
+    world.run_for(70 * SECOND);
     for (n, starts) in starts_during(&mut world, SECOND) {
         // Batching moves a start ahead of its phase by less than 50 ms.
-        let phase = schedule.first(tcp(n).id(), SECOND, starts[0] - Duration::from_millis(5));
+        let phase = schedule.first(
+            tcp_check(n).id(),
+            SECOND,
+            starts[0] - Duration::from_millis(5),
+        );
         assert!(phase.since(starts[0]) < Duration::from_millis(50), "{n}");
     }
 }
 
 #[test]
 fn a_second_opinion_does_not_wait_behind_the_backlog() {
-    let mut world = overloaded();
-    let spec = std::sync::Arc::new(tcp(40_000).build().unwrap());
+    let mut world = overloaded_world();
+    let spec = std::sync::Arc::new(tcp_check(40_000).build().unwrap());
     let (caps, now) = (Default::default(), world.now);
     world.engine.ask(spec.id(), &spec, 7, caps, now);
     world.reports.clear();
@@ -117,11 +133,11 @@ fn a_shortage_of_slots_loses_no_probe_if_responses_take_longer_than_the_interval
         let spec = CheckDraft {
             interval,
             timeout,
-            ..tcp(n)
+            ..tcp_check(n)
         };
-        world.start(&spec, None);
+        world.start_check(&spec, None);
     }
-    world.run(60 * SECOND);
+    world.run_for(60 * SECOND);
     assert!(world.starts.len() >= 140, "{}", world.starts.len());
     assert_eq!(world.engine.stats().not_measured(), 0);
 }
@@ -132,9 +148,9 @@ fn checks_that_time_out_share_too_few_slots_without_repeated_misses() {
     let mut world = World::new(100);
     world.net = Net::Hangs;
     for n in 0..600 {
-        world.start(&tcp(n), None);
+        world.start_check(&tcp_check(n), None);
     }
-    world.run(60 * SECOND);
+    world.run_for(60 * SECOND);
     let misses = world.reports.iter().filter_map(|report| match report.kind {
         ReportKind::Unmeasured { in_a_row, .. } => Some(in_a_row),
         _ => None,

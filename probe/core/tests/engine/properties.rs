@@ -1,4 +1,4 @@
-//! What holds whatever is done to the engine, in whatever order.
+//! Property tests of the engine under arbitrary sequences of operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use watchfire_probe_core::engine::ReportKind;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{HealthRule, Kind};
 
-use crate::world::{Net, SECOND, World, http, tcp};
+use crate::world::{Net, SECOND, World, http_check, tcp_check};
 
 #[derive(Clone, Debug)]
-enum Deed {
+enum Operation {
     Start(u16, bool),
     Stop(u16),
     Ask(u16),
@@ -20,7 +20,7 @@ enum Deed {
     Stall(u64),
 }
 
-fn deed() -> impl Strategy<Value = Deed> {
+fn any_operation() -> impl Strategy<Value = Operation> {
     let net = prop_oneof![
         Just(Net::Answers),
         Just(Net::Refuses),
@@ -29,24 +29,24 @@ fn deed() -> impl Strategy<Value = Deed> {
         Just(Net::Resets)
     ];
     prop_oneof![
-        (0_u16..20, any::<bool>()).prop_map(|(n, reuse)| Deed::Start(n, reuse)),
-        (0_u16..20).prop_map(Deed::Stop),
-        (0_u16..20).prop_map(Deed::Ask),
-        net.prop_map(Deed::Net),
-        (1_u64..2_000).prop_map(Deed::Run),
-        (1_u64..4_000).prop_map(Deed::Stall),
+        (0_u16..20, any::<bool>()).prop_map(|(n, reuse)| Operation::Start(n, reuse)),
+        (0_u16..20).prop_map(Operation::Stop),
+        (0_u16..20).prop_map(Operation::Ask),
+        net.prop_map(Operation::Net),
+        (1_u64..2_000).prop_map(Operation::Run),
+        (1_u64..4_000).prop_map(Operation::Stall),
     ]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn whatever_happens_no_slot_and_no_question_is_lost(
-        deeds in proptest::collection::vec(deed(), 1..40)
+    fn no_sequence_of_operations_loses_a_slot_or_a_second_opinion(
+        operations in proptest::collection::vec(any_operation(), 1..40)
     ) {
         let mut world = World::new(6);
         let spec = |n: u16, reuse: bool| {
-            let mut spec = if n.is_multiple_of(2) { tcp(n) } else { http(n) };
+            let mut spec = if n.is_multiple_of(2) { tcp_check(n) } else { http_check(n) };
             spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
             if let Kind::Http(http) = &mut spec.kind {
                 http.reuse = reuse;
@@ -54,21 +54,21 @@ proptest! {
             spec
         };
         let mut asked = 0_u64;
-        for deed in deeds {
-            match deed {
-                Deed::Start(n, reuse) => { world.start(&spec(n, reuse), None); }
-                Deed::Stop(n) => {
+        for operation in operations {
+            match operation {
+                Operation::Start(n, reuse) => { world.start_check(&spec(n, reuse), None); }
+                Operation::Stop(n) => {
                     world.engine.stop(spec(n, false).id());
                     world.engine.stop(spec(n, true).id());
                 }
-                Deed::Ask(n) => {
+                Operation::Ask(n) => {
                     let spec = Arc::new(spec(n, false).build().unwrap());
                     world.engine.ask(spec.id(), &spec, asked, Caps::default(), world.now);
                     asked += 1;
                 }
-                Deed::Net(net) => world.net = net,
-                Deed::Run(ms) => world.run(Duration::from_millis(ms)),
-                Deed::Stall(ms) => world.stall(Duration::from_millis(ms)),
+                Operation::Net(net) => world.net = net,
+                Operation::Run(ms) => world.run_for(Duration::from_millis(ms)),
+                Operation::Stall(ms) => world.stall_for(Duration::from_millis(ms)),
             }
             prop_assert!(world.engine.slots_in_use() <= 6);
         }
@@ -76,7 +76,7 @@ proptest! {
             world.engine.stop(spec(n, false).id());
             world.engine.stop(spec(n, true).id());
         }
-        world.run(SECOND * 30);
+        world.run_for(SECOND * 30);
         prop_assert_eq!(world.engine.slots_in_use(), 0);
         prop_assert_eq!(world.engine.checks(), 0);
         prop_assert_eq!(world.engine.next_timeout(), None);

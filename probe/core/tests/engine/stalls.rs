@@ -6,15 +6,15 @@ use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::engine::{Completion, Inherited, SocketAction};
 use watchfire_wire::{Reason, Verdict};
 
-use crate::world::{End, Net, OK, SECOND, World, http, tcp};
+use crate::world::{End, Net, OK, SECOND, World, http_check, tcp_check};
 
 #[test]
-fn what_came_while_we_were_stopped_is_no_timeout() {
-    for http_check in [false, true] {
+fn a_response_during_a_stall_is_not_a_timeout() {
+    for is_http in [false, true] {
         let mut world = World::new(64);
         for n in 0..50 {
-            let spec = if http_check { http(n) } else { tcp(n) };
-            world.start(
+            let spec = if is_http { http_check(n) } else { tcp_check(n) };
+            world.start_check(
                 &spec,
                 Some(Inherited {
                     verdict: Verdict::Up,
@@ -25,17 +25,17 @@ fn what_came_while_we_were_stopped_is_no_timeout() {
         }
         // One more failure would mark each check Down, so a stall must not cause one.
         for _ in 0..20 {
-            world.run(Duration::from_millis(137));
-            world.stall(SECOND * 3);
+            world.run_for(Duration::from_millis(137));
+            world.stall_for(SECOND * 3);
         }
-        world.run(SECOND * 2);
+        world.run_for(SECOND * 2);
         let stats = world.engine.stats();
         assert_eq!(stats.failed(), 0);
         assert!(stats.skipped > 0);
         assert_eq!(stats.transitions, 0);
         assert_eq!(
             world
-                .verdicts()
+                .reported_verdicts()
                 .iter()
                 .filter(|&&verdict| verdict == Verdict::Down)
                 .count(),
@@ -45,26 +45,26 @@ fn what_came_while_we_were_stopped_is_no_timeout() {
 }
 
 #[test]
-fn nothing_bursts_after_a_stall() {
+fn a_stall_is_not_followed_by_a_burst() {
     let mut world = World::new(4_096);
     for n in 0..1_000 {
-        world.start(&tcp(n), None);
+        world.start_check(&tcp_check(n), None);
     }
-    world.run(SECOND * 2);
+    world.run_for(SECOND * 2);
     world.starts.clear();
-    world.stall(SECOND * 3);
+    world.stall_for(SECOND * 3);
     let at_once = world.starts.len();
     assert!(at_once < 600, "{at_once} of 1000 at once");
-    world.run(SECOND * 2);
+    world.run_for(SECOND * 2);
     assert!(world.starts.len() < 2_600, "{}", world.starts.len());
 }
 
 #[test]
-fn silence_during_a_stall_is_asked_again_before_it_counts() {
+fn a_stall_across_the_deadline_extends_the_timeout() {
     let mut world = World::new(16);
     world.net = Net::Hangs;
-    let spec = http(1);
-    world.start(
+    let spec = http_check(1);
+    world.start_check(
         &spec,
         Some(Inherited {
             verdict: Verdict::Up,
@@ -73,13 +73,13 @@ fn silence_during_a_stall_is_asked_again_before_it_counts() {
         }),
     );
     while world.starts.is_empty() {
-        world.run(Duration::from_millis(1));
+        world.run_for(Duration::from_millis(1));
     }
-    world.run(Duration::from_millis(100));
+    world.run_for(Duration::from_millis(100));
     // The stall spans the deadline but is short enough for the timeout to be extended.
-    world.stall(Duration::from_millis(450));
+    world.stall_for(Duration::from_millis(450));
     assert_eq!(world.engine.stats().failed(), 0);
-    world.run(Duration::from_millis(470));
+    world.run_for(Duration::from_millis(470));
     let stats = world.engine.stats();
     assert_eq!((stats.failed(), stats.not_measured()), (1, 0));
 }
@@ -87,15 +87,15 @@ fn silence_during_a_stall_is_asked_again_before_it_counts() {
 /// If the thread stalls before an operation reaches the kernel, the origin gets exactly its full
 /// timeout from the end of the stall.
 #[test]
-fn a_stall_before_the_submission_is_given_back_to_the_origin() {
-    for http_check in [false, true] {
+fn a_stall_before_the_submission_extends_the_timeout() {
+    for is_http in [false, true] {
         for stall in [40, 450].map(Duration::from_millis) {
             for answers in [true, false] {
                 let timeout = stall + Duration::from_millis(50);
                 let (mut world, rtt) = (World::new(16), Duration::from_millis(80));
-                let plain = if http_check { http(1) } else { tcp(1) };
+                let plain = if is_http { http_check(1) } else { tcp_check(1) };
                 let timeout = timeout.max(rtt);
-                world.start(&CheckDraft { timeout, ..plain }, None);
+                world.start_check(&CheckDraft { timeout, ..plain }, None);
                 // Run until the engine emits the operation under test: the open of a half-open
                 // check, or the exchange of an HTTP check.
                 let (slot, wanted) = loop {
@@ -105,7 +105,7 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
                     let mut actions = Vec::new();
                     world.engine.take_actions(&mut actions);
                     match actions.first() {
-                        Some(&SocketAction::Open(slot)) if http_check => {
+                        Some(&SocketAction::Open(slot)) if is_http => {
                             world.engine.begin_turn(0);
                             let (now, event) = (world.now, Completion::Connected);
                             world.engine.on_event(now, slot, event);
@@ -120,14 +120,14 @@ fn a_stall_before_the_submission_is_given_back_to_the_origin() {
                 };
                 world.now += stall;
                 if answers {
-                    world.later(slot, rtt, wanted);
+                    world.schedule_completion(slot, rtt, wanted);
                 }
-                world.turn(stall);
-                world.run(timeout - Duration::from_millis(2));
+                world.run_turn(stall);
+                world.run_for(timeout - Duration::from_millis(2));
                 let stats = world.engine.stats();
                 assert_eq!(stats.failed(), 0, "{stall:?}: {:?}", stats.by_reason);
                 assert_eq!(stats.passed(), u64::from(answers), "{stall:?}");
-                world.run(Duration::from_millis(4));
+                world.run_for(Duration::from_millis(4));
                 let stats = world.engine.stats();
                 assert_eq!(stats.failed(), u64::from(!answers), "{stall:?}");
                 assert_eq!(stats.not_measured(), 0, "{:?}", stats.by_unmeasured);
@@ -143,10 +143,16 @@ fn a_busy_thread_still_finds_an_origin_that_hangs() {
     world.net = Net::Hangs;
     let timeout = Duration::from_millis(500);
     for n in 0..4 {
-        world.start(&CheckDraft { timeout, ..tcp(n) }, None);
+        world.start_check(
+            &CheckDraft {
+                timeout,
+                ..tcp_check(n)
+            },
+            None,
+        );
     }
     for _ in 0..2 * SECOND.as_millis() / 3 {
-        world.stall(Duration::from_millis(3));
+        world.stall_for(Duration::from_millis(3));
     }
     let stats = world.engine.stats();
     assert!(stats.reason(Reason::ConnectTimeout) >= 4);
@@ -180,14 +186,14 @@ fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
         let draft = CheckDraft {
             interval,
             timeout,
-            ..tcp(1)
+            ..tcp_check(1)
         };
-        world.start(&draft, None);
+        world.start_check(&draft, None);
         while world.starts.is_empty() {
-            world.run(Duration::from_millis(1));
+            world.run_for(Duration::from_millis(1));
         }
         for &ms in stalls_ms {
-            world.stall(Duration::from_millis(ms));
+            world.stall_for(Duration::from_millis(ms));
         }
         let stats = world.engine.stats();
         let seen = (stats.failed(), stats.not_measured());
@@ -197,21 +203,27 @@ fn a_thread_that_is_late_in_every_turn_still_finds_an_origin_that_hangs() {
 
 /// If an event and the deadline fall into the same late turn, its delay is credited only once.
 #[test]
-fn a_late_turn_is_given_back_once() {
+fn a_late_turn_is_credited_only_once() {
     let mut world = World::new(16);
     world.net = Net::Hangs;
     let timeout = Duration::from_millis(500);
-    world.start(&CheckDraft { timeout, ..http(1) }, None);
+    world.start_check(
+        &CheckDraft {
+            timeout,
+            ..http_check(1)
+        },
+        None,
+    );
     while world.starts.is_empty() {
         world.now += Duration::from_millis(1);
-        world.turn(Duration::ZERO);
+        world.run_turn(Duration::ZERO);
     }
     // Deliver the connect in the same turn in which the deadline passes.
     world.now += Duration::from_millis(480);
     world.engine.begin_turn(0);
     world.now += Duration::from_millis(30);
-    world.turn(Duration::from_millis(30));
-    world.run(Duration::from_millis(25));
+    world.run_turn(Duration::from_millis(30));
+    world.run_for(Duration::from_millis(25));
     let stats = world.engine.stats();
     assert_eq!(stats.reason(Reason::FirstByteTimeout), 1);
 }

@@ -1,6 +1,10 @@
 //! A test harness that runs the engine in virtual time against a scripted network.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses its share")]
+#![allow(
+    dead_code,
+    unreachable_pub,
+    reason = "each test uses only a part of the harness"
+)]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -93,16 +97,16 @@ impl World {
         }
     }
 
-    pub fn start(&mut self, spec: &CheckDraft, inherit: Option<Inherited>) -> CheckId {
+    pub fn start_check(&mut self, spec: &CheckDraft, inherit: Option<Inherited>) -> CheckId {
         let (spec, id) = (Arc::new(spec.clone().build().unwrap()), spec.id());
         let caps = Caps::default();
         self.engine
-            .start(id, &spec, inheriting(inherit), caps, self.now)
+            .start(id, &spec, start_with_inherited(inherit), caps, self.now)
             .unwrap();
         id
     }
 
-    pub fn start_for(&mut self, tenant: &str, spec: &CheckDraft) {
+    pub fn start_for_tenant(&mut self, tenant: &str, spec: &CheckDraft) {
         let caps = Caps {
             tenant: Tenant::of(tenant),
             ..Caps::default()
@@ -115,22 +119,22 @@ impl World {
 
     /// Starts 100 checks with a 1 s interval at one address that is limited to 20 probes per
     /// second.
-    pub fn start_capped(&mut self, inherit: Option<Inherited>) {
+    pub fn start_rate_limited_checks(&mut self, inherit: Option<Inherited>) {
         let share = Arc::new(Share::new(Arc::new(Pace::new(20))));
         let caps = Caps {
             address: Some(Cap::new(share)),
             ..Caps::default()
         };
-        let start = inheriting(inherit);
+        let start = start_with_inherited(inherit);
         for n in 0..100 {
-            let spec = Arc::new(tcp(n).build().unwrap());
+            let spec = Arc::new(tcp_check(n).build().unwrap());
             self.engine
                 .start(spec.id(), &spec, start, caps.clone(), self.now)
                 .unwrap();
         }
     }
 
-    pub fn later(&mut self, slot: Slot, delay: Duration, end: End) {
+    pub fn schedule_completion(&mut self, slot: Slot, delay: Duration, end: End) {
         let key = (self.now + delay, self.next);
         self.next += 1;
         self.due.insert(key, (slot, end));
@@ -138,7 +142,7 @@ impl World {
     }
 
     /// Performs the engine's pending socket actions on the scripted network.
-    pub fn act(&mut self) {
+    pub fn perform_actions(&mut self) {
         let mut actions = Vec::new();
         self.engine.take_actions(&mut actions);
         for action in actions {
@@ -160,35 +164,41 @@ impl World {
                         }
                         _ => End::Connected,
                     };
-                    self.later(slot, delay, end);
+                    self.schedule_completion(slot, delay, end);
                 }
                 SocketAction::Exchange(slot) => match net {
                     Net::Hangs => {}
                     Net::Resets => {
-                        self.later(slot, delay, End::Failed(During::Receive, libc::ECONNRESET));
+                        self.schedule_completion(
+                            slot,
+                            delay,
+                            End::Failed(During::Receive, libc::ECONNRESET),
+                        );
                     }
-                    Net::Expires => self.later(slot, delay, End::Answer(EXPIRED)),
-                    _ => self.later(slot, delay, End::Answer(OK)),
+                    Net::Expires => self.schedule_completion(slot, delay, End::Answer(EXPIRED)),
+                    _ => self.schedule_completion(slot, delay, End::Answer(OK)),
                 },
                 SocketAction::Receive(_) | SocketAction::Watch(_) => {}
                 SocketAction::Cancel(slot) => {
                     if let Some(key) = self.doing.remove(&slot) {
                         self.due.remove(&key);
                     }
-                    self.later(
+                    self.schedule_completion(
                         slot,
                         Duration::ZERO,
                         End::Failed(During::Connect, libc::ECANCELED),
                     );
                 }
-                SocketAction::Close { slot, .. } => self.later(slot, delay, End::Closed),
+                SocketAction::Close { slot, .. } => {
+                    self.schedule_completion(slot, delay, End::Closed)
+                }
             }
         }
     }
 
     /// Runs one driver turn that is delayed by `late`: delivers the due completions, then advances
     /// the engine.
-    pub fn turn(&mut self, late: Duration) {
+    pub fn run_turn(&mut self, late: Duration) {
         self.engine.begin_turn(late.as_micros() as u64);
         while let Some((&key, &(slot, end))) = self.due.first_key_value() {
             if key.0 > self.now {
@@ -211,7 +221,7 @@ impl World {
             }
         }
         self.engine.advance(self.now);
-        self.act();
+        self.perform_actions();
         self.peak = self.peak.max(self.engine.slots_in_use());
         while let Some(report) = self.engine.poll_report() {
             self.reports.push(report);
@@ -219,7 +229,7 @@ impl World {
     }
 
     /// Advances time by `span`, with a turn for each millisecond and each network event.
-    pub fn run(&mut self, span: Duration) {
+    pub fn run_for(&mut self, span: Duration) {
         let until = self.now + span;
         while self.now < until {
             let tick = Time((self.now.0 / 1_000 + 1) * 1_000);
@@ -229,7 +239,7 @@ impl World {
                 .map_or(Time::NEVER, |(key, _)| key.0);
             let wanted = self.engine.next_timeout().unwrap_or(Time::NEVER);
             self.now = tick.min(event).min(wanted).max(self.now).min(until);
-            self.turn(Duration::ZERO);
+            self.run_turn(Duration::ZERO);
             if self.due.is_empty() && self.engine.next_timeout().is_none() {
                 self.now = until;
             }
@@ -242,19 +252,19 @@ impl World {
         let (until, mut busy) = (self.now + span, Duration::ZERO);
         while self.now < until {
             let before = self.starts.len();
-            self.turn(busy);
+            self.run_turn(busy);
             busy = cost * (self.starts.len() - before) as u32;
             self.now += busy.max(Duration::from_micros(200));
         }
     }
 
     /// Simulates a stall: advances time by `span` without polling, then runs one turn.
-    pub fn stall(&mut self, span: Duration) {
+    pub fn stall_for(&mut self, span: Duration) {
         self.now += span;
-        self.turn(span);
+        self.run_turn(span);
     }
 
-    pub fn verdicts(&self) -> Vec<Verdict> {
+    pub fn reported_verdicts(&self) -> Vec<Verdict> {
         self.reports
             .iter()
             .filter_map(|report| match report.kind {
@@ -265,24 +275,24 @@ impl World {
     }
 }
 
-fn inheriting(inherited: Option<Inherited>) -> Start {
+fn start_with_inherited(inherited: Option<Inherited>) -> Start {
     Start {
         inherited,
         ..Start::default()
     }
 }
 
-pub fn tcp(n: u16) -> CheckDraft {
+pub fn tcp_check(n: u16) -> CheckDraft {
     CheckDraft::tcp(([192, 0, 2, 7], 1_000 + n).into())
 }
 
-pub fn http(n: u16) -> CheckDraft {
+pub fn http_check(n: u16) -> CheckDraft {
     CheckDraft::http(([192, 0, 2, 7], 1_000 + n).into(), "/")
 }
 
 /// Returns HTTP check number `n` with keep-alive enabled.
-pub fn keeping(n: u16) -> CheckDraft {
-    let mut spec = http(n);
+pub fn keep_alive_check(n: u16) -> CheckDraft {
+    let mut spec = http_check(n);
     if let Kind::Http(http) = &mut spec.kind {
         http.reuse = true;
     }

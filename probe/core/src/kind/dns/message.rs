@@ -60,45 +60,45 @@ impl DnsName {
 
     /// Reads the name at offset `at` of `message`, and advances `at` past it. Compression pointers
     /// must point backwards.
-    pub(super) fn read(message: &[u8], at: &mut usize) -> Option<Self> {
+    pub(super) fn decode(message: &[u8], at: &mut usize) -> Option<Self> {
         let mut name = Vec::new();
-        let (mut place, mut before, mut jumps) = (*at, *at, 0);
+        let (mut offset, mut before, mut jumps) = (*at, *at, 0);
         loop {
-            let length = usize::from(*message.get(place)?);
+            let length = usize::from(*message.get(offset)?);
             match length >> 6 {
                 0 => {
-                    let label = message.get(place..=place + length)?;
+                    let label = message.get(offset..=offset + length)?;
                     if name.len() + label.len() > NAME_BYTES {
                         return None;
                     }
                     name.extend(label.iter().map(u8::to_ascii_lowercase));
-                    place += label.len();
+                    offset += label.len();
                     if length == 0 {
                         break;
                     }
                 }
                 3 => {
-                    let to = (length & 0x3f) << 8 | usize::from(*message.get(place + 1)?);
+                    let to = (length & 0x3f) << 8 | usize::from(*message.get(offset + 1)?);
                     jumps += 1;
                     if to >= before || jumps > DNS_JUMPS {
                         return None;
                     }
                     if jumps == 1 {
-                        *at = place + 2;
+                        *at = offset + 2;
                     }
-                    (place, before) = (to, to);
+                    (offset, before) = (to, to);
                 }
                 _ => return None,
             }
         }
         if jumps == 0 {
-            *at = place;
+            *at = offset;
         }
         Some(Self(name))
     }
 
     /// Returns the name in dotted form, without the trailing dot.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn to_dotted(&self) -> String {
         let mut text = String::new();
         let mut rest = &self.0[..];
         while let Some((&length, after)) = rest.split_first()
@@ -124,7 +124,7 @@ impl DnsName {
 }
 
 /// Builds a query for `name` and `record_type` with the transaction id `id`.
-pub(super) fn question(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
+pub(super) fn build_query(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
     let mut message = id.to_be_bytes().to_vec();
     // Set the RD (recursion desired) flag, which resolvers expect, and a question count of 1.
     message.extend_from_slice(&[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
@@ -136,7 +136,7 @@ pub(super) fn question(id: u16, name: &DnsName, record_type: u16) -> Vec<u8> {
 
 /// Returns a copy of the query `question` with a new `id` and an EDNS record that advertises
 /// [`DNS_ANSWER_BYTES`].
-pub(super) fn with_room(question: &[u8], id: u16) -> Vec<u8> {
+pub(super) fn with_edns(question: &[u8], id: u16) -> Vec<u8> {
     let mut message = question.to_vec();
     message[..2].copy_from_slice(&id.to_be_bytes());
     // Add one OPT record for the root name. Its class is the payload size, and it has version 0, no
@@ -154,10 +154,10 @@ pub(super) struct Message {
     pub(super) id: u16,
     pub(super) is_response: bool,
     /// Whether the message is truncated (the TC flag).
-    pub(super) is_cut: bool,
+    pub(super) is_truncated: bool,
     pub(super) rcode: u8,
     /// The name and record type of the question, if there is one.
-    pub(super) asked: Option<(DnsName, u16)>,
+    pub(super) question: Option<(DnsName, u16)>,
     /// The records of the answer section, up to the limit.
     pub(super) records: Vec<DnsRecord>,
 }
@@ -173,26 +173,26 @@ pub(super) struct DnsRecord {
 
 impl Message {
     /// Parses a message. Returns `None` if it is malformed or its opcode is not QUERY.
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (header, _) = bytes.split_first_chunk::<12>()?;
         let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
         let (flags, questions, answers) = (word(2), word(4), word(6));
         let mut at = header.len();
-        let asked = match questions {
+        let question = match questions {
             0 => None,
             1 => {
-                let name = DnsName::read(bytes, &mut at)?;
-                let (record_type, class) = (take(bytes, &mut at)?, take(bytes, &mut at)?);
+                let name = DnsName::decode(bytes, &mut at)?;
+                let (record_type, class) = (read_u16(bytes, &mut at)?, read_u16(bytes, &mut at)?);
                 (class == INTERNET).then_some((name, record_type))
             }
             _ => return None,
         };
-        let is_cut = flags & 0x0200 != 0;
+        let is_truncated = flags & 0x0200 != 0;
         let mut records = Vec::new();
         for _ in 0..usize::from(answers).min(DNS_RECORDS) {
-            match DnsRecord::read(bytes, &mut at) {
+            match DnsRecord::decode(bytes, &mut at) {
                 Some(record) => records.push(record),
-                None if is_cut => break,
+                None if is_truncated => break,
                 None => return None,
             }
         }
@@ -200,16 +200,16 @@ impl Message {
         is_query.then_some(Self {
             id: word(0),
             is_response: flags & 0x8000 != 0,
-            is_cut,
+            is_truncated,
             rcode: (flags & 0x0f) as u8,
-            asked,
+            question,
             records,
         })
     }
 
     /// Returns the data of the `record_type` records of `name`, following CNAME records. Records of
     /// unrelated names are ignored.
-    pub(super) fn data_of(&self, name: &DnsName, record_type: u16) -> Vec<&str> {
+    pub(super) fn answer_data(&self, name: &DnsName, record_type: u16) -> Vec<&str> {
         let mut name = name;
         let mut aliases = Vec::new();
         // Each step uses one record, so the number of records bounds a CNAME loop.
@@ -235,7 +235,7 @@ impl Message {
     }
 
     /// Formats the message as lines of text for display.
-    pub(super) fn lines(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let word = |words: &[(&'static str, u16)], code: u16| {
             let known = words.iter().find(|(_, number)| *number == code);
             known.map_or_else(|| format!("{code}"), |(word, _)| (*word).to_owned())
@@ -243,34 +243,39 @@ impl Message {
         let rcodes = RCODES.map(|(word, code)| (word, u16::from(code)));
         let mut text = format!("id {}", self.id);
         if self.is_response {
-            let cut = if self.is_cut { ", truncated" } else { "" };
+            let cut = if self.is_truncated { ", truncated" } else { "" };
             let rcode = word(&rcodes, self.rcode.into());
             let _ = write!(text, ", {rcode}, {} answers{cut}", self.records.len());
         }
-        if let Some((name, record_type)) = &self.asked {
-            let _ = write!(text, "\n{}? {}", word(&TYPES, *record_type), name.text());
+        if let Some((name, record_type)) = &self.question {
+            let _ = write!(
+                text,
+                "\n{}? {}",
+                word(&TYPES, *record_type),
+                name.to_dotted()
+            );
         }
         for record in &self.records {
             let record_type = word(&TYPES, record.record_type);
             let data = record.data.as_deref().unwrap_or("(not decoded)");
-            let _ = write!(text, "\n{} {record_type} {data}", record.owner.text());
+            let _ = write!(text, "\n{} {record_type} {data}", record.owner.to_dotted());
         }
         text
     }
 }
 
 impl DnsRecord {
-    fn read(message: &[u8], at: &mut usize) -> Option<Self> {
-        let owner = DnsName::read(message, at)?;
-        let (record_type, class) = (take(message, at)?, take(message, at)?);
+    fn decode(message: &[u8], at: &mut usize) -> Option<Self> {
+        let owner = DnsName::decode(message, at)?;
+        let (record_type, class) = (read_u16(message, at)?, read_u16(message, at)?);
         // Skip the TTL.
         *at += 4;
-        let length = usize::from(take(message, at)?);
+        let length = usize::from(read_u16(message, at)?);
         let (from, until) = (*at, *at + length);
         message.get(from..until)?;
         *at = until;
         let data = if class == INTERNET {
-            data(record_type, &message[..until], from)
+            format_record_data(record_type, &message[..until], from)
         } else {
             None
         };
@@ -283,25 +288,25 @@ impl DnsRecord {
 }
 
 /// Reads the big-endian integer at offset `at`, and advances `at` past it.
-fn take(message: &[u8], at: &mut usize) -> Option<u16> {
+fn read_u16(message: &[u8], at: &mut usize) -> Option<u16> {
     let bytes = message.get(*at..*at + 2)?;
     *at += 2;
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
 }
 
 /// Converts the record data from offset `at` to the end of `message` into presentation format.
-fn data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
-    let name = |at: &mut usize| Some(DnsName::read(message, at)?.text());
+fn format_record_data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
+    let name = |at: &mut usize| Some(DnsName::decode(message, at)?.to_dotted());
     let rest = &message[at..];
     match TYPES.iter().find(|(_, code)| *code == record_type)?.0 {
         "A" => Some(Ipv4Addr::from(<[u8; 4]>::try_from(rest).ok()?).to_string()),
         "AAAA" => Some(Ipv6Addr::from(<[u8; 16]>::try_from(rest).ok()?).to_string()),
         "MX" => {
-            let preference = take(message, &mut at)?;
+            let preference = read_u16(message, &mut at)?;
             Some(format!("{preference} {}", name(&mut at)?))
         }
         "SRV" => {
-            let mut number = || take(message, &mut at);
+            let mut number = || read_u16(message, &mut at);
             let (priority, weight, port) = (number()?, number()?, number()?);
             Some(format!("{priority} {weight} {port} {}", name(&mut at)?))
         }
@@ -320,9 +325,9 @@ fn data(record_type: u16, message: &[u8], mut at: usize) -> Option<String> {
     }
 }
 
-/// Normalizes the expected answer `text` to the format of [`Message::data_of`]. Returns `None` if
-/// it is invalid for `record_type`.
-pub(super) fn expected(record_type: u16, text: &str) -> Option<String> {
+/// Normalizes the expected answer `text` to the format of [`Message::answer_data`]. Returns `None`
+/// if it is invalid for `record_type`.
+pub(super) fn normalize_answer(record_type: u16, text: &str) -> Option<String> {
     match TYPES.iter().find(|(_, code)| *code == record_type)?.0 {
         "A" => Some(text.parse::<Ipv4Addr>().ok()?.to_string()),
         "AAAA" => Some(text.parse::<Ipv6Addr>().ok()?.to_string()),

@@ -12,8 +12,8 @@ use core::net::SocketAddr;
 use watchfire_wire::{Reason, Unmeasured};
 
 use self::message::{DnsName, Message, RCODES, TYPES};
-use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;
@@ -37,7 +37,7 @@ impl CheckKind for Spec {
     const PORT: Option<u16> = Some(53);
     type Exchange = DnsExchange;
 
-    fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let hint = "set query to the name to look up, such as query = \"example.com\", or \".\" for \
             the root";
         let text = keys::text(keys, "query")?.unwrap_or_default();
@@ -56,7 +56,7 @@ impl CheckKind for Spec {
             query,
             record_type,
             rcode: keys::word(keys, "rcode", &RCODES)?.unwrap_or(RCODES[0].1),
-            answers: answers(keys, record_type)?,
+            answers: read_expected_answers(keys, record_type)?,
         })
     }
 
@@ -74,13 +74,13 @@ impl CheckKind for Spec {
         Ok(())
     }
 
-    fn canonical(&self, _tls: Option<&TlsSpec>, out: &mut Canonical) {
-        out.bytes(&self.query.0);
-        out.number(self.record_type.into());
-        out.byte(self.rcode);
-        out.number(self.answers.len() as u64);
+    fn write_canonical(&self, _tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
+        out.write_bytes(&self.query.0);
+        out.write_u64(self.record_type.into());
+        out.write_byte(self.rcode);
+        out.write_u64(self.answers.len() as u64);
         for answer in &self.answers {
-            out.text(answer);
+            out.write_str(answer);
         }
     }
 
@@ -88,35 +88,35 @@ impl CheckKind for Spec {
         Transport::Udp
     }
 
-    fn begin(&self, fresh: Fresh) -> DnsExchange {
-        let id = fresh.nonce as u16;
+    fn new_exchange(&self, params: ProbeParams) -> DnsExchange {
+        let id = params.nonce as u16;
         DnsExchange {
             id,
-            next_id: (fresh.nonce >> 16) as u16,
-            question: message::question(id, &self.query, self.record_type).into(),
-            roomy: None,
+            next_id: (params.nonce >> 16) as u16,
+            question: message::build_query(id, &self.query, self.record_type).into(),
+            edns_query: None,
             rcode: None,
-            heard_else: false,
+            received_unexpected: false,
         }
     }
 
     fn describe(&self, _tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_asked = |(_, code): &&(&str, u16)| *code == self.record_type;
         let record_type = TYPES.iter().find(is_asked).map_or("?", |(word, _)| word);
-        write!(f, "dns {target} ({record_type} {}", self.query.text())?;
+        write!(f, "dns {target} ({record_type} {}", self.query.to_dotted())?;
         if !self.answers.is_empty() {
             write!(f, ", expects {}", self.answers.join(", "))?;
         }
         write!(f, ")")
     }
 
-    fn legible(bytes: &[u8]) -> Option<Vec<u8>> {
-        Some(Message::read(bytes)?.lines().into_bytes())
+    fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
+        Some(Message::decode(bytes)?.to_text().into_bytes())
     }
 }
 
 /// Parses the key `expect_answer`, which is a string or a list of strings.
-fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyError> {
+fn read_expected_answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyError> {
     let error = |what: String| {
         let hint = "use the data of a record of the queried type, such as \"192.0.2.10\" or \"10 \
             mail.example\", or a list of such strings";
@@ -133,7 +133,7 @@ fn answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyErro
                 "each value of expect_answer must be a string".to_owned(),
             ));
         };
-        let expected = message::expected(record_type, &text);
+        let expected = message::normalize_answer(record_type, &text);
         expected.ok_or_else(|| {
             error(format!(
                 "\"{text}\" is not valid data for the queried record type"
@@ -152,19 +152,19 @@ pub(crate) struct DnsExchange {
     question: Box<[u8]>,
     /// The EDNS retry, if one was needed. The first query stays allocated, because the kernel may
     /// still be sending it.
-    roomy: Option<Box<[u8]>>,
+    edns_query: Option<Box<[u8]>>,
     /// The response code of the first matching response.
     rcode: Option<u8>,
     /// Whether a datagram arrived that was not a response to the query.
-    heard_else: bool,
+    received_unexpected: bool,
 }
 
 impl DnsExchange {
     /// Parses `datagram` and returns it if it is the response to the query. An error response may
     /// omit the question, because the server may not have understood it.
-    fn answer(&self, spec: &Spec, datagram: &[u8]) -> Option<Message> {
-        let message = Message::read(datagram)?;
-        let repeats = match &message.asked {
+    fn parse_response(&self, spec: &Spec, datagram: &[u8]) -> Option<Message> {
+        let message = Message::decode(datagram)?;
+        let repeats = match &message.question {
             Some((name, record_type)) => (name, *record_type) == (&spec.query, spec.record_type),
             None => message.rcode != 0,
         };
@@ -175,53 +175,53 @@ impl DnsExchange {
 impl Exchange for DnsExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Send
     }
 
     fn receive(&mut self, spec: &Spec, datagram: &[u8]) -> Next {
-        let Some(message) = self.answer(spec, datagram) else {
-            self.heard_else = true;
+        let Some(message) = self.parse_response(spec, datagram) else {
+            self.received_unexpected = true;
             return Next::More;
         };
         self.rcode.get_or_insert(message.rcode);
         if message.rcode != spec.rcode {
             // The first response had the expected code, so the server may just lack EDNS support.
-            return match self.roomy {
+            return match self.edns_query {
                 Some(_) => Next::Unmeasured(Unmeasured::CutShort),
                 None => Next::Fail(Reason::DnsRcode),
             };
         }
-        let data = message.data_of(&spec.query, spec.record_type);
+        let data = message.answer_data(&spec.query, spec.record_type);
         if spec.answers.iter().all(|it| data.contains(&it.as_str())) {
             Next::Pass { keep: false }
-        } else if !message.is_cut {
+        } else if !message.is_truncated {
             Next::Fail(Reason::DnsAnswer)
-        } else if self.roomy.is_some() {
+        } else if self.edns_query.is_some() {
             Next::Unmeasured(Unmeasured::CutShort)
         } else {
             // The expected answer may be in the truncated part.
             self.id = self.next_id;
-            self.roomy = Some(message::with_room(&self.question, self.id).into());
+            self.edns_query = Some(message::with_edns(&self.question, self.id).into());
             Next::Send
         }
     }
 
-    fn waited(&mut self, _spec: &Spec) -> Next {
-        if self.roomy.is_some() {
+    fn on_no_response(&mut self, _spec: &Spec) -> Next {
+        if self.edns_query.is_some() {
             // The server responded to the first query, so the network may be dropping larger
             // datagrams.
             return Next::Unmeasured(Unmeasured::CutShort);
         }
-        Next::Fail(if self.heard_else {
+        Next::Fail(if self.received_unexpected {
             Reason::DnsBroken
         } else {
             Reason::NoAnswer
         })
     }
 
-    fn outgoing<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
-        self.roomy.as_deref().unwrap_or(&self.question)
+    fn outgoing_bytes<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
+        self.edns_query.as_deref().unwrap_or(&self.question)
     }
 
     fn has_answered(&self) -> bool {

@@ -3,9 +3,9 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Hears, Http2Client, StreamProgress};
+use crate::http2::{Http2Client, ResponseHandler, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
-use crate::kind::http::is_late;
+use crate::kind::http::exceeds_first_byte_limit;
 use crate::limits::GRPC_MESSAGE_BYTES;
 
 /// The state of one gRPC probe. It is boxed, because its outgoing bytes must not move while they
@@ -16,12 +16,12 @@ pub(crate) struct GrpcExchange(Box<State>);
 #[derive(Debug)]
 struct State {
     client: Http2Client,
-    heard: Heard,
+    response: GrpcResponse,
 }
 
 /// The parts of the gRPC response that have been received so far.
 #[derive(Debug, Default)]
-struct Heard {
+struct GrpcResponse {
     /// Whether the `content-type` header indicates gRPC.
     is_grpc: bool,
     /// The value of `grpc-status`, once it has been received.
@@ -36,7 +36,7 @@ impl GrpcExchange {
     pub(super) fn new(body_sent: usize) -> Self {
         Self(Box::new(State {
             client: Http2Client::new(false, body_sent),
-            heard: Heard::default(),
+            response: GrpcResponse::default(),
         }))
     }
 }
@@ -44,17 +44,17 @@ impl GrpcExchange {
 impl Exchange for GrpcExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
-        self.0.client.connected();
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
+        self.0.client.on_connected();
         Next::Send
     }
 
     fn receive(&mut self, _spec: &Spec, bytes: &[u8]) -> Next {
-        let State { client, heard } = &mut *self.0;
-        match client.feed(bytes, heard) {
-            StreamProgress::More if client.has_to_send() => Next::Send,
+        let State { client, response } = &mut *self.0;
+        match client.feed_bytes(bytes, response) {
+            StreamProgress::More if client.has_pending_acks() => Next::Send,
             StreamProgress::More => Next::More,
-            StreamProgress::Done => match heard.judge() {
+            StreamProgress::Done => match response.evaluate_health() {
                 Ok(()) => Next::Pass { keep: false },
                 Err(reason) => Next::Fail(reason),
             },
@@ -62,16 +62,16 @@ impl Exchange for GrpcExchange {
         }
     }
 
-    fn ended(&mut self, _spec: &Spec) -> Next {
+    fn on_eof(&mut self, _spec: &Spec) -> Next {
         Next::Fail(Reason::ClosedEarly)
     }
 
-    fn flushed(&mut self) {
-        self.0.client.flushed();
+    fn on_sent(&mut self) {
+        self.0.client.on_sent();
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
-        self.0.client.outgoing(prepared)
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+        self.0.client.outgoing_bytes(prepared)
     }
 
     fn has_answered(&self) -> bool {
@@ -81,14 +81,14 @@ impl Exchange for GrpcExchange {
     /// Returns the gRPC error status if the HTTP status is 200, and the HTTP status otherwise.
     fn status(&self) -> Option<u16> {
         let http = self.0.client.status();
-        match self.0.heard.status {
+        match self.0.response.status {
             Some(status @ 1..) if http == HTTP_OK => u16::try_from(status).ok(),
             _ => (http != 0).then_some(http),
         }
     }
 
     fn is_degraded(&self, spec: &Spec, first_byte_us: u32) -> bool {
-        is_late(spec.degraded_after, first_byte_us)
+        exceeds_first_byte_limit(spec.degraded_after, first_byte_us)
     }
 }
 
@@ -103,8 +103,8 @@ const UNIMPLEMENTED: u32 = 12;
 /// The size of a gRPC message prefix: a compression flag and a four-byte length.
 const MESSAGE_HEAD: usize = 5;
 
-impl Heard {
-    fn field(&mut self, name: &[u8], value: &[u8]) {
+impl GrpcResponse {
+    fn record_grpc_status(&mut self, name: &[u8], value: &[u8]) {
         if name == b"grpc-status" {
             let number = core::str::from_utf8(value).ok();
             let number = number.filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
@@ -115,7 +115,7 @@ impl Heard {
     }
 
     /// Evaluates the complete response. Succeeds only if the service is SERVING.
-    fn judge(&self) -> Result<(), Reason> {
+    fn evaluate_health(&self) -> Result<(), Reason> {
         if self.broken {
             return Err(Reason::GrpcBroken);
         }
@@ -137,7 +137,7 @@ impl Heard {
         if head[0] != 0 || length != message.len() {
             return Err(Reason::GrpcBroken);
         }
-        match serving_status(message).ok_or(Reason::GrpcBroken)? {
+        match parse_serving_status(message).ok_or(Reason::GrpcBroken)? {
             1 => Ok(()),
             2 => Err(Reason::GrpcNotServing),
             3 => Err(Reason::GrpcServiceUnknown),
@@ -146,20 +146,20 @@ impl Heard {
     }
 }
 
-impl Hears for Heard {
-    fn header(&mut self, name: &[u8], value: &[u8]) {
+impl ResponseHandler for GrpcResponse {
+    fn on_header(&mut self, name: &[u8], value: &[u8]) {
         if name == b"content-type" {
             let rest = value.strip_prefix(b"application/grpc");
             self.is_grpc = matches!(rest, Some([] | [b'+' | b';', ..]));
         }
-        self.field(name, value);
+        self.record_grpc_status(name, value);
     }
 
-    fn again(&mut self) {
+    fn discard_headers(&mut self) {
         *self = Self::default();
     }
 
-    fn head(&mut self, status: u16) -> Result<(), Reason> {
+    fn on_status(&mut self, status: u16) -> Result<(), Reason> {
         if status != HTTP_OK {
             return Err(Reason::BadStatus);
         }
@@ -169,7 +169,7 @@ impl Hears for Heard {
         Ok(())
     }
 
-    fn content(&mut self, content: &[u8]) -> bool {
+    fn on_body(&mut self, content: &[u8]) -> bool {
         let most = MESSAGE_HEAD + GRPC_MESSAGE_BYTES + 1;
         let room = most - self.message.len();
         self.message
@@ -181,27 +181,27 @@ impl Hears for Heard {
         self.broken
     }
 
-    fn trailer(&mut self, name: &[u8], value: &[u8]) {
-        self.field(name, value);
+    fn on_trailer(&mut self, name: &[u8], value: &[u8]) {
+        self.record_grpc_status(name, value);
     }
 }
 
 /// Parses the status (field 1) of a `HealthCheckResponse`, which defaults to 0. Returns `None` if
 /// the message is malformed.
-fn serving_status(message: &[u8]) -> Option<u64> {
+fn parse_serving_status(message: &[u8]) -> Option<u64> {
     let mut rest = message;
     let mut status = 0;
     while !rest.is_empty() {
-        let key = varint(&mut rest)?;
+        let key = read_varint(&mut rest)?;
         match (key >> 3, key & 7) {
             (0, _) => return None,
-            (1, 0) => status = varint(&mut rest)?,
+            (1, 0) => status = read_varint(&mut rest)?,
             (1, _) => return None,
             // Skip unknown fields, which a later protocol version may add.
-            (_, 0) => drop(varint(&mut rest)?),
+            (_, 0) => drop(read_varint(&mut rest)?),
             (_, 1) => rest = rest.get(8..)?,
             (_, 2) => {
-                let length = usize::try_from(varint(&mut rest)?).ok()?;
+                let length = usize::try_from(read_varint(&mut rest)?).ok()?;
                 rest = rest.get(length..)?;
             }
             (_, 5) => rest = rest.get(4..)?,
@@ -211,12 +211,12 @@ fn serving_status(message: &[u8]) -> Option<u64> {
     Some(status)
 }
 
-fn varint(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
-    for place in 0..10 {
+    for group in 0..10 {
         let (&byte, after) = rest.split_first()?;
         *rest = after;
-        value |= u64::from(byte & 0x7f) << (7 * place);
+        value |= u64::from(byte & 0x7f) << (7 * group);
         if byte & 0x80 == 0 {
             return Some(value);
         }

@@ -12,17 +12,17 @@ use core::net::SocketAddr;
 pub(crate) use exchange::GrpcExchange;
 pub use spec::Spec;
 
-use super::contract::{CheckKind, Fresh, Transport};
+use super::contract::{CheckKind, ProbeParams, Transport};
 use super::h2;
 use super::http::{
-    host_of, read_close, read_headers, validate_headers, validate_host, without_port,
+    host_header_for, read_close_fin, read_headers, strip_port, validate_headers, validate_host,
 };
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::http2::{self, Http2Request};
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::GRPC_SERVICE_BYTES;
 use crate::stream::TlsSpec;
-use crate::trace::shown;
+use crate::trace::redact_head;
 
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["grpc", "grpc-tls"];
@@ -39,13 +39,13 @@ impl CheckKind for Spec {
     const HAS_HEADS: bool = true;
     type Exchange = GrpcExchange;
 
-    fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self {
             service: keys::text(keys, "service")?.unwrap_or_default(),
-            host: keys::text(keys, "host")?.unwrap_or_else(|| host_of(target)),
+            host: keys::text(keys, "host")?.unwrap_or_else(|| host_header_for(target)),
             headers: read_headers(keys)?,
             degraded_after: keys::duration(keys, "degraded_after")?,
-            close_fin: read_close(keys)?,
+            close_fin: read_close_fin(keys)?,
         })
     }
 
@@ -77,17 +77,17 @@ impl CheckKind for Spec {
         }
     }
 
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
-        out.text(&self.service);
-        out.text(&self.host);
-        out.number(self.headers.len() as u64);
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
+        out.write_str(&self.service);
+        out.write_str(&self.host);
+        out.write_u64(self.headers.len() as u64);
         for (name, value) in &self.headers {
-            out.text(name);
-            out.text(value);
+            out.write_str(name);
+            out.write_str(value);
         }
-        out.optional_duration(self.degraded_after);
-        out.byte(u8::from(self.close_fin));
-        out.tls(tls);
+        out.write_optional_duration(self.degraded_after);
+        out.write_byte(u8::from(self.close_fin));
+        out.write_tls(tls);
     }
 
     fn transport(&self, _tls: bool) -> Transport {
@@ -98,7 +98,7 @@ impl CheckKind for Spec {
         }
     }
 
-    fn prepare(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
+    fn prepare_request(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
         let request = Http2Request {
             method: "POST",
             tls,
@@ -107,13 +107,13 @@ impl CheckKind for Spec {
             user_agent,
             plain: &[("te", "trailers"), ("content-type", "application/grpc")],
             own: &self.headers,
-            body: &self.message(),
+            body: &self.encode_request(),
         };
         request.build()
     }
 
-    fn begin(&self, _fresh: Fresh) -> GrpcExchange {
-        GrpcExchange::new(self.message().len())
+    fn new_exchange(&self, _params: ProbeParams) -> GrpcExchange {
+        GrpcExchange::new(self.encode_request().len())
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,15 +129,15 @@ impl CheckKind for Spec {
         )
     }
 
-    fn sent(&self, prepared: &[u8]) -> Option<String> {
-        Some(shown(&http2::legible(prepared)))
+    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
+        Some(redact_head(&http2::to_readable(prepared)))
     }
 
-    fn legible(bytes: &[u8]) -> Option<Vec<u8>> {
-        Some(http2::legible(bytes))
+    fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
+        Some(http2::to_readable(bytes))
     }
 
     fn server_name(&self) -> Option<&str> {
-        Some(without_port(&self.host))
+        Some(strip_port(&self.host))
     }
 }

@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 
-use crate::kind::http::host_of;
+use crate::kind::http::host_header_for;
 use crate::limits::GRPC_SERVICE_BYTES;
 
 /// The settings of a gRPC health check.
@@ -28,7 +28,7 @@ impl Spec {
     pub fn of_server(target: &SocketAddr) -> Self {
         Self {
             service: String::new(),
-            host: host_of(target),
+            host: host_header_for(target),
             headers: Vec::new(),
             degraded_after: None,
             close_fin: false,
@@ -36,7 +36,7 @@ impl Spec {
     }
 
     /// Encodes the length-prefixed `HealthCheckRequest`. An empty service name is omitted.
-    pub(super) fn message(&self) -> Vec<u8> {
+    pub(super) fn encode_request(&self) -> Vec<u8> {
         const SERVICE: u8 = 1 << 3 | 2;
         let mut message = Vec::new();
         if let (length @ 1.., text) = (self.service.len(), self.service.as_bytes()) {
@@ -56,4 +56,7 @@ impl Spec {
     }
 }
 
-const _: () = assert!(GRPC_SERVICE_BYTES < 1 << 14, "two bytes hold its length");
+const _: () = assert!(
+    GRPC_SERVICE_BYTES < 1 << 14,
+    "the length must fit a two-byte varint"
+);

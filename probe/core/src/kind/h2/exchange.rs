@@ -3,9 +3,11 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Hears, Http2Client, StreamProgress};
+use crate::http2::{Http2Client, ResponseHandler, StreamProgress};
 use crate::kind::contract::{Exchange, Next};
-use crate::kind::http::{self, BodyPrefix, Expected, HeadMatches, Method, Plain, Wanted};
+use crate::kind::http::{
+    self, BodyPrefix, HeadMatcher, HeadMatches, Method, RuleMatcher, StatusMatcher,
+};
 
 /// The state of one HTTP/2 probe. It is boxed, because its outgoing bytes must not move while they
 /// are being sent.
@@ -32,11 +34,11 @@ struct Body {
 
 impl H2Exchange {
     pub(super) fn new(spec: &http::Spec) -> Self {
-        let (keep, enough) = spec.reads();
+        let (keep, enough) = spec.body_read_limits();
         let body_sent = spec.extra.as_ref().map_or(0, |extra| extra.body.len());
         Self(Box::new(State {
             client: Http2Client::new(spec.method == Method::Head, body_sent),
-            seen: HeadMatches::of(spec),
+            seen: HeadMatches::for_spec(spec),
             body: Body {
                 kept: BodyPrefix::new(keep),
                 length: 0,
@@ -49,8 +51,8 @@ impl H2Exchange {
 impl Exchange for H2Exchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
-        self.0.client.connected();
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
+        self.0.client.on_connected();
         Next::Send
     }
 
@@ -59,16 +61,16 @@ impl Exchange for H2Exchange {
         let spec = &spec.http;
         let progress = match (&spec.extra, seen) {
             (Some(extra), Some(seen)) => {
-                let wanted = Expected { spec, extra, seen };
-                client.feed(bytes, &mut Hearing { wanted, body })
+                let matcher = RuleMatcher { spec, extra, seen };
+                client.feed_bytes(bytes, &mut H2Handler { matcher, body })
             }
             _ => {
-                let wanted = Plain(spec);
-                client.feed(bytes, &mut Hearing { wanted, body })
+                let matcher = StatusMatcher(spec);
+                client.feed_bytes(bytes, &mut H2Handler { matcher, body })
             }
         };
         match progress {
-            StreamProgress::More if client.has_to_send() => Next::Send,
+            StreamProgress::More if client.has_pending_acks() => Next::Send,
             StreamProgress::More => Next::More,
             StreamProgress::Done => match spec.verify_body(&self.0.body.kept) {
                 Ok(()) => Next::Pass { keep: false },
@@ -78,16 +80,16 @@ impl Exchange for H2Exchange {
         }
     }
 
-    fn ended(&mut self, _spec: &Spec) -> Next {
+    fn on_eof(&mut self, _spec: &Spec) -> Next {
         Next::Fail(Reason::ClosedEarly)
     }
 
-    fn flushed(&mut self) {
-        self.0.client.flushed();
+    fn on_sent(&mut self) {
+        self.0.client.on_sent();
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
-        self.0.client.outgoing(prepared)
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+        self.0.client.outgoing_bytes(prepared)
     }
 
     fn has_answered(&self) -> bool {
@@ -110,26 +112,26 @@ impl Exchange for H2Exchange {
 }
 
 /// Passes an HTTP/2 response to the check's head matcher and body collector.
-struct Hearing<'a, W> {
-    wanted: W,
+struct H2Handler<'a, W> {
+    matcher: W,
     body: &'a mut Body,
 }
 
-impl<W: Wanted> Hears for Hearing<'_, W> {
-    fn header(&mut self, name: &[u8], value: &[u8]) {
-        self.wanted.header(name, value);
+impl<W: HeadMatcher> ResponseHandler for H2Handler<'_, W> {
+    fn on_header(&mut self, name: &[u8], value: &[u8]) {
+        self.matcher.on_header(name, value);
     }
 
-    fn again(&mut self) {
-        self.wanted.again();
+    fn discard_headers(&mut self) {
+        self.matcher.discard_headers();
     }
 
-    fn head(&mut self, status: u16) -> Result<(), Reason> {
-        self.body.kept.set_codings(self.wanted.codings());
-        self.wanted.judge(status)
+    fn on_status(&mut self, status: u16) -> Result<(), Reason> {
+        self.body.kept.set_codings(self.matcher.content_codings());
+        self.matcher.evaluate_status(status)
     }
 
-    fn content(&mut self, content: &[u8]) -> bool {
+    fn on_body(&mut self, content: &[u8]) -> bool {
         let body = &mut *self.body;
         body.length += content.len() as u64;
         body.kept.append(content);

@@ -10,20 +10,20 @@ use core::net::SocketAddr;
 pub(crate) use exchange::H2Exchange;
 pub use spec::Spec;
 
-use super::contract::{CheckKind, Fresh, Transport};
-use super::http::{self, EXTRA_KEYS, OWN_KEYS, REQUEST_KEYS};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, ProbeParams, Transport};
+use super::http::{self, EXTRA_KEYS, HTTP1_KEYS, REQUEST_KEYS};
+use crate::check::encoding::CanonicalWriter;
 use crate::http2::{self, Http2Request};
 use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;
-use crate::trace::shown;
+use crate::trace::redact_head;
 
 /// A view of the configuration keys that hides those specific to HTTP/1.
-struct Shared<'a>(&'a mut dyn Keys);
+struct SharedKeys<'a>(&'a mut dyn Keys);
 
-impl Keys for Shared<'_> {
+impl Keys for SharedKeys<'_> {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
-        (!OWN_KEYS.contains(&key)).then(|| self.0.take(key))?
+        (!HTTP1_KEYS.contains(&key)).then(|| self.0.take(key))?
     }
 }
 
@@ -35,25 +35,25 @@ impl CheckKind for Spec {
     const HAS_HEADS: bool = true;
     type Exchange = H2Exchange;
 
-    fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
-        let http = http::Spec::read(&mut Shared(keys), target)?;
+    fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
+        let http = http::Spec::from_keys(&mut SharedKeys(keys), target)?;
         Ok(Self { http })
     }
 
     fn validate(&self) -> Result<(), KeyError> {
         self.http.validate()?;
-        validate_headers(self.headers())
+        validate_headers(self.custom_headers())
     }
 
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
-        self.http.canonical(tls, out);
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
+        self.http.write_canonical(tls, out);
     }
 
     fn transport(&self, tls: bool) -> Transport {
         self.http.transport(tls)
     }
 
-    fn prepare(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
+    fn prepare_request(&self, user_agent: &str, tls: bool) -> Box<[u8]> {
         let http = &self.http;
         let body = http.extra.as_ref().map_or("", |extra| &extra.body);
         let request = Http2Request {
@@ -63,13 +63,13 @@ impl CheckKind for Spec {
             authority: &http.host,
             user_agent,
             plain: &[("accept", "*/*")],
-            own: self.headers(),
+            own: self.custom_headers(),
             body: body.as_bytes(),
         };
         request.build()
     }
 
-    fn begin(&self, _fresh: Fresh) -> H2Exchange {
+    fn new_exchange(&self, _params: ProbeParams) -> H2Exchange {
         H2Exchange::new(&self.http)
     }
 
@@ -83,24 +83,24 @@ impl CheckKind for Spec {
             http.path,
             http.host,
             http.expect,
-            http.extra_words(),
+            http.describe_expectations(),
         )
     }
 
-    fn sent(&self, prepared: &[u8]) -> Option<String> {
-        Some(shown(&http2::legible(prepared)))
+    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
+        Some(redact_head(&http2::to_readable(prepared)))
     }
 
-    fn legible(bytes: &[u8]) -> Option<Vec<u8>> {
-        Some(http2::legible(bytes))
+    fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
+        Some(http2::to_readable(bytes))
     }
 
     fn server_name(&self) -> Option<&str> {
         self.http.server_name()
     }
 
-    fn body_bytes(&self) -> u64 {
-        self.http.body_bytes()
+    fn max_body_bytes(&self) -> u64 {
+        self.http.max_body_bytes()
     }
 }
 

@@ -22,7 +22,7 @@ impl Spec {
     }
 
     /// Returns the custom request headers.
-    pub(super) fn headers(&self) -> &[(String, String)] {
+    pub(super) fn custom_headers(&self) -> &[(String, String)] {
         let extra = self.http.extra.as_ref();
         extra.map_or(&[], |extra| &extra.headers)
     }

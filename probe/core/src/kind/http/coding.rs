@@ -55,8 +55,8 @@ impl Codings {
                     continue;
                 }
             };
-            match self.applied.iter_mut().find(|place| place.is_none()) {
-                Some(place) => *place = Some(coding),
+            match self.applied.iter_mut().find(|entry| entry.is_none()) {
+                Some(entry) => *entry = Some(coding),
                 None => self.has_too_many = true,
             }
         }
@@ -84,10 +84,10 @@ impl Codings {
             let input = decoded.as_deref().unwrap_or(body);
             let mut output = Vec::new();
             end = match coding {
-                Coding::Gzip => gunzip(input, limit, &mut output),
-                Coding::Deflate => inflate(input, limit, &mut output),
-                Coding::Brotli => unbrotli(input, limit, &mut output),
-                Coding::Zstd => unzstd(input, limit, &mut output),
+                Coding::Gzip => decode_gzip(input, limit, &mut output),
+                Coding::Deflate => decode_deflate(input, limit, &mut output),
+                Coding::Brotli => decode_brotli(input, limit, &mut output),
+                Coding::Zstd => decode_zstd(input, limit, &mut output),
             };
             if output.len() >= limit {
                 end = DecodeEnd::Done;
@@ -112,7 +112,7 @@ fn read_up_to(decoder: impl Read, limit: usize, output: &mut Vec<u8>) -> DecodeE
 }
 
 /// Decodes a series of gzip members (RFC 1952). Like `gzip`, it ignores trailing garbage.
-fn gunzip(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
+fn decode_gzip(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
     for _ in 0..BODY_MEMBERS {
         let end = read_up_to(GzDecoder::new(&mut input), limit, output);
         if end != DecodeEnd::Done || output.len() >= limit || !input.starts_with(b"\x1f\x8b") {
@@ -123,7 +123,7 @@ fn gunzip(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
 }
 
 /// Decodes the zlib format (RFC 1950), or the raw deflate data that some servers send instead.
-fn inflate(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
+fn decode_deflate(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
     match *input {
         [method, flags, ..]
             if method & 0x0f == 8 && u16::from_be_bytes([method, flags]).is_multiple_of(31) =>
@@ -135,7 +135,7 @@ fn inflate(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
 }
 
 /// Decodes Brotli (RFC 7932).
-fn unbrotli(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
+fn decode_brotli(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
     const _: () = assert!(BODY_ENCODED_BYTES < (1 << 18) - 16);
     let Some((&first, rest)) = input.split_first() else {
         return DecodeEnd::Truncated;
@@ -176,7 +176,7 @@ fn unbrotli(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
 }
 
 /// Decodes a series of Zstandard frames (RFC 8878).
-fn unzstd(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
+fn decode_zstd(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
     /// An empty last block, and four bytes in case the frame announced a checksum.
     const END_OF_FRAME: &[u8] = &[1, 0, 0, 0, 0, 0, 0];
     // The library's errors do not tell truncation from corruption, but a short read consumes

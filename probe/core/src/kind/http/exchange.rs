@@ -2,7 +2,7 @@
 
 use watchfire_wire::Reason;
 
-use super::judge::{self, Expected, HeadMatches, Plain};
+use super::matcher::{self, HeadMatches, RuleMatcher, StatusMatcher};
 use super::response::{Progress, Response};
 use super::spec::{Method, Spec};
 use crate::kind::contract::{Exchange, Next};
@@ -17,20 +17,22 @@ pub(crate) struct HttpExchange {
 
 impl HttpExchange {
     pub(super) fn new(spec: &Spec) -> Self {
-        let (keep, enough) = spec.reads();
+        let (keep, enough) = spec.body_read_limits();
         Self {
             response: Response::new(matches!(spec.method, Method::Head), keep, enough),
-            seen: HeadMatches::of(spec),
+            seen: HeadMatches::for_spec(spec),
         }
     }
 
-    fn next(&mut self, spec: &Spec, progress: Progress) -> Next {
+    fn next_from_progress(&mut self, spec: &Spec, progress: Progress) -> Next {
         match progress {
             Progress::More => Next::More,
-            Progress::Done { keep_alive, .. } => match spec.verify_body(self.response.kept()) {
-                Ok(()) => Next::Pass { keep: keep_alive },
-                Err(reason) => Next::Fail(reason),
-            },
+            Progress::Done { keep_alive, .. } => {
+                match spec.verify_body(self.response.body_prefix()) {
+                    Ok(()) => Next::Pass { keep: keep_alive },
+                    Err(reason) => Next::Fail(reason),
+                }
+            }
             // Status 408 (Request Timeout) may mean that the origin was closing an idle connection.
             Progress::Failed(Reason::BadStatus) if self.response.status() == 408 => {
                 Next::Stale(Reason::BadStatus)
@@ -43,27 +45,27 @@ impl HttpExchange {
 impl Exchange for HttpExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Send
     }
 
     fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
         let progress = match (&spec.extra, &mut self.seen) {
             (Some(extra), Some(seen)) => {
-                let mut wanted = Expected { spec, extra, seen };
-                self.response.feed(bytes, &mut wanted)
+                let mut matcher = RuleMatcher { spec, extra, seen };
+                self.response.feed_bytes(bytes, &mut matcher)
             }
-            _ => self.response.feed(bytes, &mut Plain(spec)),
+            _ => self.response.feed_bytes(bytes, &mut StatusMatcher(spec)),
         };
-        self.next(spec, progress)
+        self.next_from_progress(spec, progress)
     }
 
-    fn ended(&mut self, spec: &Spec) -> Next {
-        let progress = self.response.eof();
-        self.next(spec, progress)
+    fn on_eof(&mut self, spec: &Spec) -> Next {
+        let progress = self.response.on_eof();
+        self.next_from_progress(spec, progress)
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         prepared
     }
 
@@ -73,7 +75,7 @@ impl Exchange for HttpExchange {
     }
 
     fn is_degraded(&self, spec: &Spec, first_byte_us: u32) -> bool {
-        judge::is_degraded(spec, self.seen.as_deref(), first_byte_us)
+        matcher::is_degraded(spec, self.seen.as_deref(), first_byte_us)
     }
 
     fn is_down_at_once(&self) -> bool {

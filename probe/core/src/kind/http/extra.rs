@@ -3,10 +3,10 @@
 use core::fmt;
 use core::time::Duration;
 
-use super::header::{FORBIDDEN, is_header_name, is_header_value};
+use super::header::{FORBIDDEN, is_valid_header_name, is_valid_header_value};
 use super::rules::{BodyRule, HeaderRule};
 use super::status::{StatusSet, StatusSetError};
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES};
 
@@ -61,37 +61,37 @@ pub struct Signs {
 }
 
 impl Signs {
-    fn read(
+    fn from_keys(
         keys: &mut dyn Keys,
         status: &'static str,
         headers: &'static str,
     ) -> Result<Self, KeyError> {
         Ok(Self {
-            status: match keys::status_list(keys, status)? {
+            status: match keys::read_status_list(keys, status)? {
                 None => None,
-                Some(text) => Some(statuses(status, &text)?),
+                Some(text) => Some(parse_statuses(status, &text)?),
             },
-            headers: HeaderRule::read(keys, headers)?,
+            headers: HeaderRule::from_keys(keys, headers)?,
         })
     }
 
-    fn canonical(&self, out: &mut Canonical) {
+    fn write_canonical(&self, out: &mut CanonicalWriter) {
         match &self.status {
-            None => out.byte(0),
+            None => out.write_byte(0),
             Some(set) => {
-                out.byte(1);
-                out.text(&set.to_string());
+                out.write_byte(1);
+                out.write_str(&set.to_string());
             }
         }
-        out.number(self.headers.len() as u64);
+        out.write_u64(self.headers.len() as u64);
         for rule in &self.headers {
-            rule.canonical(out);
+            rule.write_canonical(out);
         }
     }
 }
 
 /// Parses `text`, the value of `key`, as a set of status codes.
-pub(super) fn statuses(key: &'static str, text: &str) -> Result<StatusSet, KeyError> {
+pub(super) fn parse_statuses(key: &'static str, text: &str) -> Result<StatusSet, KeyError> {
     text.parse().map_err(|error: StatusSetError| {
         KeyError::new(
             key,
@@ -107,19 +107,19 @@ impl Extra {
     /// # Errors
     ///
     /// Fails if the value of a key is invalid.
-    pub(super) fn read(keys: &mut dyn Keys) -> Result<Option<Box<Self>>, KeyError> {
+    pub(super) fn from_keys(keys: &mut dyn Keys) -> Result<Option<Box<Self>>, KeyError> {
         let headers = read_headers(keys)?;
         let extra = Self {
             old_version: keys::word(keys, "version", &[("1.0", true), ("1.1", false)])?
                 .unwrap_or(false),
             body: keys::text(keys, "body")?.unwrap_or_default(),
             headers,
-            expect_headers: HeaderRule::read(keys, "expect_headers")?,
-            expect_body: BodyRule::read(keys)?,
-            degraded: Signs::read(keys, "degraded_status", "degraded_headers")?,
+            expect_headers: HeaderRule::from_keys(keys, "expect_headers")?,
+            expect_body: BodyRule::from_keys(keys)?,
+            degraded: Signs::from_keys(keys, "degraded_status", "degraded_headers")?,
             degraded_after: keys::duration(keys, "degraded_after")?,
-            down_at_once: Signs::read(keys, "down_at_once_status", "down_at_once_headers")?,
-            close_fin: read_close(keys)?,
+            down_at_once: Signs::from_keys(keys, "down_at_once_status", "down_at_once_headers")?,
+            close_fin: read_close_fin(keys)?,
         };
         Ok((extra != Self::default()).then(|| Box::new(extra)))
     }
@@ -135,26 +135,26 @@ impl Extra {
         validate_headers(&self.headers)
     }
 
-    pub(super) fn canonical(&self, out: &mut Canonical) {
-        out.byte(u8::from(self.old_version));
-        out.text(&self.body);
-        out.number(self.headers.len() as u64);
+    pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
+        out.write_byte(u8::from(self.old_version));
+        out.write_str(&self.body);
+        out.write_u64(self.headers.len() as u64);
         for (name, value) in &self.headers {
-            out.text(name);
-            out.text(value);
+            out.write_str(name);
+            out.write_str(value);
         }
-        out.number(self.expect_headers.len() as u64);
+        out.write_u64(self.expect_headers.len() as u64);
         for rule in &self.expect_headers {
-            rule.canonical(out);
+            rule.write_canonical(out);
         }
-        out.number(self.expect_body.len() as u64);
+        out.write_u64(self.expect_body.len() as u64);
         for rule in &self.expect_body {
-            rule.canonical(out);
+            rule.write_canonical(out);
         }
-        self.degraded.canonical(out);
-        out.optional_duration(self.degraded_after);
-        self.down_at_once.canonical(out);
-        out.byte(u8::from(self.close_fin));
+        self.degraded.write_canonical(out);
+        out.write_optional_duration(self.degraded_after);
+        self.down_at_once.write_canonical(out);
+        out.write_byte(u8::from(self.close_fin));
     }
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn read_headers(keys: &mut dyn Keys) -> Result<Vec<(String, String)>,
 }
 
 /// Parses the key `close`. Returns `true` for FIN, and `false` for a reset, which is the default.
-pub(crate) fn read_close(keys: &mut dyn Keys) -> Result<bool, KeyError> {
+pub(crate) fn read_close_fin(keys: &mut dyn Keys) -> Result<bool, KeyError> {
     let close = keys::word(keys, "close", &[("reset", false), ("fin", true)])?;
     Ok(close.unwrap_or(false))
 }
@@ -191,7 +191,7 @@ pub(crate) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyEr
         ));
     }
     for (name, value) in headers {
-        if !is_header_name(name) || !is_header_value(value) {
+        if !is_valid_header_name(name) || !is_valid_header_value(value) {
             return Err(KeyError::new(
                 "headers",
                 // Omit the value, which may be a secret.

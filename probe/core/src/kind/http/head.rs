@@ -8,8 +8,8 @@ use core::mem::MaybeUninit;
 
 use watchfire_wire::Reason;
 
-use super::header::is_token;
-use super::judge::Wanted;
+use super::header::is_token_char;
+use super::matcher::HeadMatcher;
 use crate::limits::{HEADER_NAME_BYTES, HEADERS};
 
 /// The prefix of every HTTP/1 response.
@@ -37,8 +37,8 @@ pub(super) struct ResponseHead {
     length: Option<u64>,
     /// Whether a `Transfer-Encoding` header is present. Even an empty one overrides
     /// `Content-Length`.
-    transferred: bool,
-    coded: bool,
+    has_transfer_encoding: bool,
+    is_chunked: bool,
     close: bool,
     keep: bool,
 }
@@ -46,10 +46,10 @@ pub(super) struct ResponseHead {
 /// The result of the strict parser.
 pub(super) enum HeadProgress {
     /// The head is complete and valid, and has this length in bytes.
-    Whole(ResponseHead, usize),
+    Complete(ResponseHead, usize),
     /// The head is incomplete or nonstandard, so it must be buffered and may need the lenient
     /// parser.
-    Unclear,
+    Undetermined,
 }
 
 impl ResponseHead {
@@ -59,7 +59,10 @@ impl ResponseHead {
     /// # Errors
     ///
     /// Fails if the status or the body framing is invalid, or a header name is too long.
-    pub(super) fn quick(bytes: &[u8], wanted: &mut impl Wanted) -> Result<HeadProgress, Reason> {
+    pub(super) fn parse_strict(
+        bytes: &[u8],
+        matcher: &mut impl HeadMatcher,
+    ) -> Result<HeadProgress, Reason> {
         let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
         let mut parsed = httparse::Response::new(&mut []);
         let result = httparse::ParserConfig::default().parse_response_with_uninit_headers(
@@ -68,7 +71,7 @@ impl ResponseHead {
             &mut headers,
         );
         let Ok(httparse::Status::Complete(length)) = result else {
-            return Ok(HeadProgress::Unclear);
+            return Ok(HeadProgress::Undetermined);
         };
         let mut head = Self {
             status: parsed.code.unwrap_or(0),
@@ -79,10 +82,10 @@ impl ResponseHead {
             return Err(Reason::NotHttp);
         }
         for header in parsed.headers.iter() {
-            head.header(header.name.as_bytes(), header.value)?;
-            wanted.header(header.name.as_bytes(), header.value);
+            head.record_header(header.name.as_bytes(), header.value)?;
+            matcher.on_header(header.name.as_bytes(), header.value);
         }
-        Ok(HeadProgress::Whole(head, length))
+        Ok(HeadProgress::Complete(head, length))
     }
 
     /// Parses the complete head in `bytes` as leniently as HAProxy and curl do, and passes its
@@ -91,11 +94,15 @@ impl ResponseHead {
     /// # Errors
     ///
     /// Fails if the head is not HTTP, has invalid body framing, or exceeds a limit.
-    pub(super) fn patient(bytes: &[u8], wanted: &mut impl Wanted) -> Result<Self, Reason> {
+    pub(super) fn parse_lenient(
+        bytes: &[u8],
+        matcher: &mut impl HeadMatcher,
+    ) -> Result<Self, Reason> {
         let mut lines = bytes
             .split(|&byte| byte == b'\n')
             .map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        let mut head = status_line(lines.next().unwrap_or_default()).ok_or(Reason::NotHttp)?;
+        let mut head =
+            parse_status_line(lines.next().unwrap_or_default()).ok_or(Reason::NotHttp)?;
         // Hold back the current header, because a folded line may continue it.
         let mut header: Option<(&[u8], Vec<u8>)> = None;
         let mut count = 0;
@@ -105,7 +112,7 @@ impl ResponseHead {
             }
             if let [b' ' | b'\t', folded @ ..] = line {
                 let (name, value) = header.as_mut().ok_or(Reason::NotHttp)?;
-                if is(name, b"content-length") && !folded.trim_ascii().is_empty() {
+                if is_header_named(name, b"content-length") && !folded.trim_ascii().is_empty() {
                     // HAProxy joins the lines, curl does not.
                     return Err(Reason::BadBody);
                 }
@@ -114,15 +121,15 @@ impl ResponseHead {
                 continue;
             }
             if let Some((name, value)) = header.take() {
-                head.header(name, &value)?;
-                wanted.header(name, &value);
+                head.record_header(name, &value)?;
+                matcher.on_header(name, &value);
             }
             if line.is_empty() {
                 return Ok(head);
             }
             let colon = line.iter().position(|&byte| byte == b':');
             let (name, value) = line.split_at(colon.ok_or(Reason::NotHttp)?);
-            if name.is_empty() || !name.iter().all(|&byte| is_token(byte)) {
+            if name.is_empty() || !name.iter().all(|&byte| is_token_char(byte)) {
                 return Err(Reason::NotHttp);
             }
             count += 1;
@@ -135,32 +142,32 @@ impl ResponseHead {
     }
 
     /// Validates one header, and records its effect on the body framing and on keep-alive.
-    fn header(&mut self, name: &[u8], value: &[u8]) -> Result<(), Reason> {
+    fn record_header(&mut self, name: &[u8], value: &[u8]) -> Result<(), Reason> {
         // Compare the length first, because it rules out nearly all headers.
         match name.len() {
             HEADER_NAME_BYTES.. => return Err(Reason::HeadersTooLarge),
-            14 if is(name, b"content-length") => {
-                let length = content_length(value).ok_or(Reason::BadBody)?;
+            14 if is_header_named(name, b"content-length") => {
+                let length = parse_content_length(value).ok_or(Reason::BadBody)?;
                 if self.length.is_some_and(|known| known != length) {
                     return Err(Reason::BadBody);
                 }
                 self.length = Some(length);
             }
-            17 if is(name, b"transfer-encoding") => {
+            17 if is_header_named(name, b"transfer-encoding") => {
                 if value.trim_ascii_start().starts_with(b",") {
                     return Err(Reason::BadBody);
                 }
-                self.transferred = true;
-                for token in tokens(value) {
+                self.has_transfer_encoding = true;
+                for token in split_tokens(value) {
                     // HAProxy forwards only `chunked`, and only if it appears once.
-                    if self.coded || !token.eq_ignore_ascii_case(b"chunked") {
+                    if self.is_chunked || !token.eq_ignore_ascii_case(b"chunked") {
                         return Err(Reason::BadBody);
                     }
-                    self.coded = true;
+                    self.is_chunked = true;
                 }
             }
-            10 if is(name, b"connection") => {
-                for token in tokens(value) {
+            10 if is_header_named(name, b"connection") => {
+                for token in split_tokens(value) {
                     self.close |= token.eq_ignore_ascii_case(b"close");
                     self.keep |= token.eq_ignore_ascii_case(b"keep-alive");
                 }
@@ -182,8 +189,8 @@ impl ResponseHead {
             return Framing::None;
         }
         match self.length {
-            _ if self.coded => Framing::Chunked,
-            Some(length) if !self.transferred => match length {
+            _ if self.is_chunked => Framing::Chunked,
+            Some(length) if !self.has_transfer_encoding => match length {
                 0 => Framing::None,
                 length => Framing::Length(length),
             },
@@ -193,7 +200,7 @@ impl ResponseHead {
 
     /// Returns `true` if the connection can be reused after this response.
     pub(super) const fn keeps_alive(&self) -> bool {
-        !self.close && (self.keep || self.persistent) && !(self.coded && self.length.is_some())
+        !self.close && (self.keep || self.persistent) && !(self.is_chunked && self.length.is_some())
     }
 }
 
@@ -201,7 +208,7 @@ impl ResponseHead {
 const LOWEST: u16 = 100;
 
 /// Parses a status line such as `HTTP/1.1 200 OK`, allowing repeated spaces.
-fn status_line(line: &[u8]) -> Option<ResponseHead> {
+fn parse_status_line(line: &[u8]) -> Option<ResponseHead> {
     if line.iter().any(|byte| matches!(byte, b'\0' | b'\r')) {
         return None;
     }
@@ -228,12 +235,12 @@ fn status_line(line: &[u8]) -> Option<ResponseHead> {
     })
 }
 
-fn is(name: &[u8], lower: &[u8]) -> bool {
+fn is_header_named(name: &[u8], lower: &[u8]) -> bool {
     name.eq_ignore_ascii_case(lower)
 }
 
 /// Parses a `Content-Length` value. A list of equal values counts as one value.
-fn content_length(value: &[u8]) -> Option<u64> {
+fn parse_content_length(value: &[u8]) -> Option<u64> {
     let mut length = None;
     for token in value.split(|&byte| byte == b',') {
         let token = token.trim_ascii();
@@ -251,7 +258,7 @@ fn content_length(value: &[u8]) -> Option<u64> {
     length
 }
 
-fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value
         .split(|&byte| byte == b',')
         .map(<[u8]>::trim_ascii)
@@ -263,20 +270,20 @@ mod tests {
     use super::*;
 
     /// A matcher that accepts every header and every status.
-    struct Anything;
+    struct AcceptAll;
 
-    impl Wanted for Anything {
-        fn header(&mut self, _name: &[u8], _value: &[u8]) {}
+    impl HeadMatcher for AcceptAll {
+        fn on_header(&mut self, _name: &[u8], _value: &[u8]) {}
 
-        fn again(&mut self) {}
+        fn discard_headers(&mut self) {}
 
-        fn judge(&mut self, _status: u16) -> Result<(), Reason> {
+        fn evaluate_status(&mut self, _status: u16) -> Result<(), Reason> {
             Ok(())
         }
     }
 
     #[test]
-    fn what_haproxy_and_curl_take_is_a_head() {
+    fn heads_that_haproxy_and_curl_accept_are_accepted() {
         for text in [
             "HTTP/1.1  200 OK\r\n\r\n",
             "HTTP/1.1   200   OK\r\n\r\n",
@@ -289,13 +296,13 @@ mod tests {
             "HTTP/1.1 200 OK\r\nX: a\u{1}\u{7f}b\r\n\r\n",
             "HTTP/1.1 200 OK\nX: a\n\n",
         ] {
-            let head = ResponseHead::patient(text.as_bytes(), &mut Anything);
+            let head = ResponseHead::parse_lenient(text.as_bytes(), &mut AcceptAll);
             assert_eq!(head.map(|head| head.status), Ok(200), "{text:?}");
         }
     }
 
     #[test]
-    fn what_either_refuses_is_none() {
+    fn heads_that_haproxy_or_curl_rejects_are_rejected() {
         for text in [
             "HTTP/1.1\t200 OK\r\n\r\n",
             "HTTP/1.2 200 OK\r\n\r\n",
@@ -316,13 +323,13 @@ mod tests {
             "HTTP/1.1 200 OK\r\nX: a\rb\r\n\r\n",
             "HTTP/1.1 200 OK\r\nX: a\0b\r\n\r\n",
         ] {
-            let head = ResponseHead::patient(text.as_bytes(), &mut Anything);
+            let head = ResponseHead::parse_lenient(text.as_bytes(), &mut AcceptAll);
             assert_eq!(head, Err(Reason::NotHttp), "{text:?}");
         }
     }
 
     #[test]
-    fn the_two_parsers_agree_where_both_have_an_opinion() {
+    fn the_strict_and_lenient_parsers_agree() {
         let headers = [
             "Content-Length: 2\r\n",
             "Content-Length: 00000000000000000000000000000000002\r\n",
@@ -339,17 +346,19 @@ mod tests {
         for version in ["HTTP/1.1 200 OK\r\n", "HTTP/1.0 204\r\n"] {
             for header in headers {
                 let text = format!("{version}{header}\r\n");
-                let quick = match ResponseHead::quick(text.as_bytes(), &mut Anything) {
-                    Ok(HeadProgress::Whole(head, length)) => {
+                let quick = match ResponseHead::parse_strict(text.as_bytes(), &mut AcceptAll) {
+                    Ok(HeadProgress::Complete(head, length)) => {
                         assert_eq!(length, text.len());
                         Ok(head)
                     }
-                    Ok(HeadProgress::Unclear) => panic!("{text:?} is plain"),
+                    Ok(HeadProgress::Undetermined) => {
+                        panic!("the strict parser must handle {text:?}")
+                    }
                     Err(reason) => Err(reason),
                 };
                 assert_eq!(
                     quick,
-                    ResponseHead::patient(text.as_bytes(), &mut Anything),
+                    ResponseHead::parse_lenient(text.as_bytes(), &mut AcceptAll),
                     "{text:?}"
                 );
             }

@@ -5,19 +5,19 @@ pub(super) const FORBIDDEN: &[&str] =
     &["host", "connection", "content-length", "transfer-encoding"];
 
 /// Returns `true` if `name` is a valid header name.
-pub(super) fn is_header_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(is_token)
+pub(super) fn is_valid_header_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(is_token_char)
 }
 
 /// Returns `true` if `value` is allowed as the value of a request header.
-pub(super) fn is_header_value(value: &str) -> bool {
+pub(super) fn is_valid_header_value(value: &str) -> bool {
     value
         .bytes()
         .all(|byte| byte == b' ' || byte == b'\t' || byte.is_ascii_graphic())
 }
 
 /// Returns `true` if `byte` is a token character, which may appear in a header name.
-pub(crate) const fn is_token(byte: u8) -> bool {
+pub(crate) const fn is_token_char(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
             byte,

@@ -7,7 +7,7 @@ use crate::limits::HOST_BYTES;
 
 /// Formats `target` as a `Host` header with a port. An IPv6 zone is omitted, because it is
 /// meaningful only on this host (RFC 6874).
-pub(crate) fn host_of(target: &SocketAddr) -> String {
+pub(crate) fn host_header_for(target: &SocketAddr) -> String {
     match target {
         SocketAddr::V4(v4) => v4.to_string(),
         SocketAddr::V6(v6) => format!("[{}]:{}", v6.ip(), v6.port()),
@@ -15,7 +15,7 @@ pub(crate) fn host_of(target: &SocketAddr) -> String {
 }
 
 /// Returns the `Host` header value `host` without its port and without IPv6 brackets.
-pub(crate) fn without_port(host: &str) -> &str {
+pub(crate) fn strip_port(host: &str) -> &str {
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address;
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_gets_into_a_request_through_a_host() {
+    fn a_host_cannot_inject_into_the_request() {
         let long = "a".repeat(HOST_BYTES + 1);
         for host in [
             "",
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_host_is_without_its_port() {
+    fn the_port_and_brackets_are_stripped_from_a_host() {
         for (host, name) in [
             ("shop.test", "shop.test"),
             ("shop.test:8443", "shop.test"),
@@ -97,13 +97,13 @@ mod tests {
             ("[2001:db8::1]", "2001:db8::1"),
             ("2001:db8::1", "2001:db8::1"),
         ] {
-            assert_eq!(without_port(host), name);
+            assert_eq!(strip_port(host), name);
         }
     }
 
     #[test]
-    fn a_zone_stays_at_home() {
+    fn the_host_header_omits_the_ipv6_zone() {
         let target = "[fe80::1%3]:80".parse().unwrap();
-        assert_eq!(host_of(&target), "[fe80::1]:80");
+        assert_eq!(host_header_for(&target), "[fe80::1]:80");
     }
 }

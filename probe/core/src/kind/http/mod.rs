@@ -7,7 +7,7 @@ mod extra;
 mod head;
 mod header;
 mod host;
-mod judge;
+mod matcher;
 mod request;
 mod response;
 mod rules;
@@ -20,25 +20,27 @@ use core::net::SocketAddr;
 pub(crate) use content::BodyPrefix;
 pub(crate) use exchange::HttpExchange;
 pub use extra::{Extra, Signs};
-pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close, read_headers, validate_headers};
-pub(crate) use header::is_token;
-pub(crate) use host::{host_of, validate_host, without_port};
-pub(crate) use judge::{Expected, HeadMatches, Plain, Wanted, is_degraded, is_late};
+pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close_fin, read_headers, validate_headers};
+pub(crate) use header::is_token_char;
+pub(crate) use host::{host_header_for, strip_port, validate_host};
+pub(crate) use matcher::{
+    HeadMatcher, HeadMatches, RuleMatcher, StatusMatcher, exceeds_first_byte_limit, is_degraded,
+};
 pub use rules::{BodyRule, HeaderRule};
 pub use spec::{Method, Spec};
 
-use super::contract::{CheckKind, Fresh, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_KEPT_BYTES, PATH_BYTES};
 use crate::stream::TlsSpec;
-use crate::trace::shown;
+use crate::trace::redact_head;
 
 /// The request keys that all HTTP versions share.
 pub(crate) const REQUEST_KEYS: &[&str] = &["method", "path", "host", "expect"];
 
 /// The keys that apply only to HTTP/1.
-pub(crate) const OWN_KEYS: &[&str] = &["connection", "version"];
+pub(crate) const HTTP1_KEYS: &[&str] = &["connection", "version"];
 
 /// The default value of the key `expect`.
 const EXPECT: &str = "200-399";
@@ -46,21 +48,21 @@ const EXPECT: &str = "200-399";
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["http", "https"];
     const TAG: u8 = 1;
-    const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, OWN_KEYS, EXTRA_KEYS];
+    const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, HTTP1_KEYS, EXTRA_KEYS];
     const HAS_HEADS: bool = true;
     type Exchange = HttpExchange;
 
-    fn read(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {
         let methods = Method::ALL.map(|method| (method.as_str(), method));
-        let expect = keys::status_list(keys, "expect")?;
+        let expect = keys::read_status_list(keys, "expect")?;
         Ok(Self {
             method: keys::word(keys, "method", &methods)?.unwrap_or_default(),
             path: keys::text(keys, "path")?.unwrap_or_else(|| "/".to_owned()),
-            host: keys::text(keys, "host")?.unwrap_or_else(|| host_of(target)),
-            expect: extra::statuses("expect", expect.as_deref().unwrap_or(EXPECT))?,
+            host: keys::text(keys, "host")?.unwrap_or_else(|| host_header_for(target)),
+            expect: extra::parse_statuses("expect", expect.as_deref().unwrap_or(EXPECT))?,
             reuse: keys::word(keys, "connection", &[("new", false), ("reuse", true)])?
                 .unwrap_or(false),
-            extra: Extra::read(keys)?,
+            extra: Extra::from_keys(keys)?,
         })
     }
 
@@ -84,21 +86,21 @@ impl CheckKind for Spec {
         extra.validate()
     }
 
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
-        out.byte(self.method as u8);
-        out.text(&self.path);
-        out.text(&self.host);
-        out.number(self.expect.ranges().len() as u64);
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
+        out.write_byte(self.method as u8);
+        out.write_str(&self.path);
+        out.write_str(&self.host);
+        out.write_u64(self.expect.ranges().len() as u64);
         for &(low, high) in self.expect.ranges() {
-            out.number(u64::from(low));
-            out.number(u64::from(high));
+            out.write_u64(u64::from(low));
+            out.write_u64(u64::from(high));
         }
-        out.byte(u8::from(self.reuse));
-        out.tls(tls);
+        out.write_byte(u8::from(self.reuse));
+        out.write_tls(tls);
         // Write nothing for the defaults, so that existing check ids do not change.
         if let Some(extra) = &self.extra {
-            out.byte(1);
-            extra.canonical(out);
+            out.write_byte(1);
+            extra.write_canonical(out);
         }
     }
 
@@ -112,15 +114,15 @@ impl CheckKind for Spec {
         }
     }
 
-    fn sent(&self, prepared: &[u8]) -> Option<String> {
-        Some(shown(prepared))
+    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
+        Some(redact_head(prepared))
     }
 
-    fn prepare(&self, user_agent: &str, _tls: bool) -> Box<[u8]> {
-        request::build(self, user_agent)
+    fn prepare_request(&self, user_agent: &str, _tls: bool) -> Box<[u8]> {
+        request::build_request(self, user_agent)
     }
 
-    fn begin(&self, _fresh: Fresh) -> HttpExchange {
+    fn new_exchange(&self, _params: ProbeParams) -> HttpExchange {
         HttpExchange::new(self)
     }
 
@@ -137,17 +139,17 @@ impl CheckKind for Spec {
             Self::NAMES[usize::from(tls)],
             self.path,
             self.expect,
-            self.extra_words(),
+            self.describe_expectations(),
             if self.reuse { ", keep-alive" } else { "" },
         )
     }
 
     fn server_name(&self) -> Option<&str> {
-        Some(without_port(&self.host)).filter(|name| !name.is_empty())
+        Some(strip_port(&self.host)).filter(|name| !name.is_empty())
     }
 
-    fn body_bytes(&self) -> u64 {
-        let (kept, enough) = self.reads();
+    fn max_body_bytes(&self) -> u64 {
+        let (kept, enough) = self.body_read_limits();
         if kept > 0 { kept.into() } else { enough }
     }
 }
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_of_http_1_0_may_be_without_a_host() {
+    fn an_http_1_0_request_may_omit_the_host() {
         let mut spec = Spec {
             host: String::new(),
             ..Spec::get(&"192.0.2.7:80".parse().unwrap(), "/")
@@ -202,12 +204,12 @@ mod tests {
         }));
         assert_eq!(spec.validate(), Ok(()));
         assert_eq!(spec.server_name(), None);
-        let request = spec.prepare("a", false);
+        let request = spec.prepare_request("a", false);
         assert!(request.starts_with(b"GET / HTTP/1.0\r\nUser-Agent: a\r\n"));
     }
 
     #[test]
-    fn nothing_gets_into_a_request_through_a_path() {
+    fn a_path_cannot_inject_into_the_request() {
         let long = format!("/{}", "a".repeat(PATH_BYTES));
         for path in [
             "/a b",
@@ -226,7 +228,7 @@ mod tests {
 
     /// A large body may still be in transit when the response is complete.
     #[test]
-    fn a_long_body_keeps_no_connection() {
+    fn a_large_request_body_disables_keep_alive() {
         let target = "192.0.2.7:80".parse().unwrap();
         for (bytes, kept) in [
             (BODY_SENT_KEPT_BYTES, true),
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_expected_in_a_body_that_never_comes() {
+    fn body_rules_are_rejected_for_head_requests() {
         let mut spec = Spec {
             method: Method::Head,
             extra: Some(Box::new(Extra {

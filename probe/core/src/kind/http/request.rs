@@ -8,7 +8,7 @@ use crate::limits::USER_AGENT_BYTES;
 /// Serializes the request of `spec`. `user_agent` is truncated to its limit, and its invalid
 /// characters are removed.
 #[must_use]
-pub(super) fn build(spec: &Spec, user_agent: &str) -> Box<[u8]> {
+pub(super) fn build_request(spec: &Spec, user_agent: &str) -> Box<[u8]> {
     let agent: String = user_agent
         .chars()
         .filter(|&c| c == ' ' || c.is_ascii_graphic())
@@ -51,22 +51,22 @@ mod tests {
     use super::super::Extra;
     use super::*;
 
-    fn text(spec: &Spec, agent: &str) -> String {
-        String::from_utf8(build(spec, agent).into_vec()).unwrap()
+    fn request_text(spec: &Spec, agent: &str) -> String {
+        String::from_utf8(build_request(spec, agent).into_vec()).unwrap()
     }
 
     #[test]
     fn a_user_agent_cannot_add_a_header() {
         let spec = Spec::get(&"192.0.2.7:80".parse().unwrap(), "/h");
         assert_eq!(
-            text(&spec, "watchfire/1 (a)\r\nX: y"),
+            request_text(&spec, "watchfire/1 (a)\r\nX: y"),
             "GET /h HTTP/1.1\r\nHost: 192.0.2.7:80\r\nUser-Agent: watchfire/1 (a)X: y\r\n\
              Accept: */*\r\nConnection: close\r\n\r\n"
         );
     }
 
     #[test]
-    fn what_is_configured_is_sent() {
+    fn the_request_contains_the_configured_version_headers_and_body() {
         let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let spec = Spec {
             method: Method::Post,
@@ -79,7 +79,7 @@ mod tests {
             ..Spec::get(&"192.0.2.7:80".parse().unwrap(), "/h")
         };
         assert_eq!(
-            text(&spec, "watchfire/1"),
+            request_text(&spec, "watchfire/1"),
             "POST /h HTTP/1.0\r\nHost: 192.0.2.7:80\r\nAccept: */*\r\nuser-agent: mine\r\n\
              X-Key: s3cret\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}"
         );

@@ -7,7 +7,7 @@ use watchfire_wire::Reason;
 
 use super::content::BodyPrefix;
 use super::head::{Framing, HeadProgress, ResponseHead, START};
-use super::judge::Wanted;
+use super::matcher::HeadMatcher;
 use crate::limits::{
     BODY_BYTES, CHUNK_LINE_BYTES, HEAD_BYTES, INTERIM_HEADS, TRAILER_BYTES, TRAILER_LINE_BYTES,
 };
@@ -98,17 +98,17 @@ impl Response {
     }
 
     /// Parses the next `bytes`. After `Done` or `Failed`, further input is ignored.
-    pub(super) fn feed(&mut self, bytes: &[u8], wanted: &mut impl Wanted) -> Progress {
+    pub(super) fn feed_bytes(&mut self, bytes: &[u8], matcher: &mut impl HeadMatcher) -> Progress {
         let mut rest = bytes;
         loop {
             if matches!(self.state, State::Head { .. }) {
-                match self.head(&mut rest, wanted) {
+                match self.parse_head(&mut rest, matcher) {
                     Progress::More if rest.is_empty() => return Progress::More,
                     Progress::More => {}
                     ended => return ended,
                 }
             } else {
-                return match self.body(&mut rest) {
+                return match self.parse_body(&mut rest) {
                     Progress::Done { status, keep_alive } => Progress::Done {
                         status,
                         // Extra bytes after the response make the connection unusable.
@@ -121,7 +121,7 @@ impl Response {
     }
 
     /// Handles the end of the stream, which completes only a body that is delimited by the close.
-    pub(super) fn eof(&mut self) -> Progress {
+    pub(super) fn on_eof(&mut self) -> Progress {
         let state = core::mem::replace(&mut self.state, State::Ended);
         if state == State::UntilClose {
             return Progress::Done {
@@ -134,20 +134,20 @@ impl Response {
 
     /// Parses head bytes from `rest`. If the result is `More` and input remains, the head has ended
     /// and the next state continues.
-    fn head(&mut self, rest: &mut &[u8], wanted: &mut impl Wanted) -> Progress {
+    fn parse_head(&mut self, rest: &mut &[u8], matcher: &mut impl HeadMatcher) -> Progress {
         // Use the fast path if the whole head is in one chunk, which is nearly always the case.
         if self.partial.is_empty() && rest.starts_with(START) {
-            match ResponseHead::quick(rest, wanted) {
-                Ok(HeadProgress::Whole(head, length)) => {
+            match ResponseHead::parse_strict(rest, matcher) {
+                Ok(HeadProgress::Complete(head, length)) => {
                     if length > HEAD_BYTES {
-                        return self.fail(Reason::HeadersTooLarge);
+                        return self.fail_response(Reason::HeadersTooLarge);
                     }
-                    let next = self.begin(&head, wanted);
+                    let next = self.evaluate_head(&head, matcher);
                     *rest = &rest[length..];
-                    return self.after_head(next, rest.is_empty());
+                    return self.finish_head(next, rest.is_empty());
                 }
-                Ok(HeadProgress::Unclear) => wanted.again(),
-                Err(reason) => return self.fail(reason),
+                Ok(HeadProgress::Undetermined) => matcher.discard_headers(),
+                Err(reason) => return self.fail_response(reason),
             }
         }
         // Otherwise, scan for the end of the head, so that it is parsed only once it is complete.
@@ -157,16 +157,16 @@ impl Response {
         for (index, &byte) in rest.iter().enumerate() {
             let at = self.partial.len() + index;
             if at < START.len() && byte != START[at] {
-                return self.fail(Reason::NotHttp);
+                return self.fail_response(Reason::NotHttp);
             }
             if at >= HEAD_BYTES {
-                return self.fail(Reason::HeadersTooLarge);
+                return self.fail_response(Reason::HeadersTooLarge);
             }
             match byte {
                 b'\n' if line == 0 => {
                     self.partial.extend_from_slice(&rest[..=index]);
                     *rest = &rest[index + 1..];
-                    return self.whole_head(wanted, rest.is_empty());
+                    return self.parse_buffered_head(matcher, rest.is_empty());
                 }
                 b'\n' => line = 0,
                 // The head parser rejects a bare CR within a line.
@@ -181,34 +181,38 @@ impl Response {
     }
 
     /// Parses the complete head in `partial`. `last` is set if no input follows it.
-    fn whole_head(&mut self, wanted: &mut impl Wanted, last: bool) -> Progress {
+    fn parse_buffered_head(&mut self, matcher: &mut impl HeadMatcher, last: bool) -> Progress {
         let bytes = core::mem::take(&mut self.partial);
-        let parsed = match ResponseHead::quick(&bytes, wanted) {
-            Ok(HeadProgress::Whole(head, length)) if length == bytes.len() => Ok(head),
+        let parsed = match ResponseHead::parse_strict(&bytes, matcher) {
+            Ok(HeadProgress::Complete(head, length)) if length == bytes.len() => Ok(head),
             Ok(_) => {
-                wanted.again();
-                ResponseHead::patient(&bytes, wanted)
+                matcher.discard_headers();
+                ResponseHead::parse_lenient(&bytes, matcher)
             }
             Err(reason) => Err(reason),
         };
-        let next = parsed.and_then(|head| self.begin(&head, wanted));
-        self.after_head(next, last)
+        let next = parsed.and_then(|head| self.evaluate_head(&head, matcher));
+        self.finish_head(next, last)
     }
 
     /// Evaluates a parsed `head`, and returns the parser's next state.
-    fn begin(&mut self, head: &ResponseHead, wanted: &mut impl Wanted) -> Result<State, Reason> {
+    fn evaluate_head(
+        &mut self,
+        head: &ResponseHead,
+        matcher: &mut impl HeadMatcher,
+    ) -> Result<State, Reason> {
         if head.is_interim() {
             self.interim += 1;
             if self.interim > INTERIM_HEADS {
                 return Err(Reason::NotHttp);
             }
-            wanted.again();
+            matcher.discard_headers();
             return Ok(State::Head { line: 0 });
         }
         self.status = head.status;
         // If the head fails the check, the body does not matter.
-        wanted.judge(head.status)?;
-        self.kept.set_codings(wanted.codings());
+        matcher.evaluate_status(head.status)?;
+        self.kept.set_codings(matcher.content_codings());
         self.keep_alive = head.keeps_alive();
         Ok(match head.framing(self.head_only) {
             Framing::None => State::Ended,
@@ -224,9 +228,9 @@ impl Response {
         })
     }
 
-    fn after_head(&mut self, next: Result<State, Reason>, last: bool) -> Progress {
+    fn finish_head(&mut self, next: Result<State, Reason>, last: bool) -> Progress {
         match next {
-            Err(reason) => self.fail(reason),
+            Err(reason) => self.fail_response(reason),
             Ok(State::Ended) => {
                 self.state = State::Ended;
                 Progress::Done {
@@ -242,23 +246,23 @@ impl Response {
     }
 
     /// Parses as much of the body as `rest` contains.
-    fn body(&mut self, rest: &mut &[u8]) -> Progress {
+    fn parse_body(&mut self, rest: &mut &[u8]) -> Progress {
         while let Some((&byte, after)) = rest.split_first() {
-            if self.has_enough() {
+            if self.has_read_enough() {
                 break;
             }
             if self.body >= BODY_BYTES && !matches!(self.state, State::Ended) {
-                return self.fail(Reason::BodyTooLarge);
+                return self.fail_response(Reason::BodyTooLarge);
             }
             match self.state {
-                State::Length(left) => match self.skip(rest, left) {
-                    0 => return self.done(),
+                State::Length(left) => match self.consume_content(rest, left) {
+                    0 => return self.finish_response(),
                     left => self.state = State::Length(left),
                 },
                 State::UntilClose => {
-                    self.skip(rest, u64::MAX);
+                    self.consume_content(rest, u64::MAX);
                 }
-                State::Chunk(left) => match self.skip(rest, left) {
+                State::Chunk(left) => match self.consume_content(rest, left) {
                     0 => self.state = State::ChunkEnd { cr: false },
                     left => self.state = State::Chunk(left),
                 },
@@ -266,29 +270,29 @@ impl Response {
                 framing => {
                     self.body += 1;
                     *rest = after;
-                    match chunk_byte(framing, byte) {
-                        Some(State::Ended) => return self.done(),
+                    match next_chunk_state(framing, byte) {
+                        Some(State::Ended) => return self.finish_response(),
                         Some(state) => self.state = state,
-                        None => return self.fail(Reason::BadBody),
+                        None => return self.fail_response(Reason::BadBody),
                     }
                 }
             }
         }
-        if self.has_enough() && !matches!(self.state, State::Ended | State::Head { .. }) {
+        if self.has_read_enough() && !matches!(self.state, State::Ended | State::Head { .. }) {
             self.keep_alive = false;
-            return self.done();
+            return self.finish_response();
         }
         Progress::More
     }
 
     /// Returns `true` if the rest of the body cannot change the result.
-    fn has_enough(&self) -> bool {
+    fn has_read_enough(&self) -> bool {
         self.body >= self.enough || self.kept.is_full()
     }
 
     /// Consumes up to `left` content bytes from `rest`, within the read limit. Returns how many of
     /// the `left` bytes remain.
-    fn skip(&mut self, rest: &mut &[u8], left: u64) -> u64 {
+    fn consume_content(&mut self, rest: &mut &[u8], left: u64) -> u64 {
         let most = BODY_BYTES.min(self.enough) - self.body;
         let count = left.min(rest.len() as u64).min(most);
         self.body += count;
@@ -299,11 +303,11 @@ impl Response {
     }
 
     /// Returns the stored beginning of the body.
-    pub(super) const fn kept(&self) -> &BodyPrefix {
+    pub(super) const fn body_prefix(&self) -> &BodyPrefix {
         &self.kept
     }
 
-    fn done(&mut self) -> Progress {
+    fn finish_response(&mut self) -> Progress {
         self.state = State::Ended;
         Progress::Done {
             status: self.status,
@@ -311,7 +315,7 @@ impl Response {
         }
     }
 
-    fn fail(&mut self, reason: Reason) -> Progress {
+    fn fail_response(&mut self, reason: Reason) -> Progress {
         self.state = State::Ended;
         Progress::Failed(reason)
     }
@@ -327,7 +331,7 @@ impl Response {
 const SIZE_DIGITS: u8 = 16;
 
 /// Returns the state after one framing `byte` of a chunked body, or `None` if the byte is invalid.
-fn chunk_byte(state: State, byte: u8) -> Option<State> {
+fn next_chunk_state(state: State, byte: u8) -> Option<State> {
     Some(match (state, byte) {
         (State::Size { value, digits }, _) if byte.is_ascii_hexdigit() => {
             if digits == SIZE_DIGITS {
@@ -340,8 +344,12 @@ fn chunk_byte(state: State, byte: u8) -> Option<State> {
             }
         }
         (State::Size { digits: 0, .. }, _) => return None,
-        (State::Size { value, .. } | State::Padding { value }, b'\n') => after_size(value),
-        (State::Extension { value, .. } | State::SizeEnd { value }, b'\n') => after_size(value),
+        (State::Size { value, .. } | State::Padding { value }, b'\n') => {
+            state_after_chunk_size(value)
+        }
+        (State::Extension { value, .. } | State::SizeEnd { value }, b'\n') => {
+            state_after_chunk_size(value)
+        }
         (State::SizeEnd { .. }, _) => return None,
         (
             State::Size { value, .. } | State::Padding { value } | State::Extension { value, .. },
@@ -391,7 +399,7 @@ fn chunk_byte(state: State, byte: u8) -> Option<State> {
     })
 }
 
-fn after_size(value: u64) -> State {
+fn state_after_chunk_size(value: u64) -> State {
     if value == 0 {
         State::Trailer {
             total: 0,

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::pattern::Pattern;
@@ -14,11 +14,11 @@ const BOM: &[u8] = b"\xef\xbb\xbf";
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeaderRule {
     name: String,
-    want: Want,
+    condition: HeaderCondition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Want {
+enum HeaderCondition {
     Present,
     Equals(String),
     Matches(Pattern),
@@ -31,7 +31,7 @@ impl HeaderRule {
     /// # Errors
     ///
     /// Fails if the value is not such a table, or if a name or an expression is invalid.
-    pub(super) fn read(keys: &mut dyn Keys, key: &'static str) -> Result<Vec<Self>, KeyError> {
+    pub(super) fn from_keys(keys: &mut dyn Keys, key: &'static str) -> Result<Vec<Self>, KeyError> {
         let hint = "use a table such as { \"X-Ready\" = \"yes\", \"X-Build\" = true, \"Server\" = \
             \"~^nginx\" }";
         let entries = match keys.take(key) {
@@ -49,11 +49,11 @@ impl HeaderRule {
         entries
             .into_iter()
             .map(|(name, value)| {
-                let want = match value {
-                    KeyValue::Flag(true) => Want::Present,
+                let condition = match value {
+                    KeyValue::Flag(true) => HeaderCondition::Present,
                     KeyValue::Text(text) => match text.strip_prefix('~') {
-                        Some(pattern) => Want::Matches(Pattern::new(key, pattern)?),
-                        None => Want::Equals(text),
+                        Some(pattern) => HeaderCondition::Matches(Pattern::new(key, pattern)?),
+                        None => HeaderCondition::Equals(text),
                     },
                     _ => {
                         let what =
@@ -61,39 +61,39 @@ impl HeaderRule {
                         return Err(KeyError::new(key, what, hint));
                     }
                 };
-                if !super::header::is_header_name(&name) {
+                if !super::header::is_valid_header_name(&name) {
                     let what = format!("{key}: \"{name}\" is not a valid header name");
                     return Err(KeyError::new(key, what, hint));
                 }
                 Ok(Self {
                     name: name.to_ascii_lowercase(),
-                    want,
+                    condition,
                 })
             })
             .collect()
     }
 
     /// Returns `true` if the header with `name` and `value` satisfies this rule.
-    pub(super) fn holds(&self, name: &[u8], value: &[u8]) -> bool {
+    pub(super) fn is_satisfied_by(&self, name: &[u8], value: &[u8]) -> bool {
         name.eq_ignore_ascii_case(self.name.as_bytes())
-            && match &self.want {
-                Want::Present => true,
-                Want::Equals(text) => value.trim_ascii() == text.as_bytes(),
-                Want::Matches(pattern) => pattern.is_match(value.trim_ascii()),
+            && match &self.condition {
+                HeaderCondition::Present => true,
+                HeaderCondition::Equals(text) => value.trim_ascii() == text.as_bytes(),
+                HeaderCondition::Matches(pattern) => pattern.is_match(value.trim_ascii()),
             }
     }
 
-    pub(super) fn canonical(&self, out: &mut Canonical) {
-        out.text(&self.name);
-        match &self.want {
-            Want::Present => out.byte(0),
-            Want::Equals(text) => {
-                out.byte(1);
-                out.text(text);
+    pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
+        out.write_str(&self.name);
+        match &self.condition {
+            HeaderCondition::Present => out.write_byte(0),
+            HeaderCondition::Equals(text) => {
+                out.write_byte(1);
+                out.write_str(text);
             }
-            Want::Matches(pattern) => {
-                out.byte(2);
-                out.text(pattern.as_str());
+            HeaderCondition::Matches(pattern) => {
+                out.write_byte(2);
+                out.write_str(pattern.as_str());
             }
         }
     }
@@ -101,10 +101,10 @@ impl HeaderRule {
 
 impl fmt::Display for HeaderRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.want {
-            Want::Present => write!(f, "{}", self.name),
-            Want::Equals(text) => write!(f, "{}: {text}", self.name),
-            Want::Matches(pattern) => write!(f, "{} ~ {}", self.name, pattern.as_str()),
+        match &self.condition {
+            HeaderCondition::Present => write!(f, "{}", self.name),
+            HeaderCondition::Equals(text) => write!(f, "{}: {text}", self.name),
+            HeaderCondition::Matches(pattern) => write!(f, "{} ~ {}", self.name, pattern.as_str()),
         }
     }
 }
@@ -131,7 +131,7 @@ impl BodyRule {
     /// # Errors
     ///
     /// Fails if the value of one of these keys is invalid.
-    pub(super) fn read(keys: &mut dyn Keys) -> Result<Vec<Self>, KeyError> {
+    pub(super) fn from_keys(keys: &mut dyn Keys) -> Result<Vec<Self>, KeyError> {
         let mut rules = Vec::new();
         let some = |text: String, key| {
             if text.is_empty() {
@@ -149,15 +149,15 @@ impl BodyRule {
         }
         let hint =
             "use a table that maps JSON pointers to values, such as { \"/status\" = \"ok\" }";
-        let places = match keys.take("expect_json") {
+        let pointers = match keys.take("expect_json") {
             None => Vec::new(),
-            Some(KeyValue::Table(places)) if places.len() <= RULES => places,
+            Some(KeyValue::Table(pointers)) if pointers.len() <= RULES => pointers,
             Some(_) => {
                 let what = format!("expect_json must be a table of at most {RULES} JSON pointers");
                 return Err(KeyError::new("expect_json", what, hint));
             }
         };
-        for (pointer, value) in places {
+        for (pointer, value) in pointers {
             let value = match value {
                 KeyValue::Text(text) => serde_json::Value::from(text),
                 KeyValue::Number(number) => serde_json::Value::from(number),
@@ -181,9 +181,9 @@ impl BodyRule {
     }
 
     /// Returns `true` if `body` satisfies this rule.
-    pub(super) fn holds(&self, body: &[u8]) -> bool {
+    pub(super) fn is_satisfied_by(&self, body: &[u8]) -> bool {
         match self {
-            Self::Contains(text) => contains(body, text.as_bytes()),
+            Self::Contains(text) => contains_bytes(body, text.as_bytes()),
             Self::Matches(pattern) => pattern.is_match(body),
             Self::Json { pointer, value } => {
                 let json: serde_json::Value =
@@ -201,26 +201,26 @@ impl BodyRule {
         }
     }
 
-    pub(super) fn canonical(&self, out: &mut Canonical) {
+    pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
             Self::Contains(text) => {
-                out.byte(0);
-                out.text(text);
+                out.write_byte(0);
+                out.write_str(text);
             }
             Self::Matches(pattern) => {
-                out.byte(1);
-                out.text(pattern.as_str());
+                out.write_byte(1);
+                out.write_str(pattern.as_str());
             }
             Self::Json { pointer, value } => {
-                out.byte(2);
-                out.text(pointer);
-                out.text(value);
+                out.write_byte(2);
+                out.write_str(pointer);
+                out.write_str(value);
             }
         }
     }
 }
 
-fn contains(body: &[u8], text: &[u8]) -> bool {
+fn contains_bytes(body: &[u8], text: &[u8]) -> bool {
     text.is_empty() || body.windows(text.len()).any(|part| part == text)
 }
 
@@ -228,15 +228,15 @@ fn contains(body: &[u8], text: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    struct One(&'static str, Option<KeyValue>);
+    struct SingleKey(&'static str, Option<KeyValue>);
 
-    impl Keys for One {
+    impl Keys for SingleKey {
         fn take(&mut self, key: &'static str) -> Option<KeyValue> {
             (key == self.0).then(|| self.1.take()).flatten()
         }
     }
 
-    fn table(entries: &[(&str, KeyValue)]) -> Option<KeyValue> {
+    fn make_table(entries: &[(&str, KeyValue)]) -> Option<KeyValue> {
         let entries = entries
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()));
@@ -244,49 +244,49 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_there_or_equals_or_matches() {
+    fn header_rules_match_by_presence_value_or_regex() {
         let text = |text: &str| KeyValue::Text(text.to_owned());
-        let value = table(&[
+        let value = make_table(&[
             ("X-There", KeyValue::Flag(true)),
             ("X-Ready", text("yes")),
             ("Server", text("~^nginx/[0-9.]+$")),
         ]);
-        let rules = HeaderRule::read(&mut One("h", value), "h").unwrap();
-        assert!(rules[0].holds(b"x-there", b""));
-        assert!(rules[1].holds(b"X-READY", b" yes "));
-        assert!(!rules[1].holds(b"X-Ready", b"yes!"));
-        assert!(rules[2].holds(b"server", b"nginx/1.27"));
-        assert!(!rules[2].holds(b"server", b"apache"));
+        let rules = HeaderRule::from_keys(&mut SingleKey("h", value), "h").unwrap();
+        assert!(rules[0].is_satisfied_by(b"x-there", b""));
+        assert!(rules[1].is_satisfied_by(b"X-READY", b" yes "));
+        assert!(!rules[1].is_satisfied_by(b"X-Ready", b"yes!"));
+        assert!(rules[2].is_satisfied_by(b"server", b"nginx/1.27"));
+        assert!(!rules[2].is_satisfied_by(b"server", b"apache"));
         for value in [
-            table(&[("a b", KeyValue::Flag(true))]),
-            table(&[("a", KeyValue::Flag(false))]),
-            table(&[("a", text("~("))]),
+            make_table(&[("a b", KeyValue::Flag(true))]),
+            make_table(&[("a", KeyValue::Flag(false))]),
+            make_table(&[("a", text("~("))]),
             Some(text("a")),
         ] {
-            assert!(HeaderRule::read(&mut One("h", value), "h").is_err());
+            assert!(HeaderRule::from_keys(&mut SingleKey("h", value), "h").is_err());
         }
     }
 
     #[test]
-    fn a_body_contains_or_matches_or_is_json() {
-        let json = table(&[
+    fn body_rules_match_by_substring_or_json_pointer() {
+        let json = make_table(&[
             ("/status", KeyValue::Text("ok".to_owned())),
             ("/db/0/up", KeyValue::Flag(true)),
             ("/n", KeyValue::Number(7)),
         ]);
-        let rules = BodyRule::read(&mut One("expect_json", json)).unwrap();
+        let rules = BodyRule::from_keys(&mut SingleKey("expect_json", json)).unwrap();
         let body = br#"{"status": "ok", "db": [{"up": true}], "n": 7}"#;
-        assert!(rules.iter().all(|rule| rule.holds(body)));
+        assert!(rules.iter().all(|rule| rule.is_satisfied_by(body)));
         assert!(
             rules
                 .iter()
-                .all(|rule| !rule.holds(b"{}") && !rule.holds(b"<html>"))
+                .all(|rule| !rule.is_satisfied_by(b"{}") && !rule.is_satisfied_by(b"<html>"))
         );
         let other = br#"{"status": "ok", "db": [{"up": true}], "n": 7.0}"#;
-        assert!(rules.iter().all(|rule| rule.holds(other)));
+        assert!(rules.iter().all(|rule| rule.is_satisfied_by(other)));
         let deep = format!("{}1{}", "[".repeat(10_000), "]".repeat(10_000));
-        assert!(!rules[0].holds(deep.as_bytes()));
+        assert!(!rules[0].is_satisfied_by(deep.as_bytes()));
         let rule = BodyRule::Contains("all well".to_owned());
-        assert!(rule.holds(b"today all well.") && !rule.holds(b"all ill"));
+        assert!(rule.is_satisfied_by(b"today all well.") && !rule.is_satisfied_by(b"all ill"));
     }
 }

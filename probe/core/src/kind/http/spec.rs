@@ -6,7 +6,7 @@ use watchfire_wire::Reason;
 
 use super::content::BodyPrefix;
 use super::extra::Extra;
-use super::host::host_of;
+use super::host::host_header_for;
 use super::status::StatusSet;
 use crate::limits::{BODY_READ_BYTES, BODY_READ_KEPT_BYTES, BODY_SEEN_BYTES};
 
@@ -88,7 +88,7 @@ impl Spec {
         Self {
             method: Method::Get,
             path: path.to_owned(),
-            host: host_of(target),
+            host: host_header_for(target),
             expect: StatusSet::success(),
             reuse: false,
             extra: None,
@@ -96,14 +96,14 @@ impl Spec {
     }
 
     /// Formats the header and body expectations for display.
-    pub(crate) fn extra_words(&self) -> String {
+    pub(crate) fn describe_expectations(&self) -> String {
         let extra = self.extra.as_ref();
         extra.map(ToString::to_string).unwrap_or_default()
     }
 
     /// Returns the number of content bytes to store for body rules, and the number of body bytes
     /// after which a probe stops reading.
-    pub(crate) fn reads(&self) -> (u32, u64) {
+    pub(crate) fn body_read_limits(&self) -> (u32, u64) {
         match &self.extra {
             Some(extra) if !extra.expect_body.is_empty() => (BODY_SEEN_BYTES, u64::MAX),
             _ if self.reuse => (0, BODY_READ_KEPT_BYTES),
@@ -116,6 +116,11 @@ impl Spec {
         let Some(extra) = &self.extra else {
             return Ok(());
         };
-        body.verify(|content| extra.expect_body.iter().all(|rule| rule.holds(content)))
+        body.verify(|content| {
+            extra
+                .expect_body
+                .iter()
+                .all(|rule| rule.is_satisfied_by(content))
+        })
     }
 }

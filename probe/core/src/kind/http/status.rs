@@ -104,10 +104,10 @@ impl FromStr for StatusSet {
         for &hole in &excluded {
             named = named
                 .iter()
-                .flat_map(|&range| without(range, hole))
+                .flat_map(|&range| subtract_range(range, hole))
                 .collect();
         }
-        let ranges = merged(named);
+        let ranges = merge_ranges(named);
         if ranges.is_empty() {
             return Err(StatusSetError::Nothing(text.to_owned()));
         }
@@ -148,7 +148,7 @@ const LOWEST: u16 = 100;
 const HIGHEST: u16 = 999;
 
 /// Sorts `ranges` and merges those that overlap or are adjacent.
-fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
+fn merge_ranges(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     ranges.sort_unstable();
     let mut merged: Vec<(u16, u16)> = Vec::with_capacity(ranges.len());
     for (low, high) in ranges {
@@ -161,7 +161,7 @@ fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
 }
 
 /// Removes `hole` from a range, and returns the zero to two ranges that remain.
-fn without((low, high): (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
+fn subtract_range((low, high): (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
     let below = (low < hole.0).then(|| (low, high.min(hole.0 - 1)));
     let above = (high > hole.1).then(|| (low.max(hole.1 + 1), high));
     below.into_iter().chain(above)
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_is_normalized() {
+    fn status_lists_are_sorted_and_merged() {
         let set: StatusSet = "304, 200-299".parse().unwrap();
         assert_eq!(set.to_string(), "200-299,304");
         assert!(set.contains(200) && set.contains(299) && set.contains(304));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_exclusions_are_sets_too() {
+    fn classes_and_exclusions_are_parsed() {
         let shown = |text: &str| text.parse::<StatusSet>().unwrap().to_string();
         assert_eq!(shown("2xx"), "200-299");
         assert_eq!(shown("200-299, 301, 2xx, !204"), "200-203,205-299,301");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn invalid_status_lists_are_rejected() {
         assert_eq!("".parse::<StatusSet>(), Err(StatusSetError::Empty));
         assert_eq!(
             "299-200".parse::<StatusSet>(),

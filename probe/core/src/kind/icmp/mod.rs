@@ -6,8 +6,8 @@
 use core::fmt;
 use core::net::SocketAddr;
 
-use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
@@ -27,21 +27,21 @@ impl CheckKind for Spec {
     const PORT: Option<u16> = Some(0);
     type Exchange = Echo;
 
-    fn read(_keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(_keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self)
     }
 
-    fn canonical(&self, _tls: Option<&TlsSpec>, _out: &mut Canonical) {}
+    fn write_canonical(&self, _tls: Option<&TlsSpec>, _out: &mut CanonicalWriter) {}
 
     fn transport(&self, _tls: bool) -> Transport {
         Transport::Echo
     }
 
-    fn begin(&self, fresh: Fresh) -> Echo {
+    fn new_exchange(&self, params: ProbeParams) -> Echo {
         let mut request = Box::new([0; HEADER_BYTES + size_of::<u128>()]);
-        let (request_type, reply_type) = if fresh.v6 { (128, 129) } else { (8, 0) };
+        let (request_type, reply_type) = if params.v6 { (128, 129) } else { (8, 0) };
         request[0] = request_type;
-        request[HEADER_BYTES..].copy_from_slice(&fresh.nonce.to_be_bytes());
+        request[HEADER_BYTES..].copy_from_slice(&params.nonce.to_be_bytes());
         Echo {
             request,
             reply_type,
@@ -53,7 +53,7 @@ impl CheckKind for Spec {
         write!(f, "icmp {target}")
     }
 
-    fn legible(bytes: &[u8]) -> Option<Vec<u8>> {
+    fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
         let what = match bytes.first()? {
             8 | 128 => "echo request",
             0 | 129 => "echo reply",
@@ -84,7 +84,7 @@ impl Echo {
 impl Exchange for Echo {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Send
     }
 
@@ -97,7 +97,7 @@ impl Exchange for Echo {
         }
     }
 
-    fn outgoing<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
         &self.request[..]
     }
 
@@ -111,10 +111,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_reply_answers_an_echo() {
+    fn only_a_reply_with_the_nonce_passes() {
         for (v6, reply_type) in [(false, 0), (true, 129)] {
-            let mut probe = Spec.begin(Fresh { nonce: 7, v6 });
-            let mut reply = probe.outgoing(&[]).to_vec();
+            let mut probe = Spec.new_exchange(ProbeParams { nonce: 7, v6 });
+            let mut reply = probe.outgoing_bytes(&[]).to_vec();
             let request = reply.clone();
             reply[0] = reply_type;
             // The kernel sets the checksum and the identifier.
@@ -126,7 +126,7 @@ mod tests {
                 assert_eq!(probe.receive(&Spec, other), Next::More);
             }
             assert_eq!(probe.receive(&Spec, &reply), Next::Pass { keep: false });
-            let words = Spec::legible(&reply).unwrap();
+            let words = Spec::to_readable(&reply).unwrap();
             assert_eq!(words, format!("echo reply {:032x}", 7).into_bytes());
         }
     }

@@ -6,13 +6,13 @@ use core::net::SocketAddr;
 
 use watchfire_wire::Reason;
 
-use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 
 /// The minimum size of a datagram to which a server responds (RFC 9000, section 14.1).
-const ASKED_BYTES: usize = 1_200;
+const REQUEST_BYTES: usize = 1_200;
 
 /// A version that is reserved for triggering version negotiation (RFC 9000, section 15).
 const RESERVED: u32 = 0x1a2a_3a4a;
@@ -29,18 +29,18 @@ impl CheckKind for Spec {
     const PORT: Option<u16> = Some(443);
     type Exchange = QuicExchange;
 
-    fn read(_keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(_keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self)
     }
 
-    fn canonical(&self, _tls: Option<&TlsSpec>, _out: &mut Canonical) {}
+    fn write_canonical(&self, _tls: Option<&TlsSpec>, _out: &mut CanonicalWriter) {}
 
     fn transport(&self, _tls: bool) -> Transport {
         Transport::Udp
     }
 
-    fn begin(&self, fresh: Fresh) -> QuicExchange {
-        let nonce = fresh.nonce.to_be_bytes();
+    fn new_exchange(&self, params: ProbeParams) -> QuicExchange {
+        let nonce = params.nonce.to_be_bytes();
         let (destination, source) = nonce.split_at(nonce.len() / 2);
         // Build a long header with only the version-independent fields (RFC 8999).
         let mut datagram = vec![0b1100_0000];
@@ -49,10 +49,10 @@ impl CheckKind for Spec {
             datagram.push(id.len() as u8);
             datagram.extend_from_slice(id);
         }
-        datagram.resize(ASKED_BYTES, 0);
+        datagram.resize(REQUEST_BYTES, 0);
         QuicExchange {
             datagram: datagram.into(),
-            heard_else: false,
+            received_unexpected: false,
         }
     }
 
@@ -60,8 +60,8 @@ impl CheckKind for Spec {
         write!(f, "quic {target}")
     }
 
-    fn legible(bytes: &[u8]) -> Option<Vec<u8>> {
-        let packet = Packet::read(bytes)?;
+    fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
+        let packet = Packet::parse(bytes)?;
         let text = match packet.version {
             0 => {
                 let versions = packet.rest.chunks(4).map(|version| {
@@ -82,7 +82,7 @@ impl CheckKind for Spec {
 pub(crate) struct QuicExchange {
     datagram: Box<[u8]>,
     /// Whether a datagram arrived that was not a valid response.
-    heard_else: bool,
+    received_unexpected: bool,
 }
 
 /// The version-independent fields of a long-header packet (RFC 8999, section 5.1).
@@ -95,7 +95,7 @@ struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    fn read(bytes: &'a [u8]) -> Option<Self> {
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (&first, rest) = bytes.split_first()?;
         let (version, rest) = rest.split_first_chunk()?;
         let id = |rest: &'a [u8]| {
@@ -116,8 +116,9 @@ impl<'a> Packet<'a> {
 impl QuicExchange {
     /// Returns `true` if `datagram` is a version negotiation packet that swaps the request's
     /// connection ids and lists a usable version (RFC 9000, section 17.2.1).
-    fn is_answer(&self, datagram: &[u8]) -> bool {
-        let (Some(asked), Some(answer)) = (Packet::read(&self.datagram), Packet::read(datagram))
+    fn is_version_negotiation(&self, datagram: &[u8]) -> bool {
+        let (Some(request), Some(answer)) =
+            (Packet::parse(&self.datagram), Packet::parse(datagram))
         else {
             return false;
         };
@@ -125,7 +126,7 @@ impl QuicExchange {
         // Reserved versions must be ignored.
         let is_real = |version: &[u8; 4]| version.iter().any(|byte| byte & 0x0f != 0x0a);
         answer.version == 0
-            && (answer.destination, answer.source) == (asked.source, asked.destination)
+            && (answer.destination, answer.source) == (request.source, request.destination)
             && odd.is_empty()
             && versions.iter().any(is_real)
     }
@@ -134,27 +135,27 @@ impl QuicExchange {
 impl Exchange for QuicExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Send
     }
 
     fn receive(&mut self, _spec: &Spec, datagram: &[u8]) -> Next {
-        if self.is_answer(datagram) {
+        if self.is_version_negotiation(datagram) {
             return Next::Pass { keep: false };
         }
-        self.heard_else = true;
+        self.received_unexpected = true;
         Next::More
     }
 
-    fn waited(&mut self, _spec: &Spec) -> Next {
-        Next::Fail(if self.heard_else {
+    fn on_no_response(&mut self, _spec: &Spec) -> Next {
+        Next::Fail(if self.received_unexpected {
             Reason::QuicBroken
         } else {
             Reason::NoAnswer
         })
     }
 
-    fn outgoing<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
         &self.datagram
     }
 }
@@ -163,7 +164,7 @@ impl Exchange for QuicExchange {
 mod tests {
     use super::*;
 
-    fn answer(ids: [&[u8]; 2], versions: &[u8]) -> Vec<u8> {
+    fn build_negotiation(ids: [&[u8]; 2], versions: &[u8]) -> Vec<u8> {
         let [destination, source] = ids;
         let mut packet = vec![0x80, 0, 0, 0, 0, destination.len() as u8];
         packet.extend_from_slice(destination);
@@ -174,31 +175,31 @@ mod tests {
     }
 
     #[test]
-    fn only_a_negotiation_with_its_ids_answers() {
-        let mut probe = Spec.begin(Fresh {
+    fn only_a_negotiation_with_matching_ids_passes() {
+        let mut probe = Spec.new_exchange(ProbeParams {
             nonce: 0x0102_0304_0506_0708_1112_1314_1516_1718,
             v6: false,
         });
-        let asked = probe.outgoing(&[]).to_vec();
-        assert_eq!(asked.len(), 1_200);
-        let packet = Packet::read(&asked).unwrap();
+        let request = probe.outgoing_bytes(&[]).to_vec();
+        assert_eq!(request.len(), 1_200);
+        let packet = Packet::parse(&request).unwrap();
         let (theirs, ours) = (packet.destination, packet.source);
         assert_eq!((packet.version, theirs.len(), ours.len()), (RESERVED, 8, 8));
         for other in [
-            answer([theirs, ours], &[0, 0, 0, 1]),
-            answer([ours, b"somebody"], &[0, 0, 0, 1]),
-            answer([ours, theirs], &[]),
-            answer([ours, theirs], &[0, 0, 1]),
-            answer([ours, theirs], &[0x3a, 0x0a, 0xfa, 0x1a]),
-            asked.clone(),
+            build_negotiation([theirs, ours], &[0, 0, 0, 1]),
+            build_negotiation([ours, b"somebody"], &[0, 0, 0, 1]),
+            build_negotiation([ours, theirs], &[]),
+            build_negotiation([ours, theirs], &[0, 0, 1]),
+            build_negotiation([ours, theirs], &[0x3a, 0x0a, 0xfa, 0x1a]),
+            request.clone(),
             vec![0x80, 0, 0, 0, 0, 255],
         ] {
             assert_eq!(probe.receive(&Spec, &other), Next::More, "{other:02x?}");
         }
-        assert_eq!(probe.waited(&Spec), Next::Fail(Reason::QuicBroken));
-        let good = answer([ours, theirs], &[0x3a, 0x0a, 0xfa, 0x1a, 0, 0, 0, 1]);
+        assert_eq!(probe.on_no_response(&Spec), Next::Fail(Reason::QuicBroken));
+        let good = build_negotiation([ours, theirs], &[0x3a, 0x0a, 0xfa, 0x1a, 0, 0, 0, 1]);
         assert_eq!(probe.receive(&Spec, &good), Next::Pass { keep: false });
-        let words = Spec::legible(&good).unwrap();
+        let words = Spec::to_readable(&good).unwrap();
         assert_eq!(words, b"version negotiation: 0x3a0afa1a, 0x00000001");
     }
 }

@@ -6,7 +6,7 @@ use super::steps::Step;
 use crate::kind::contract::{Exchange, Next};
 
 /// The maximum amount of unmatched data that is buffered for an expect step. More fails the probe.
-const HEARD_BYTES: usize = 16 * 1_024;
+const UNMATCHED_BYTES: usize = 16 * 1_024;
 
 /// The maximum number of bytes that one probe scans, including rescans after each chunk. More fails
 /// the probe, so that an origin that sends single bytes cannot monopolize the thread.
@@ -18,7 +18,7 @@ pub(crate) struct StepsExchange {
     /// The index of the next step.
     at: usize,
     /// The received data that no step has matched yet.
-    heard: Vec<u8>,
+    unmatched: Vec<u8>,
     /// The number of prepared bytes that have been sent.
     sent: usize,
     /// The offset in the prepared bytes up to which sending is due.
@@ -29,10 +29,10 @@ pub(crate) struct StepsExchange {
 
 impl StepsExchange {
     /// Runs as many of `steps` as the received data allows, and returns the next action.
-    fn go_on(&mut self, steps: &[Step]) -> Next {
+    fn run_steps(&mut self, steps: &[Step]) -> Next {
         loop {
             if matches!(steps.get(self.at), Some(Step::Expect(_) | Step::Matches(_))) {
-                self.scanned += self.heard.len();
+                self.scanned += self.unmatched.len();
                 if self.scanned > SCANNED_BYTES {
                     return Next::Fail(Reason::BadContent);
                 }
@@ -49,14 +49,16 @@ impl StepsExchange {
                 }
                 // Send the pending bytes before matching their response.
                 Some(_) if self.due > self.sent => return Next::Send,
-                Some(step) => step.end_in(&self.heard),
+                Some(step) => step.find_match_end(&self.unmatched),
             };
             match found {
                 Some(end) => {
-                    self.heard.drain(..end);
+                    self.unmatched.drain(..end);
                     self.at += 1;
                 }
-                None if self.heard.len() > HEARD_BYTES => return Next::Fail(Reason::BadContent),
+                None if self.unmatched.len() > UNMATCHED_BYTES => {
+                    return Next::Fail(Reason::BadContent);
+                }
                 None => return Next::More,
             }
         }
@@ -66,37 +68,37 @@ impl StepsExchange {
 impl Exchange for StepsExchange {
     type Spec = Vec<Step>;
 
-    fn connected(&mut self, steps: &Vec<Step>) -> Next {
-        self.go_on(steps)
+    fn on_connected(&mut self, steps: &Vec<Step>) -> Next {
+        self.run_steps(steps)
     }
 
     fn receive(&mut self, steps: &Vec<Step>, bytes: &[u8]) -> Next {
         // One byte beyond the limit is enough to detect that it was exceeded.
-        let room = (HEARD_BYTES + 1).saturating_sub(self.heard.len());
-        self.heard
+        let room = (UNMATCHED_BYTES + 1).saturating_sub(self.unmatched.len());
+        self.unmatched
             .extend_from_slice(&bytes[..bytes.len().min(room)]);
-        self.go_on(steps)
+        self.run_steps(steps)
     }
 
-    fn ended(&mut self, steps: &Vec<Step>) -> Next {
-        let broke_off = self.broke_off(steps);
-        broke_off.unwrap_or(Next::Fail(Reason::ClosedEarly))
+    fn on_eof(&mut self, steps: &Vec<Step>) -> Next {
+        let partial = self.partial_result(steps);
+        partial.unwrap_or(Next::Fail(Reason::ClosedEarly))
     }
 
-    fn broke_off(&self, steps: &Vec<Step>) -> Option<Next> {
+    fn partial_result(&self, steps: &Vec<Step>) -> Option<Next> {
         if self.at == steps.len() {
             Some(Next::Pass { keep: false })
         } else {
             // Unmatched data means that the origin sent the wrong response.
-            (!self.heard.is_empty()).then_some(Next::Fail(Reason::BadContent))
+            (!self.unmatched.is_empty()).then_some(Next::Fail(Reason::BadContent))
         }
     }
 
-    fn flushed(&mut self) {
+    fn on_sent(&mut self) {
         self.sent = self.due;
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         &prepared[self.sent..self.due]
     }
 }
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
     use crate::pattern::Pattern;
 
-    fn spec() -> Vec<Step> {
+    fn smtp_steps() -> Vec<Step> {
         vec![
             Step::Matches(Pattern::new("steps", "220 [^\r\n]*\r\n").unwrap()),
             Step::Send(b"EHLO x\r\n".to_vec()),
@@ -120,23 +122,23 @@ mod tests {
 
     /// Runs the steps in `spec` against `answers`, each of which is split at `cut`, followed by
     /// EOF. Pending sends complete before each chunk.
-    fn talk(spec: &[Step], answers: &[&[u8]], cut: usize) -> Next {
+    fn run_script(spec: &[Step], answers: &[&[u8]], cut: usize) -> Next {
         let spec = &spec.to_vec();
-        let mut talk = StepsExchange::default();
-        let mut next = talk.connected(spec);
+        let mut exchange = StepsExchange::default();
+        let mut next = exchange.on_connected(spec);
         for answer in answers {
             let (one, two) = answer.split_at(cut.min(answer.len()));
             for piece in [one, two] {
                 if next == Next::Send {
-                    talk.flushed();
+                    exchange.on_sent();
                 }
                 if !piece.is_empty() && matches!(next, Next::More | Next::Send) {
-                    next = talk.receive(spec, piece);
+                    next = exchange.receive(spec, piece);
                 }
             }
         }
         if matches!(next, Next::More | Next::Send) {
-            next = talk.ended(spec);
+            next = exchange.on_eof(spec);
         }
         next
     }
@@ -145,48 +147,48 @@ mod tests {
         #[test]
         fn the_result_does_not_depend_on_where_answers_are_cut(cut in 0_usize..40) {
             let good: [&[u8]; 3] = [b"220-hello\r\n220 a\r\n", b"250-x\r\n250 y\r\n", b"221 bye\r\n"];
-            prop_assert_eq!(talk(&spec(), &good, cut), Next::Pass { keep: false });
+            prop_assert_eq!(run_script(&smtp_steps(), &good, cut), Next::Pass { keep: false });
             let bad: [&[u8]; 2] = [b"220 a\r\n", b"550 no\r\n"];
-            prop_assert_eq!(talk(&spec(), &bad, cut), Next::Fail(Reason::BadContent));
-            prop_assert_eq!(talk(&spec(), &bad[..1], cut), Next::Fail(Reason::ClosedEarly));
+            prop_assert_eq!(run_script(&smtp_steps(), &bad, cut), Next::Fail(Reason::BadContent));
+            prop_assert_eq!(run_script(&smtp_steps(), &bad[..1], cut), Next::Fail(Reason::ClosedEarly));
         }
     }
 
     #[test]
-    fn what_never_ends_is_not_kept() {
-        let endless = vec![b'x'; 3 * HEARD_BYTES];
-        let next = talk(&spec(), &[&endless], endless.len());
+    fn unmatched_data_beyond_the_limit_fails() {
+        let endless = vec![b'x'; 3 * UNMATCHED_BYTES];
+        let next = run_script(&smtp_steps(), &[&endless], endless.len());
         assert_eq!(next, Next::Fail(Reason::BadContent));
     }
 
     #[test]
-    fn bytes_that_drip_cost_little_and_a_slow_greeting_passes() {
-        let spec = spec();
+    fn rescanning_is_bounded_and_a_slow_greeting_passes() {
+        let spec = smtp_steps();
         let drip = |bytes: &[u8]| {
-            let mut talk = StepsExchange::default();
-            let mut next = talk.connected(&spec);
+            let mut exchange = StepsExchange::default();
+            let mut next = exchange.on_connected(&spec);
             let mut taken = 0;
             for byte in bytes {
                 if next != Next::More {
                     break;
                 }
-                next = talk.receive(&spec, std::slice::from_ref(byte));
+                next = exchange.receive(&spec, std::slice::from_ref(byte));
                 taken += 1;
             }
             (next, taken)
         };
-        let (next, taken) = drip(&[b'}'; HEARD_BYTES]);
+        let (next, taken) = drip(&[b'}'; UNMATCHED_BYTES]);
         assert_eq!(next, Next::Fail(Reason::BadContent));
-        assert!(taken < 2_000, "{taken} bytes were looked through");
+        assert!(taken < 2_000, "{taken} bytes were accepted");
         let greeting = [&[b'2'; 1_000][..], b"220 a\r\n"].concat();
         assert_eq!(drip(&greeting).0, Next::Send);
     }
 
     #[test]
-    fn a_last_word_is_answered_by_the_end() {
-        let mut spec = spec();
+    fn eof_after_a_final_send_step_passes() {
+        let mut spec = smtp_steps();
         spec.truncate(4);
         let answers: [&[u8]; 2] = [b"220 a\r\n", b"250 y\r\n"];
-        assert_eq!(talk(&spec, &answers, 99), Next::Pass { keep: false });
+        assert_eq!(run_script(&spec, &answers, 99), Next::Pass { keep: false });
     }
 }

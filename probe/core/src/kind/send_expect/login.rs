@@ -6,7 +6,7 @@ use watchfire_wire::Reason;
 use super::action::LoginAction;
 use super::mysql::{MysqlLogin, MysqlOptions};
 use super::postgresql::{self, PostgresLogin};
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::kind::contract::{Exchange, Next};
 use crate::stream::tls::OpportunisticTls;
 
@@ -26,14 +26,14 @@ pub(crate) enum Login {
 }
 
 impl Login {
-    pub(super) fn canonical(&self, out: &mut Canonical) {
+    pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
             Self::Mysql(MysqlOptions { user, starttls }) => {
-                out.byte(0);
-                out.text(user.as_deref().unwrap_or_default());
-                out.byte(u8::from(*starttls));
+                out.write_byte(0);
+                out.write_str(user.as_deref().unwrap_or_default());
+                out.write_byte(u8::from(*starttls));
             }
-            Self::Postgres => out.byte(1),
+            Self::Postgres => out.write_byte(1),
         }
     }
 
@@ -74,7 +74,7 @@ pub(crate) struct LoginExchange {
 
 impl LoginExchange {
     /// Runs the protocol on `bytes`. Returns `None` if TLS has failed.
-    fn advance(&mut self, login: &Login, bytes: &[u8]) -> Option<Result<(), Reason>> {
+    fn advance_protocol(&mut self, login: &Login, bytes: &[u8]) -> Option<Result<(), Reason>> {
         match &mut self.tls {
             Some(tls) => tls.decrypt(bytes, &mut self.received)?,
             None => self.received.extend_from_slice(bytes),
@@ -87,16 +87,18 @@ impl LoginExchange {
             match action {
                 LoginAction::Wait => break,
                 LoginAction::Fail(reason) => return Some(Err(reason)),
-                LoginAction::Send(message) => self.write(&message)?,
+                LoginAction::Send(message) => self.queue_message(&message)?,
                 LoginAction::StartTls { plain, encrypted } => {
-                    self.write(&plain)?;
+                    self.queue_message(&plain)?;
                     self.tls = Some(OpportunisticTls::start()?);
-                    self.write(&encrypted)?;
+                    self.queue_message(&encrypted)?;
                 }
                 LoginAction::Pass(message) => {
                     self.has_passed = true;
-                    self.write(&message)?;
-                    self.tls.iter_mut().for_each(OpportunisticTls::close);
+                    self.queue_message(&message)?;
+                    self.tls
+                        .iter_mut()
+                        .for_each(OpportunisticTls::queue_close_notify);
                 }
             }
         }
@@ -106,7 +108,7 @@ impl LoginExchange {
         Some(Ok(()))
     }
 
-    fn write(&mut self, message: &[u8]) -> Option<()> {
+    fn queue_message(&mut self, message: &[u8]) -> Option<()> {
         match &mut self.tls {
             Some(tls) => tls.write(message)?,
             None => self.out.extend_from_slice(message),
@@ -118,7 +120,7 @@ impl LoginExchange {
 impl Exchange for LoginExchange {
     type Spec = Login;
 
-    fn connected(&mut self, login: &Login) -> Next {
+    fn on_connected(&mut self, login: &Login) -> Next {
         match login {
             Login::Mysql { .. } => Next::More,
             Login::Postgres => Next::Send,
@@ -133,7 +135,7 @@ impl Exchange for LoginExchange {
         if self.received_bytes > RECEIVED_BYTES {
             return Next::Fail(Reason::BadContent);
         }
-        match self.advance(login, bytes) {
+        match self.advance_protocol(login, bytes) {
             Some(Err(reason)) => Next::Fail(reason),
             Some(Ok(())) if !self.out.is_empty() => Next::Send,
             Some(Ok(())) if !self.has_passed => Next::More,
@@ -144,12 +146,12 @@ impl Exchange for LoginExchange {
         }
     }
 
-    fn ended(&mut self, login: &Login) -> Next {
-        let broke_off = self.broke_off(login);
-        broke_off.unwrap_or(Next::Fail(Reason::ClosedEarly))
+    fn on_eof(&mut self, login: &Login) -> Next {
+        let partial = self.partial_result(login);
+        partial.unwrap_or(Next::Fail(Reason::ClosedEarly))
     }
 
-    fn broke_off(&self, _login: &Login) -> Option<Next> {
+    fn partial_result(&self, _login: &Login) -> Option<Next> {
         if self.has_passed {
             Some(PASS)
         } else {
@@ -157,11 +159,11 @@ impl Exchange for LoginExchange {
         }
     }
 
-    fn flushed(&mut self) {
+    fn on_sent(&mut self) {
         self.out.clear();
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         if self.out.is_empty() {
             prepared
         } else {

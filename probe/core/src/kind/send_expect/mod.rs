@@ -21,8 +21,8 @@ use spec::Script;
 pub use spec::Spec;
 pub(crate) use steps::Step;
 
-use super::contract::{CheckKind, Fresh, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;
@@ -33,14 +33,14 @@ impl CheckKind for Spec {
     const KEYS: &'static [&'static [&'static str]] = &[&["steps", "recipe", "user", "starttls"]];
     type Exchange = ScriptExchange;
 
-    fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let recipe = keys::word(keys, "recipe", &recipes::ALL)?;
         let steps = keys.take("steps");
         let hint = "set steps = [ ... ], or set recipe = \"...\" to use a built-in script";
         let mut script = match (recipe, steps) {
             (Some(recipe), None) => recipe(),
             (None, Some(KeyValue::List(list))) => {
-                let steps: Result<_, _> = list.into_iter().map(Step::read).collect();
+                let steps: Result<_, _> = list.into_iter().map(Step::from_value).collect();
                 steps.map(Script::Steps)
             }
             (None, Some(_)) => Err(KeyError::new("steps", "steps must be a list", hint)),
@@ -55,7 +55,7 @@ impl CheckKind for Spec {
                 "remove one of the two keys",
             )),
         }?;
-        let options = MysqlOptions::read(keys)?;
+        let options = MysqlOptions::from_keys(keys)?;
         if let Script::Login(Login::Mysql(of_recipe)) = &mut script {
             *of_recipe = options;
         } else if options != MysqlOptions::default() {
@@ -95,21 +95,21 @@ impl CheckKind for Spec {
         Ok(())
     }
 
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
         match &self.script {
             Script::Steps(steps) => {
-                out.number(steps.len() as u64);
+                out.write_u64(steps.len() as u64);
                 for step in steps {
-                    step.canonical(out);
+                    step.write_canonical(out);
                 }
             }
             Script::Login(login) => {
                 // A valid list of steps is never empty.
-                out.number(0);
-                login.canonical(out);
+                out.write_u64(0);
+                login.write_canonical(out);
             }
         }
-        out.tls(tls);
+        out.write_tls(tls);
     }
 
     fn transport(&self, tls: bool) -> Transport {
@@ -125,7 +125,7 @@ impl CheckKind for Spec {
         }
     }
 
-    fn prepare(&self, _user_agent: &str, tls: bool) -> Box<[u8]> {
+    fn prepare_request(&self, _user_agent: &str, tls: bool) -> Box<[u8]> {
         let steps = match &self.script {
             Script::Steps(steps) => steps,
             Script::Login(login) => return login.first_request(tls).into(),
@@ -141,7 +141,7 @@ impl CheckKind for Spec {
             .into_boxed_slice()
     }
 
-    fn begin(&self, _fresh: Fresh) -> ScriptExchange {
+    fn new_exchange(&self, _params: ProbeParams) -> ScriptExchange {
         ScriptExchange::new(self)
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct MysqlOptions {
 }
 
 impl MysqlOptions {
-    pub(super) fn read(keys: &mut dyn Keys) -> Result<Self, KeyError> {
+    pub(super) fn from_keys(keys: &mut dyn Keys) -> Result<Self, KeyError> {
         let user = keys::text(keys, "user")?;
         if let Some(name) = &user
             && (!(1..=USER_CHARS).contains(&name.chars().count())
@@ -92,10 +92,11 @@ impl MysqlLogin {
         let Some(payload) = rest.get(..length) else {
             return LoginAction::Wait;
         };
-        let reply = |payload: &[u8]| LoginAction::Send(packet(sequence.wrapping_add(1), payload));
+        let reply =
+            |payload: &[u8]| LoginAction::Send(encode_packet(sequence.wrapping_add(1), payload));
         let action = match (is_greeting, payload) {
             (true, [PROTOCOL_VERSION, greeting @ ..]) => answer_greeting(greeting, options),
-            (false, [OK, ..]) => LoginAction::Pass(packet(0, &[COM_QUIT])),
+            (false, [OK, ..]) => LoginAction::Pass(encode_packet(0, &[COM_QUIT])),
             (false, &[ERR, low, high, ..])
                 if options.user.is_none()
                     && !UNAVAILABLE.contains(&u16::from_le_bytes([low, high])) =>
@@ -104,7 +105,9 @@ impl MysqlLogin {
             }
             (true, _) | (false, [ERR, ..]) => LoginAction::Fail(Reason::BadContent),
             _ if self.answered > AUTH_ROUNDS => LoginAction::Fail(Reason::BadContent),
-            (false, [AUTH_SWITCH, request @ ..]) => reply(empty_password(until_nul(request))),
+            (false, [AUTH_SWITCH, request @ ..]) => {
+                reply(empty_password_response(bytes_until_nul(request)))
+            }
             // The fast path of caching_sha2_password succeeded; the OK packet follows.
             (false, [AUTH_MORE_DATA, 3]) => LoginAction::Send(Vec::new()),
             // A further prompt of the plugin, such as one from PAM.
@@ -116,12 +119,12 @@ impl MysqlLogin {
     }
 }
 
-fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     let [a, b, c, ..] = payload.len().to_le_bytes();
     [&[a, b, c, sequence], payload].concat()
 }
 
-fn until_nul(bytes: &[u8]) -> &[u8] {
+fn bytes_until_nul(bytes: &[u8]) -> &[u8] {
     bytes.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
@@ -131,11 +134,11 @@ fn parse_greeting(greeting: &[u8]) -> Option<(u32, &[u8])> {
     // The server's version is followed by 31 bytes of fixed fields, then by the rest of the
     // scramble, then by the plugin's name.
     let (fixed, rest) = greeting
-        .get(until_nul(greeting).len() + 1..)?
+        .get(bytes_until_nul(greeting).len() + 1..)?
         .split_at_checked(31)?;
     let capabilities = u32::from_le_bytes([fixed[13], fixed[14], fixed[18], fixed[19]]);
     let scramble_bytes = usize::from(fixed[20]).saturating_sub(8).max(13);
-    Some((capabilities, until_nul(rest.get(scramble_bytes..)?)))
+    Some((capabilities, bytes_until_nul(rest.get(scramble_bytes..)?)))
 }
 
 /// Answers a greeting with a `HandshakeResponse41`, after an `SSLRequest` if TLS is used.
@@ -147,27 +150,27 @@ fn answer_greeting(greeting: &[u8], options: &MysqlOptions) -> LoginAction {
     let mut payload = [capabilities.to_le_bytes(), MAX_PACKET_BYTES.to_le_bytes()].concat();
     payload.push(UTF8_GENERAL_CI);
     payload.extend_from_slice(&[0; 23]);
-    let ssl_request = packet(1, &payload);
+    let ssl_request = encode_packet(1, &payload);
     payload.extend_from_slice(options.user.as_deref().unwrap_or(DEFAULT_USER).as_bytes());
     payload.push(0);
     if capabilities & CLIENT_PLUGIN_AUTH == 0 {
         payload.push(0);
     } else {
-        let password = empty_password(plugin);
+        let password = empty_password_response(plugin);
         payload.extend([&[password.len() as u8], password, plugin, b"\0"].concat());
     }
     if capabilities & CLIENT_SSL == 0 {
-        return LoginAction::Send(packet(1, &payload));
+        return LoginAction::Send(encode_packet(1, &payload));
     }
     LoginAction::StartTls {
         plain: ssl_request,
-        encrypted: packet(2, &payload),
+        encrypted: encode_packet(2, &payload),
     }
 }
 
 /// Returns a well-formed response of `plugin` that holds no password. For an account that does
 /// not exist, the server picks a plugin at random, and a malformed response is a handshake error.
-fn empty_password(plugin: &[u8]) -> &'static [u8] {
+fn empty_password_response(plugin: &[u8]) -> &'static [u8] {
     match plugin {
         b"mysql_native_password" | b"parsec" => b"",
         b"client_ed25519" => &[0; 64],

@@ -14,97 +14,97 @@ pub(super) type Recipe = fn() -> Result<Script, KeyError>;
 
 /// All recipes, by their value of the key `recipe`.
 pub(super) const ALL: [(&str, Recipe); 8] = [
-    ("redis", redis),
-    ("memcached", memcached),
-    ("smtp", smtp),
-    ("imap", imap),
-    ("ldap", ldap),
-    ("mysql", mysql),
-    ("postgresql", postgresql),
-    ("postgresql-login", postgresql_login),
+    ("redis", redis_script),
+    ("memcached", memcached_script),
+    ("smtp", smtp_script),
+    ("imap", imap_script),
+    ("ldap", ldap_script),
+    ("mysql", mysql_script),
+    ("postgresql", postgresql_script),
+    ("postgresql-login", postgresql_login_script),
 ];
 
-fn send(bytes: &[u8]) -> Step {
+fn send_step(bytes: &[u8]) -> Step {
     Step::Send(bytes.to_vec())
 }
 
-fn expect(bytes: &[u8]) -> Step {
+fn expect_step(bytes: &[u8]) -> Step {
     Step::Expect(bytes.to_vec())
 }
 
-fn matches(pattern: &str) -> Result<Step, KeyError> {
+fn regex_step(pattern: &str) -> Result<Step, KeyError> {
     Ok(Step::Matches(Pattern::new("recipe", pattern)?))
 }
 
 /// Returns a script that sends `PING` in RESP format, which Redis proxies also support. It sends no
 /// `QUIT`, because Sentinel lacks that command.
-fn redis() -> Result<Script, KeyError> {
+fn redis_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
-        send(b"*1\r\n$4\r\nPING\r\n"),
-        matches("\\+PONG\r\n|-NOAUTH ")?,
+        send_step(b"*1\r\n$4\r\nPING\r\n"),
+        regex_step("\\+PONG\r\n|-NOAUTH ")?,
     ]))
 }
 
 /// Returns a script that requests the server's version and quits.
-fn memcached() -> Result<Script, KeyError> {
+fn memcached_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
-        send(b"version\r\n"),
-        matches("VERSION |CLIENT_ERROR unauthenticated")?,
-        send(b"quit\r\n"),
+        send_step(b"version\r\n"),
+        regex_step("VERSION |CLIENT_ERROR unauthenticated")?,
+        send_step(b"quit\r\n"),
     ]))
 }
 
 /// Returns a script that waits for the greeting, sends `EHLO` and quits.
-fn smtp() -> Result<Script, KeyError> {
+fn smtp_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
-        matches("220( [^\r\n]*)?\r\n")?,
-        send(b"EHLO localhost\r\n"),
-        matches("250( [^\r\n]*)?\r\n")?,
-        send(b"QUIT\r\n"),
-        expect(b"221"),
+        regex_step("220( [^\r\n]*)?\r\n")?,
+        send_step(b"EHLO localhost\r\n"),
+        regex_step("250( [^\r\n]*)?\r\n")?,
+        send_step(b"QUIT\r\n"),
+        expect_step(b"221"),
     ]))
 }
 
 /// Returns a script that waits for the greeting and logs out.
-fn imap() -> Result<Script, KeyError> {
+fn imap_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
-        matches("^\\* (OK|PREAUTH)")?,
-        send(b"a1 LOGOUT\r\n"),
-        expect(b"a1 OK"),
+        regex_step("^\\* (OK|PREAUTH)")?,
+        send_step(b"a1 LOGOUT\r\n"),
+        expect_step(b"a1 OK"),
     ]))
 }
 
 /// Returns a script that binds anonymously and unbinds. It accepts BER lengths of one to five
 /// bytes, because Active Directory uses the long form (X.690, section 8.1.3).
-fn ldap() -> Result<Script, KeyError> {
+fn ldap_script() -> Result<Script, KeyError> {
     const LENGTH: &str = "(?:[\\x00-\\x7f]|\\x81.|\\x82.{2}|\\x83.{3}|\\x84.{4})";
     // success, strongerAuthRequired, confidentialityRequired, inappropriateAuthentication
     const RESULT: &str = "[\\x00\\x08\\x0d\\x30]";
     let answer = format!("(?s)^\\x30{LENGTH}\\x02\\x01\\x01\\x61{LENGTH}\\x0a\\x01{RESULT}");
     Ok(Script::Steps(vec![
-        send(b"\x30\x0c\x02\x01\x01\x60\x07\x02\x01\x03\x04\x00\x80\x00"),
-        matches(&answer)?,
-        send(b"\x30\x05\x02\x01\x02\x42\x00"),
+        send_step(b"\x30\x0c\x02\x01\x01\x60\x07\x02\x01\x03\x04\x00\x80\x00"),
+        regex_step(&answer)?,
+        send_step(b"\x30\x05\x02\x01\x02\x42\x00"),
     ]))
 }
 
 /// Returns a script that logs in without a password. A refused login also passes.
-fn mysql() -> Result<Script, KeyError> {
+fn mysql_script() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Mysql(MysqlOptions::default())))
 }
 
 /// Returns a script that asks whether the server supports GSSAPI encryption. The server responds
 /// without a session, even while it is starting or full. Unlike with a TLS request, it logs nothing
 /// when the client then disconnects. Versions before 12 reject the request as an unknown protocol.
-fn postgresql() -> Result<Script, KeyError> {
+fn postgresql_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
-        send(b"\x00\x00\x00\x08\x04\xd2\x16\x30"),
-        matches("(?s)^(?:[GN]$|E.*\\x00C0A000\\x00)")?,
+        send_step(b"\x00\x00\x00\x08\x04\xd2\x16\x30"),
+        regex_step("(?s)^(?:[GN]$|E.*\\x00C0A000\\x00)")?,
     ]))
 }
 
 /// Returns a script that starts a login. It fails if the server cannot accept any session.
-fn postgresql_login() -> Result<Script, KeyError> {
+fn postgresql_login_script() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Postgres))
 }
 
@@ -115,9 +115,9 @@ mod tests {
     use crate::keys::{KeyValue, Keys};
     use crate::kind::CheckKind as _;
 
-    struct Given(Vec<(&'static str, KeyValue)>);
+    struct TestKeys(Vec<(&'static str, KeyValue)>);
 
-    impl Keys for Given {
+    impl Keys for TestKeys {
         fn take(&mut self, key: &'static str) -> Option<KeyValue> {
             let place = self.0.iter().position(|(name, _)| *name == key)?;
             Some(self.0.swap_remove(place).1)
@@ -135,8 +135,8 @@ mod tests {
             ("redis", "user", text("monitor"), false),
             ("smtp", "starttls", KeyValue::Flag(true), false),
         ] {
-            let mut keys = Given(vec![("recipe", text(recipe)), (key, value)]);
-            let read = Spec::read(&mut keys, &([192, 0, 2, 7], 3_306).into());
+            let mut keys = TestKeys(vec![("recipe", text(recipe)), (key, value)]);
+            let read = Spec::from_keys(&mut keys, &([192, 0, 2, 7], 3_306).into());
             assert_eq!(
                 read.err().map(|error| error.key),
                 (!is_valid).then_some(key)

@@ -36,33 +36,33 @@ macro_rules! delegate {
 impl Exchange for ScriptExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, spec: &Spec) -> Next {
-        delegate!(self.connected(spec), Next::More)
+    fn on_connected(&mut self, spec: &Spec) -> Next {
+        delegate!(self.on_connected(spec), Next::More)
     }
 
     fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
         delegate!(self.receive(spec, bytes), Next::More)
     }
 
-    fn ended(&mut self, spec: &Spec) -> Next {
-        delegate!(self.ended(spec), Next::More)
+    fn on_eof(&mut self, spec: &Spec) -> Next {
+        delegate!(self.on_eof(spec), Next::More)
     }
 
-    fn broke_off(&self, spec: &Spec) -> Option<Next> {
-        delegate!(self.broke_off(spec), None)
+    fn partial_result(&self, spec: &Spec) -> Option<Next> {
+        delegate!(self.partial_result(spec), None)
     }
 
-    fn flushed(&mut self) {
+    fn on_sent(&mut self) {
         match self {
-            Self::Steps(exchange) => exchange.flushed(),
-            Self::Login(exchange) => exchange.flushed(),
+            Self::Steps(exchange) => exchange.on_sent(),
+            Self::Login(exchange) => exchange.on_sent(),
         }
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         match self {
-            Self::Steps(exchange) => exchange.outgoing(prepared),
-            Self::Login(exchange) => exchange.outgoing(prepared),
+            Self::Steps(exchange) => exchange.outgoing_bytes(prepared),
+            Self::Login(exchange) => exchange.outgoing_bytes(prepared),
         }
     }
 }

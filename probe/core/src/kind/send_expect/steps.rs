@@ -1,6 +1,6 @@
 //! The steps of a send/expect script, with their parser and matcher.
 
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{KeyError, KeyValue};
 use crate::pattern::Pattern;
 
@@ -21,35 +21,35 @@ pub(crate) enum Step {
 impl Step {
     /// Returns the offset just past the first match of this step in `received`. A send step never
     /// matches.
-    pub(crate) fn end_in(&self, heard: &[u8]) -> Option<usize> {
+    pub(crate) fn find_match_end(&self, received: &[u8]) -> Option<usize> {
         match self {
             Self::Send(_) => None,
-            Self::Expect(bytes) => heard
+            Self::Expect(bytes) => received
                 .windows(bytes.len())
                 .position(|part| part == bytes)
                 .map(|start| start + bytes.len()),
-            Self::Matches(pattern) => pattern.end_of_match(heard),
+            Self::Matches(pattern) => pattern.end_of_match(received),
         }
     }
 
-    pub(crate) fn canonical(&self, out: &mut Canonical) {
+    pub(crate) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
             Self::Send(bytes) => {
-                out.byte(0);
-                out.bytes(bytes);
+                out.write_byte(0);
+                out.write_bytes(bytes);
             }
             Self::Expect(bytes) => {
-                out.byte(1);
-                out.bytes(bytes);
+                out.write_byte(1);
+                out.write_bytes(bytes);
             }
             Self::Matches(pattern) => {
-                out.byte(2);
-                out.text(pattern.as_str());
+                out.write_byte(2);
+                out.write_str(pattern.as_str());
             }
         }
     }
 
-    pub(crate) fn read(value: KeyValue) -> Result<Self, KeyError> {
+    pub(crate) fn from_value(value: KeyValue) -> Result<Self, KeyError> {
         let hint = "write each step as a table, such as { send = \"PING\r\n\" }, { send_hex = \
             \"00ff\" }, { expect = \"+PONG\" }, { expect_hex = \"00ff\" } or { expect_regex \
             = \"^220\" }";
@@ -57,20 +57,21 @@ impl Step {
         let KeyValue::Table(mut entries) = value else {
             return Err(error("each step must be a table".to_owned()));
         };
-        let (Some((verb, KeyValue::Text(text))), true) = (entries.pop(), entries.is_empty()) else {
+        let (Some((step_type, KeyValue::Text(text))), true) = (entries.pop(), entries.is_empty())
+        else {
             return Err(error(
                 "each step must have exactly one key with a string value".to_owned(),
             ));
         };
-        let step = match verb.as_str() {
+        let step = match step_type.as_str() {
             "send" => Self::Send(text.into_bytes()),
             "expect" => Self::Expect(text.into_bytes()),
-            "send_hex" => Self::Send(bytes_of(&text).ok_or_else(|| {
+            "send_hex" => Self::Send(decode_hex(&text).ok_or_else(|| {
                 error(format!(
                     "\"{text}\" is not an even number of hexadecimal digits"
                 ))
             })?),
-            "expect_hex" => Self::Expect(bytes_of(&text).ok_or_else(|| {
+            "expect_hex" => Self::Expect(decode_hex(&text).ok_or_else(|| {
                 error(format!(
                     "\"{text}\" is not an even number of hexadecimal digits"
                 ))
@@ -93,7 +94,7 @@ impl Step {
     }
 }
 
-fn bytes_of(hex: &str) -> Option<Vec<u8>> {
+fn decode_hex(hex: &str) -> Option<Vec<u8>> {
     let digits: Vec<u32> = hex
         .chars()
         .filter(|c| !c.is_ascii_whitespace())

@@ -3,8 +3,8 @@
 use core::fmt;
 use core::net::SocketAddr;
 
-use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
-use crate::check::encoding::Canonical;
+use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::stream::TlsSpec;
 
@@ -30,17 +30,17 @@ impl CheckKind for Spec {
     const CARRIES_BYTES: bool = false;
     type Exchange = Connected;
 
-    fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         Ok(Self {
             half_open: keys::flag(keys, "half_open")?.unwrap_or(true),
         })
     }
 
-    fn canonical(&self, tls: Option<&TlsSpec>, out: &mut Canonical) {
+    fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
         // A plain half-open check writes nothing, so that existing check ids do not change.
         if !self.half_open || tls.is_some() {
-            out.byte(u8::from(self.half_open));
-            out.tls(tls);
+            out.write_byte(u8::from(self.half_open));
+            out.write_tls(tls);
         }
     }
 
@@ -56,7 +56,7 @@ impl CheckKind for Spec {
         }
     }
 
-    fn begin(&self, _fresh: Fresh) -> Connected {
+    fn new_exchange(&self, _params: ProbeParams) -> Connected {
         Connected
     }
 
@@ -77,7 +77,7 @@ pub(crate) struct Connected;
 impl Exchange for Connected {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Pass { keep: false }
     }
 
@@ -85,7 +85,7 @@ impl Exchange for Connected {
         Next::Pass { keep: false }
     }
 
-    fn outgoing<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
         &[]
     }
 }

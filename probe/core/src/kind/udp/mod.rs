@@ -5,9 +5,9 @@ use core::net::SocketAddr;
 
 use watchfire_wire::Reason;
 
-use super::contract::{CheckKind, Exchange, Fresh, Next, Transport};
+use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
 use super::send_expect::Step;
-use crate::check::encoding::Canonical;
+use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{DATAGRAM_BYTES, RULES};
 use crate::stream::TlsSpec;
@@ -32,7 +32,7 @@ impl CheckKind for Spec {
     const CARRIES_BYTES: bool = false;
     type Exchange = UdpExchange;
 
-    fn read(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
+    fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
         let silence = keys::word(keys, "silence", &[("fail", false), ("pass", true)])?;
         let steps = match keys.take("steps") {
             None => {
@@ -45,7 +45,7 @@ impl CheckKind for Spec {
             Some(KeyValue::List(list)) => list,
             Some(_) => return Err(KeyError::new("steps", "steps must be a list", HINT)),
         };
-        let mut steps = steps.into_iter().map(Step::read);
+        let mut steps = steps.into_iter().map(Step::from_value);
         let Some(Step::Send(send)) = steps.next().transpose()? else {
             return Err(KeyError::new(
                 "steps",
@@ -80,24 +80,24 @@ impl CheckKind for Spec {
         Ok(())
     }
 
-    fn canonical(&self, _tls: Option<&TlsSpec>, out: &mut Canonical) {
-        out.bytes(&self.send);
-        out.number(self.expect.len() as u64);
+    fn write_canonical(&self, _tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
+        out.write_bytes(&self.send);
+        out.write_u64(self.expect.len() as u64);
         for step in &self.expect {
-            step.canonical(out);
+            step.write_canonical(out);
         }
-        out.byte(u8::from(self.silence_passes));
+        out.write_byte(u8::from(self.silence_passes));
     }
 
     fn transport(&self, _tls: bool) -> Transport {
         Transport::Udp
     }
 
-    fn prepare(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
+    fn prepare_request(&self, _user_agent: &str, _tls: bool) -> Box<[u8]> {
         self.send.as_slice().into()
     }
 
-    fn begin(&self, _fresh: Fresh) -> UdpExchange {
+    fn new_exchange(&self, _params: ProbeParams) -> UdpExchange {
         UdpExchange::default()
     }
 
@@ -114,37 +114,37 @@ impl CheckKind for Spec {
 #[derive(Debug, Default)]
 pub(crate) struct UdpExchange {
     /// Whether a datagram arrived that did not match the expect steps.
-    heard_else: bool,
+    received_unexpected: bool,
 }
 
 impl Exchange for UdpExchange {
     type Spec = Spec;
 
-    fn connected(&mut self, _spec: &Spec) -> Next {
+    fn on_connected(&mut self, _spec: &Spec) -> Next {
         Next::Send
     }
 
     fn receive(&mut self, spec: &Spec, datagram: &[u8]) -> Next {
         let mut rest = Some(datagram);
         for step in &spec.expect {
-            rest = rest.and_then(|bytes| Some(&bytes[step.end_in(bytes)?..]));
+            rest = rest.and_then(|bytes| Some(&bytes[step.find_match_end(bytes)?..]));
         }
         if rest.is_some() {
             return Next::Pass { keep: false };
         }
-        self.heard_else = true;
+        self.received_unexpected = true;
         Next::More
     }
 
-    fn waited(&mut self, spec: &Spec) -> Next {
-        match (self.heard_else, spec.silence_passes) {
+    fn on_no_response(&mut self, spec: &Spec) -> Next {
+        match (self.received_unexpected, spec.silence_passes) {
             (true, _) => Next::Fail(Reason::BadContent),
             (false, true) => Next::Pass { keep: false },
             (false, false) => Next::Fail(Reason::NoAnswer),
         }
     }
 
-    fn outgoing<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         prepared
     }
 }
@@ -153,7 +153,7 @@ impl Exchange for UdpExchange {
 mod tests {
     use super::*;
 
-    fn spec(silence_passes: bool) -> Spec {
+    fn make_spec(silence_passes: bool) -> Spec {
         Spec {
             send: b"PING".to_vec(),
             expect: vec![Step::Expect(b"PO".to_vec()), Step::Expect(b"G".to_vec())],
@@ -162,10 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_expected_stands_in_one_datagram_and_in_order() {
-        let spec = spec(false);
-        let mut probe = spec.begin(Fresh::default());
-        assert_eq!(probe.connected(&spec), Next::Send);
+    fn expect_steps_must_match_in_order_within_one_datagram() {
+        let spec = make_spec(false);
+        let mut probe = spec.new_exchange(ProbeParams::default());
+        assert_eq!(probe.on_connected(&spec), Next::Send);
         for other in [&b""[..], b"PO", b"G", b"GPO"] {
             assert_eq!(probe.receive(&spec, other), Next::More);
         }
@@ -173,16 +173,16 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_what_the_check_says_it_is_and_nonsense_is_none() {
+    fn silence_follows_the_setting_and_a_wrong_response_fails() {
         for (passes, wanted) in [
             (false, Next::Fail(Reason::NoAnswer)),
             (true, Next::Pass { keep: false }),
         ] {
-            let spec = spec(passes);
-            let mut probe = spec.begin(Fresh::default());
-            assert_eq!(probe.waited(&spec), wanted);
+            let spec = make_spec(passes);
+            let mut probe = spec.new_exchange(ProbeParams::default());
+            assert_eq!(probe.on_no_response(&spec), wanted);
             assert_eq!(probe.receive(&spec, b"what?"), Next::More);
-            assert_eq!(probe.waited(&spec), Next::Fail(Reason::BadContent));
+            assert_eq!(probe.on_no_response(&spec), Next::Fail(Reason::BadContent));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use openssl::x509::X509;
 
-use super::handshake::Side;
+use super::handshake::TlsLibrary;
 use super::validity::Validity;
 use crate::limits::{TLS_PARSED_INTERMEDIATES, TLS_VERIFIED_CHAINS};
 use crate::shelf::Shelf;
@@ -17,7 +17,7 @@ use crate::shelf::Shelf;
 pub(super) type Digest = [u8; 32];
 
 /// Returns a digest of `parts` that also covers the boundaries between them.
-pub(super) fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
+pub(super) fn digest_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
         hasher.update(&(part.len() as u64).to_le_bytes());
@@ -30,7 +30,7 @@ pub(super) fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
 #[derive(Clone, Copy)]
 pub(super) struct Inputs<'a> {
     /// The two libraries configure the verification differently and do not share results.
-    pub(super) library: Side,
+    pub(super) library: TlsLibrary,
     /// The digest of the trusted certificates.
     pub(super) roots: &'a Digest,
     /// The name that the certificate must match, if the verification covers the name.
@@ -41,10 +41,16 @@ pub(super) struct Inputs<'a> {
 
 impl Inputs<'_> {
     /// Returns the cache key for `chain`, which starts with the origin's certificate.
-    pub(super) fn key<'c>(self, chain: impl IntoIterator<Item = &'c [u8]>) -> Digest {
+    pub(super) fn cache_key<'c>(self, chain: impl IntoIterator<Item = &'c [u8]>) -> Digest {
         let flags = [self.library as u8, u8::from(self.name.is_some())];
         let name = self.name.unwrap_or_default().as_bytes();
-        digest([&flags[..], self.roots, name, self.ocsp, &digest(chain)])
+        digest_parts([
+            &flags[..],
+            self.roots,
+            name,
+            self.ocsp,
+            &digest_parts(chain),
+        ])
     }
 }
 
@@ -76,7 +82,7 @@ impl ChainCache {
     /// Parses an intermediate certificate, or returns the result of parsing the same bytes
     /// earlier. The result does not imply any trust.
     pub(super) fn parse_intermediate(&self, der: &[u8]) -> Option<X509> {
-        let key = digest([der]);
+        let key = digest_parts([der]);
         self.intermediates.with(|map| {
             if let Some(parsed) = map.entries.get(&key) {
                 return Some(parsed.clone());
@@ -88,7 +94,7 @@ impl ChainCache {
     }
 
     #[cfg(test)]
-    pub(super) fn misses(&self) -> u32 {
+    pub(super) fn miss_count(&self) -> u32 {
         self.misses.with(|misses| *misses)
     }
 }
@@ -116,7 +122,7 @@ impl<V, const CAPACITY: usize> DigestMap<V, CAPACITY> {
     fn insert(&mut self, key: Digest, value: V) {
         if self.entries.len() >= CAPACITY && !self.entries.contains_key(&key) {
             self.evictions += 1;
-            let random = digest([&self.evictions.to_le_bytes()[..]]);
+            let random = digest_parts([&self.evictions.to_le_bytes()[..]]);
             let mut following = self.entries.range(random..).chain(&self.entries);
             if let Some((&victim, _)) = following.next() {
                 self.entries.remove(&victim);
@@ -136,7 +142,7 @@ mod tests {
         let mut hits = 0;
         for _ in 0..20 {
             hits = 0;
-            for key in (0..keys).map(|key| digest([&key.to_le_bytes()[..]])) {
+            for key in (0..keys).map(|key| digest_parts([&key.to_le_bytes()[..]])) {
                 hits += u32::from(map.entries.contains_key(&key));
                 map.insert(key, ());
                 assert!(map.entries.len() <= 1_000);
@@ -156,7 +162,7 @@ mod tests {
     #[test]
     fn every_input_changes_the_key() {
         let base = Inputs {
-            library: Side::Modern,
+            library: TlsLibrary::Rustls,
             roots: &[1; 32],
             name: Some("a.test"),
             ocsp: b"",
@@ -164,19 +170,19 @@ mod tests {
         let changed = |change: fn(&mut Inputs<'_>)| {
             let mut inputs = base;
             change(&mut inputs);
-            inputs.key([&b"ab"[..], b"c"])
+            inputs.cache_key([&b"ab"[..], b"c"])
         };
         let keys = [
             changed(|_| {}),
-            changed(|it| it.library = Side::Broad),
+            changed(|it| it.library = TlsLibrary::Openssl),
             changed(|it| it.roots = &[2; 32]),
             changed(|it| it.name = Some("b.test")),
             changed(|it| it.name = Some("")),
             changed(|it| it.name = None),
             changed(|it| it.ocsp = b"x"),
-            base.key([&b"a"[..], b"bc"]),
-            base.key([&b"c"[..], b"ab"]),
-            base.key([&b"ab"[..]]),
+            base.cache_key([&b"a"[..], b"bc"]),
+            base.cache_key([&b"c"[..], b"ab"]),
+            base.cache_key([&b"ab"[..]]),
         ];
         let distinct: std::collections::BTreeSet<_> = keys.iter().collect();
         assert_eq!(distinct.len(), keys.len());

@@ -8,12 +8,12 @@ use rustls::ClientConfig;
 use watchfire_wire::{Time, Unmeasured};
 
 use super::cache::{ChainCache, Digest};
-use super::handshake::{HandshakeStart, Side};
+use super::handshake::{HandshakeStart, TlsLibrary};
 use super::memory::TlsMemory;
 use super::options::TlsOptions;
 use super::spec::TlsSpec;
 use super::trust::TrustStore;
-use super::{Library, Session, TlsContext, broad, modern};
+use super::{Connection, Session, TlsContext, openssl_backend, rustls_backend};
 use crate::outcome::Outcome;
 
 /// Starts the handshakes of one probe thread. A change of the trusted roots replaces the client,
@@ -37,7 +37,7 @@ pub(super) struct Profile {
     /// The rustls configuration, or `None` if rustls does not support the options.
     pub(super) rustls: Option<ClientConfig>,
     /// The client certificate, which is parsed for the first OpenSSL handshake.
-    pub(super) identity: OnceLock<Option<broad::Identity>>,
+    pub(super) identity: OnceLock<Option<openssl_backend::Identity>>,
 }
 
 impl TlsClient {
@@ -69,8 +69,9 @@ impl TlsClient {
         now: Time,
     ) -> Result<Box<Session>, Outcome> {
         let wall_s = self.wall_s();
-        let (side, resume) = (memory.side(now), memory.may_resume(now, wall_s));
-        let (remembers, curious) = (memory.remembers(), memory.is_curious());
+        let (side, resume) = (memory.library_in_use(now), memory.may_resume(now, wall_s));
+        let (stores_sessions, captures_chain) =
+            (memory.stores_sessions(), memory.captures_rejected_chain());
         let profile = match &mut memory.profile {
             Some(profile) => profile,
             vacant => vacant.insert(self.find_profile(spec)?),
@@ -78,18 +79,18 @@ impl TlsClient {
         let start = HandshakeStart {
             spec,
             alpn,
-            remembers,
+            stores_sessions,
             resume,
-            curious,
+            captures_chain,
             wall_s,
         };
         let library = match (side, &profile.rustls) {
-            (Side::Modern, Some(config)) => {
-                Library::Modern(modern::connect(config, start, &mut memory.modern)?)
+            (TlsLibrary::Rustls, Some(config)) => {
+                Connection::Rustls(rustls_backend::connect(config, start, &mut memory.rustls)?)
             }
             _ => {
-                let openssl = &self.context.broad;
-                Library::Broad(openssl.connect(profile, start, &mut memory.broad)?)
+                let openssl = &self.context.openssl;
+                Connection::Openssl(openssl.connect(profile, start, &mut memory.openssl)?)
             }
         };
         Session::start(library)
@@ -98,13 +99,13 @@ impl TlsClient {
     /// Returns the profile for `spec`, and creates it if no other check uses it.
     fn find_profile(&mut self, spec: &TlsSpec) -> Result<Arc<Profile>, Outcome> {
         let options = spec.options.as_deref();
-        let key = (spec.verify, options.map(TlsOptions::canonical));
+        let key = (spec.verify, options.map(TlsOptions::digest));
         if let Some(profile) = self.profiles.get(&key) {
             return Ok(profile);
         }
         let trust = spec.verify.then(|| self.find_trust_store(options));
         let trust = trust.transpose()?;
-        let verifier = modern::Verifier {
+        let verifier = rustls_backend::Verifier {
             algorithms: self.context.provider.signature_verification_algorithms,
             trust: trust.clone(),
             chains: Arc::clone(&self.chains),
@@ -114,7 +115,7 @@ impl TlsClient {
         let profile = Profile {
             trust,
             chains: Arc::clone(&self.chains),
-            rustls: modern::configure(provider, clock, verifier, options).ok(),
+            rustls: rustls_backend::build_config(provider, clock, verifier, options).ok(),
             identity: OnceLock::new(),
         };
         Ok(self.profiles.insert(key, profile))

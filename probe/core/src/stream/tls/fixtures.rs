@@ -39,17 +39,17 @@ impl<'a> Draft<'a> {
         }
     }
 
-    pub(super) fn authority(subject: &'a str) -> Self {
-        Self::leaf(subject).with(BasicConstraints::new().critical().ca().build().unwrap())
+    pub(super) fn certificate_authority(subject: &'a str) -> Self {
+        Self::leaf(subject).with_extension(BasicConstraints::new().critical().ca().build().unwrap())
     }
 
-    pub(super) fn with(mut self, extension: X509Extension) -> Self {
+    pub(super) fn with_extension(mut self, extension: X509Extension) -> Self {
         self.extensions.push(extension);
         self
     }
 
     /// Sets the validity period, in days relative to [`NOW_S`].
-    pub(super) const fn valid(mut self, from: i64, to: i64) -> Self {
+    pub(super) const fn valid_for_days(mut self, from: i64, to: i64) -> Self {
         self.period_s = (NOW_S + from * DAY_S, NOW_S + to * DAY_S);
         self
     }
@@ -84,7 +84,7 @@ impl<'a> Draft<'a> {
 }
 
 impl Issued {
-    pub(super) fn der(&self) -> CertificateDer<'static> {
+    pub(super) fn to_der(&self) -> CertificateDer<'static> {
         self.certificate.to_der().unwrap().into()
     }
 }

@@ -9,27 +9,27 @@ pub(super) struct HandshakeStart<'a> {
     /// The ALPN protocol of the check's kind, which is offered unless the check sets `alpn`.
     pub(super) alpn: Option<&'a str>,
     /// Whether the check stores its session for resumption.
-    pub(super) remembers: bool,
+    pub(super) stores_sessions: bool,
     /// Whether to offer the stored session, if there is one.
     pub(super) resume: bool,
     /// Whether to capture a chain that fails verification, for display.
-    pub(super) curious: bool,
+    pub(super) captures_chain: bool,
     /// The time at which certificates must be valid, in seconds since the Unix epoch.
     pub(super) wall_s: u64,
 }
 
 /// The TLS library that a session uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum TlsLibrary {
     /// The rustls library, which is tried first.
-    Modern,
+    Rustls,
     /// The OpenSSL library, which is the fallback.
-    Broad,
+    Openssl,
 }
 
 /// The state of a TLS stream after it has processed received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fed {
+pub(crate) enum StreamState {
     /// The stream is still open.
     Open,
     /// The origin sent `close_notify`, after which all data must be ignored (RFC 8446, section

@@ -10,90 +10,90 @@ use std::sync::Arc;
 use watchfire_wire::{CheckId, Time};
 
 use super::client::Profile;
-use super::handshake::Side;
-use super::{broad, modern};
+use super::handshake::TlsLibrary;
+use super::{openssl_backend, rustls_backend};
 use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY, TLS_FULL_SPREAD};
 
 /// The TLS state that one check keeps between probes.
 #[derive(Debug)]
 pub(crate) struct TlsMemory {
     pub(super) profile: Option<Arc<Profile>>,
-    pub(super) modern: Option<Arc<modern::SessionStore>>,
-    pub(super) broad: Option<broad::OpensslState>,
+    pub(super) rustls: Option<Arc<rustls_backend::SessionStore>>,
+    pub(super) openssl: Option<openssl_backend::OpensslState>,
     /// The check's position in [`TLS_FULL_SPREAD`], as a fraction of 2^16.
     jitter: u16,
     /// Whether the check stores its session for resumption.
-    remembers: bool,
+    stores_sessions: bool,
     /// Whether to capture a chain that fails verification, for display.
-    curious: bool,
+    captures_chain: bool,
     /// The time until which the check uses OpenSSL, because a rustls handshake failed.
-    broad_until: Time,
+    openssl_until: Time,
     /// The time of the last full handshake, or `None` if the next handshake must be a full one.
-    full: Option<Time>,
+    last_full: Option<Time>,
     /// The expiry time of the last certificate, in seconds since the Unix epoch.
     not_after_s: Option<u64>,
 }
 
 impl TlsMemory {
-    /// Creates the state of the check `id`, which stores sessions only if `remembers` is set.
-    pub(crate) const fn new(remembers: bool, id: CheckId) -> Self {
+    /// Creates the state of the check `id`, which stores sessions only if `stores_sessions` is set.
+    pub(crate) const fn new(stores_sessions: bool, id: CheckId) -> Self {
         Self {
             jitter: u16::from_le_bytes([id.0[14], id.0[15]]),
             profile: None,
-            modern: None,
-            broad: None,
-            remembers,
-            curious: false,
-            broad_until: Time::ZERO,
-            full: None,
+            rustls: None,
+            openssl: None,
+            stores_sessions,
+            captures_chain: false,
+            openssl_until: Time::ZERO,
+            last_full: None,
             not_after_s: None,
         }
     }
 
     /// Returns whether the check stores its session for resumption.
-    pub(super) const fn remembers(&self) -> bool {
-        self.remembers
+    pub(super) const fn stores_sessions(&self) -> bool {
+        self.stores_sessions
     }
 
     /// Makes the check's handshakes capture a chain that fails verification, for display.
-    pub(crate) const fn be_curious(&mut self) {
-        self.curious = true;
+    pub(crate) const fn capture_rejected_chain(&mut self) {
+        self.captures_chain = true;
     }
 
-    pub(super) const fn is_curious(&self) -> bool {
-        self.curious
+    pub(super) const fn captures_rejected_chain(&self) -> bool {
+        self.captures_chain
     }
 
     /// Prevents the next handshake from resuming the stored session.
-    pub(crate) const fn forget(&mut self) {
-        self.full = None;
+    pub(crate) const fn require_full_handshake(&mut self) {
+        self.last_full = None;
     }
 
     /// Switches the check to OpenSSL for [`TLS_BROAD_FOR`], after a rustls handshake has failed.
-    pub(crate) fn broaden(&mut self, now: Time) {
-        self.broad_until = now + TLS_BROAD_FOR;
+    pub(crate) fn fall_back_to_openssl(&mut self, now: Time) {
+        self.openssl_until = now + TLS_BROAD_FOR;
     }
 
     /// Returns `true` if a full handshake is due, so that the certificate is verified again.
-    pub(crate) fn wants_full(&self, now: Time, wall_s: u64) -> bool {
-        self.full
-            .is_none_or(|at| now.since(at) >= self.full_interval())
+    pub(crate) fn needs_full_handshake(&self, now: Time, wall_s: u64) -> bool {
+        self.last_full
+            .is_none_or(|at| now.since(at) >= self.full_handshake_interval())
             || self.not_after_s.is_some_and(|end_s| end_s <= wall_s)
     }
 
     /// Returns the interval between full handshakes. It differs between checks, so that checks
     /// that start together do not repeat their full handshakes together.
-    fn full_interval(&self) -> Duration {
+    fn full_handshake_interval(&self) -> Duration {
         TLS_FULL_EVERY - TLS_FULL_SPREAD * u32::from(self.jitter) / (1 << 16)
     }
 
     /// Records a full handshake whose certificate expires at `not_after_s`. Returns `true` if that
     /// time differs from the previous one.
-    pub(crate) fn shown(&mut self, now: Time, not_after_s: Option<u64>) -> bool {
-        self.full = Some(now);
-        let is_news = not_after_s.is_some() && not_after_s != self.not_after_s;
+    pub(crate) fn record_full_handshake(&mut self, now: Time, not_after_s: Option<u64>) -> bool {
+        self.last_full = Some(now);
+        let has_changed = not_after_s.is_some() && not_after_s != self.not_after_s;
         self.not_after_s = not_after_s.or(self.not_after_s);
-        is_news
+        has_changed
     }
 
     /// Returns the expiry time of the last certificate, in seconds since the Unix epoch.
@@ -101,16 +101,16 @@ impl TlsMemory {
         self.not_after_s
     }
 
-    pub(super) fn side(&self, now: Time) -> Side {
-        if now < self.broad_until {
-            Side::Broad
+    pub(super) fn library_in_use(&self, now: Time) -> TlsLibrary {
+        if now < self.openssl_until {
+            TlsLibrary::Openssl
         } else {
-            Side::Modern
+            TlsLibrary::Rustls
         }
     }
 
     pub(super) fn may_resume(&self, now: Time, wall_s: u64) -> bool {
-        self.remembers && !self.wants_full(now, wall_s)
+        self.stores_sessions && !self.needs_full_handshake(now, wall_s)
     }
 }
 
@@ -119,12 +119,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_looked_at_every_ten_minutes_at_its_end_and_after_a_fail() {
+    fn a_full_handshake_is_due_periodically_at_expiry_and_after_a_failure() {
         let at = |s: u64| Time::from_millis(s * 1_000);
         let mut memory = TlsMemory::new(true, CheckId([0; 16]));
-        assert!(!memory.may_resume(at(1), 100), "nothing was shown yet");
-        assert!(memory.shown(at(1), Some(2_000)));
-        assert!(!memory.shown(at(1), Some(2_000)), "no news");
+        assert!(!memory.may_resume(at(1), 100), "no full handshake yet");
+        assert!(memory.record_full_handshake(at(1), Some(2_000)));
+        assert!(
+            !memory.record_full_handshake(at(1), Some(2_000)),
+            "the expiry time is unchanged"
+        );
         let rows = [
             ("at once", at(2), 101, true),
             ("just before the bound", at(600), 700, true),
@@ -135,9 +138,13 @@ mod tests {
         for (name, now, wall_s, may) in rows {
             assert_eq!(memory.may_resume(now, wall_s), may, "{name}");
         }
-        memory.forget();
-        assert!(!memory.may_resume(at(2), 101), "after a fail");
-        assert_eq!(memory.not_after_s(), Some(2_000), "what was seen stays");
+        memory.require_full_handshake();
+        assert!(!memory.may_resume(at(2), 101), "after a failure");
+        assert_eq!(
+            memory.not_after_s(),
+            Some(2_000),
+            "the expiry time is preserved"
+        );
         assert!(!TlsMemory::new(false, CheckId([0; 16])).may_resume(at(2), 101));
     }
 
@@ -146,8 +153,8 @@ mod tests {
         let mut per_second = std::collections::BTreeMap::<u64, u32>::new();
         for number in 0..30_000_u32 {
             let mut memory = TlsMemory::new(true, CheckId::of_canonical(&number.to_le_bytes()));
-            memory.shown(Time::ZERO, None);
-            let is_due = |s: &u64| memory.wants_full(Time::from_millis(s * 1_000), 0);
+            memory.record_full_handshake(Time::ZERO, None);
+            let is_due = |s: &u64| memory.needs_full_handshake(Time::from_millis(s * 1_000), 0);
             assert!(!is_due(&450));
             let due_s = (451..=600).find(is_due).expect("at most ten minutes");
             *per_second.entry(due_s).or_default() += 1;
@@ -157,11 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn the_broad_library_stays_for_its_time() {
+    fn the_openssl_fallback_expires() {
         let mut memory = TlsMemory::new(true, CheckId([0; 16]));
-        assert_eq!(memory.side(Time::ZERO), Side::Modern);
-        memory.broaden(Time::ZERO);
-        assert_eq!(memory.side(Time::ZERO), Side::Broad);
-        assert_eq!(memory.side(Time::ZERO + TLS_BROAD_FOR), Side::Modern);
+        assert_eq!(memory.library_in_use(Time::ZERO), TlsLibrary::Rustls);
+        memory.fall_back_to_openssl(Time::ZERO);
+        assert_eq!(memory.library_in_use(Time::ZERO), TlsLibrary::Openssl);
+        assert_eq!(
+            memory.library_in_use(Time::ZERO + TLS_BROAD_FOR),
+            TlsLibrary::Rustls
+        );
     }
 }

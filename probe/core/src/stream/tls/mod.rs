@@ -12,21 +12,21 @@
 //! state never affects a verdict. The caller supplies the time for certificate validation through
 //! [`TlsContext::set_wall_s`]. The libraries use their own randomness, which affects no result.
 
-mod broad;
 mod cache;
 mod client;
-mod fault;
+mod errors;
 #[cfg(test)]
 mod fixtures;
 mod handshake;
 mod memory;
-mod modern;
+mod openssl_backend;
 mod opportunistic;
 mod options;
+mod rustls_backend;
+mod session_info;
 mod spec;
 #[cfg(test)]
 mod tests;
-mod told;
 mod trust;
 mod validity;
 mod verify_hook;
@@ -39,14 +39,14 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use watchfire_wire::Unmeasured;
 
-pub use self::broad::{KeptSession, Resume};
 pub(crate) use self::client::TlsClient;
-pub(crate) use self::handshake::{Fed, Side};
+pub(crate) use self::handshake::{StreamState, TlsLibrary};
 pub(crate) use self::memory::TlsMemory;
+pub use self::openssl_backend::{KeptSession, Resume};
 pub(crate) use self::opportunistic::OpportunisticTls;
 pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions};
+pub use self::session_info::{Certificate, SessionInfo};
 pub use self::spec::TlsSpec;
-pub use self::told::{Certificate, SessionInfo};
 use self::trust::{TrustStore, WallClock};
 pub use self::verify_hook::{InstallVerifier, verify_chain};
 use crate::outcome::Outcome;
@@ -58,7 +58,7 @@ pub struct TlsContext {
     /// `ca_file` can verify.
     roots: Option<Arc<TrustStore>>,
     provider: Arc<CryptoProvider>,
-    broad: broad::OpensslContext,
+    openssl: openssl_backend::OpensslContext,
     clock: Arc<WallClock>,
 }
 
@@ -78,8 +78,9 @@ impl TlsContext {
         let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
         Ok(Self {
             roots: is_usable.then(|| Arc::new(TrustStore::new(roots))),
-            provider: modern::provider().map_err(|error| TlsError(error.to_string()))?,
-            broad: broad::OpensslContext::default(),
+            provider: rustls_backend::crypto_provider()
+                .map_err(|error| TlsError(error.to_string()))?,
+            openssl: openssl_backend::OpensslContext::default(),
             clock: Arc::new(WallClock::new(wall_s)),
         })
     }
@@ -88,7 +89,7 @@ impl TlsContext {
     #[doc(alias = "with_resumption")]
     #[must_use]
     pub fn resuming_by(mut self, resume: Resume) -> Self {
-        self.broad.resume = Some(resume);
+        self.openssl.resume = Some(resume);
         self
     }
 
@@ -96,7 +97,7 @@ impl TlsContext {
     /// the cache.
     #[must_use]
     pub fn verifying_by(mut self, install: InstallVerifier) -> Self {
-        self.broad.install_verifier = Some(install);
+        self.openssl.install_verifier = Some(install);
         self
     }
 
@@ -108,11 +109,11 @@ impl TlsContext {
 
 /// The client side of one TLS connection, with either library.
 pub(crate) struct Session {
-    library: Library,
+    library: Connection,
     /// The bytes to send. They must not be modified while they are being sent.
     out: Vec<u8>,
     /// Whether the handshake has completed.
-    told_done: bool,
+    is_handshake_done: bool,
     /// Whether a stored session was offered for resumption.
     offered: bool,
 }
@@ -120,70 +121,70 @@ pub(crate) struct Session {
 /// The connection state of the library in use.
 #[expect(
     clippy::large_enum_variant,
-    reason = "it is in its session's box, and the large one is the usual one"
+    reason = "the session is boxed, and the large variant is the common one"
 )]
-enum Library {
-    Modern(modern::RustlsConnection),
-    Broad(broad::OpensslConnection),
+enum Connection {
+    Rustls(rustls_backend::RustlsConnection),
+    Openssl(openssl_backend::OpensslConnection),
 }
 
 impl Session {
     /// Creates a session whose first flight is ready to be sent.
-    fn start(library: Library) -> Result<Box<Self>, Outcome> {
+    fn start(library: Connection) -> Result<Box<Self>, Outcome> {
         let mut session = Box::new(Self {
             offered: match &library {
-                Library::Modern(connection) => connection.offered(),
-                Library::Broad(connection) => connection.offered(),
+                Connection::Rustls(connection) => connection.has_offered_session(),
+                Connection::Openssl(connection) => connection.has_offered_session(),
             },
             library,
             out: Vec::new(),
-            told_done: false,
+            is_handshake_done: false,
         });
-        session.shake(&[])?;
+        session.drive_handshake(&[])?;
         Ok(session)
     }
 
     /// Returns the encrypted bytes that are waiting to be sent.
-    pub(crate) fn outgoing(&self) -> &[u8] {
+    pub(crate) fn outgoing_bytes(&self) -> &[u8] {
         &self.out
     }
 
     /// Inserts `bytes`, unencrypted, before the outgoing TLS records.
-    pub(crate) fn put_first(&mut self, bytes: &[u8]) {
+    pub(crate) fn prepend_plaintext(&mut self, bytes: &[u8]) {
         self.out.splice(0..0, bytes.iter().copied());
     }
 
     /// Discards the outgoing bytes after they have been sent.
-    pub(crate) fn sent(&mut self) {
+    pub(crate) fn on_sent(&mut self) {
         self.out.clear();
     }
 
     /// Returns the library's error message if the session has failed.
-    pub(crate) fn complaint(&self) -> Option<String> {
+    pub(crate) fn error_message(&self) -> Option<String> {
         match &self.library {
-            Library::Modern(connection) => connection.complaint(),
-            Library::Broad(connection) => connection.complaint(),
+            Connection::Rustls(connection) => connection.error_message(),
+            Connection::Openssl(connection) => connection.error_message(),
         }
     }
 
     /// Returns the TLS library that this session uses.
-    pub(crate) const fn side(&self) -> Side {
+    pub(crate) const fn library_in_use(&self) -> TlsLibrary {
         match self.library {
-            Library::Modern(_) => Side::Modern,
-            Library::Broad(_) => Side::Broad,
+            Connection::Rustls(_) => TlsLibrary::Rustls,
+            Connection::Openssl(_) => TlsLibrary::Openssl,
         }
     }
 
     /// Returns `true` if a stored session was offered for resumption.
-    pub(crate) const fn offered(&self) -> bool {
+    pub(crate) const fn has_offered_session(&self) -> bool {
         self.offered
     }
 
     /// Returns `true` if the origin requested a renegotiation, which only OpenSSL supports.
-    pub(crate) const fn is_asked_anew(&self) -> bool {
+    pub(crate) const fn is_renegotiation_requested(&self) -> bool {
         match &self.library {
-            Library::Modern(connection) => connection.is_asked_anew(),
-            Library::Broad(_) => false,
+            Connection::Rustls(connection) => connection.is_renegotiation_requested(),
+            Connection::Openssl(_) => false,
         }
     }
 
@@ -191,16 +192,16 @@ impl Session {
     /// certificate.
     pub(crate) fn is_resumed(&self) -> bool {
         match &self.library {
-            Library::Modern(connection) => connection.is_resumed(),
-            Library::Broad(connection) => connection.is_resumed(),
+            Connection::Rustls(connection) => connection.is_resumed(),
+            Connection::Openssl(connection) => connection.is_resumed(),
         }
     }
 
     /// Returns `true` if the completed handshake negotiated the protocol `alpn`.
-    pub(crate) fn speaks(&self, alpn: &str) -> bool {
+    pub(crate) fn has_negotiated(&self, alpn: &str) -> bool {
         let agreed = match &self.library {
-            Library::Modern(connection) => connection.agreed(),
-            Library::Broad(connection) => connection.agreed(),
+            Connection::Rustls(connection) => connection.negotiated_alpn(),
+            Connection::Openssl(connection) => connection.negotiated_alpn(),
         };
         agreed == Some(alpn.as_bytes())
     }
@@ -209,22 +210,22 @@ impl Session {
     /// the Unix epoch.
     pub(crate) fn not_after_s(&self) -> Option<u64> {
         match &self.library {
-            Library::Modern(connection) => connection.not_after_s(),
-            Library::Broad(connection) => connection.not_after_s(),
+            Connection::Rustls(connection) => connection.not_after_s(),
+            Connection::Openssl(connection) => connection.not_after_s(),
         }
     }
 
     /// Returns the negotiated parameters and the certificate chain, for display.
-    pub(crate) fn told(&self) -> SessionInfo {
+    pub(crate) fn session_info(&self) -> SessionInfo {
         match &self.library {
-            Library::Modern(connection) => connection.told(),
-            Library::Broad(connection) => connection.told(),
+            Connection::Rustls(connection) => connection.session_info(),
+            Connection::Openssl(connection) => connection.session_info(),
         }
     }
 
     /// Returns `true` until the handshake has completed.
-    pub(crate) const fn handshaking(&self) -> bool {
-        !self.told_done
+    pub(crate) const fn is_handshaking(&self) -> bool {
+        !self.is_handshake_done
     }
 
     /// Encrypts `request` and queues it for sending. The handshake must be complete.
@@ -232,10 +233,10 @@ impl Session {
     /// # Errors
     ///
     /// Returns a "not measured" outcome if encryption fails, which is a local error.
-    pub(crate) fn request(&mut self, request: &[u8]) -> Result<(), Outcome> {
+    pub(crate) fn write_request(&mut self, request: &[u8]) -> Result<(), Outcome> {
         let written = match &mut self.library {
-            Library::Modern(connection) => connection.write(request, &mut self.out),
-            Library::Broad(connection) => connection.write(request, &mut self.out),
+            Connection::Rustls(connection) => connection.write(request, &mut self.out),
+            Connection::Openssl(connection) => connection.write(request, &mut self.out),
         };
         written.ok_or(Outcome::NotMeasured(Unmeasured::Internal))
     }
@@ -250,41 +251,45 @@ impl Session {
         &mut self,
         bytes: &[u8],
         mut plain: impl FnMut(&[u8]) -> bool,
-    ) -> Result<Fed, Outcome> {
-        let fed = match &mut self.library {
-            Library::Modern(connection) => connection.receive(bytes, &mut self.out, &mut plain),
-            Library::Broad(connection) => connection.receive(bytes, &mut self.out, &mut plain),
+    ) -> Result<StreamState, Outcome> {
+        let state_after = match &mut self.library {
+            Connection::Rustls(connection) => connection.receive(bytes, &mut self.out, &mut plain),
+            Connection::Openssl(connection) => connection.receive(bytes, &mut self.out, &mut plain),
         }?;
-        self.note_done();
-        Ok(fed)
+        self.update_handshake_state();
+        Ok(state_after)
     }
 
     /// Processes `bytes` that arrived on an idle connection. Returns `true` if they held only TLS
     /// control messages, such as tickets, so that the connection remains usable.
-    pub(crate) fn is_housekeeping(&mut self, bytes: &[u8]) -> bool {
-        let mut spoke = false;
-        let fed = self.receive(bytes, |_| {
-            spoke = true;
+    pub(crate) fn consume_control_messages(&mut self, bytes: &[u8]) -> bool {
+        let mut has_data = false;
+        let state_after = self.receive(bytes, |_| {
+            has_data = true;
             false
         });
         // Any reply to a control message is sent with the next request.
-        fed == Ok(Fed::Open) && !spoke
+        state_after == Ok(StreamState::Open) && !has_data
     }
 
-    fn shake(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
-        let fed = match &mut self.library {
-            Library::Modern(connection) => connection.receive(bytes, &mut self.out, &mut |_| true),
-            Library::Broad(connection) => connection.receive(bytes, &mut self.out, &mut |_| true),
+    fn drive_handshake(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
+        let state_after = match &mut self.library {
+            Connection::Rustls(connection) => {
+                connection.receive(bytes, &mut self.out, &mut |_| true)
+            }
+            Connection::Openssl(connection) => {
+                connection.receive(bytes, &mut self.out, &mut |_| true)
+            }
         };
-        self.note_done();
-        fed.map(|_| ())
+        self.update_handshake_state();
+        state_after.map(|_| ())
     }
 
-    fn note_done(&mut self) {
-        if !self.told_done {
-            self.told_done = match &self.library {
-                Library::Modern(connection) => !connection.handshaking(),
-                Library::Broad(connection) => !connection.handshaking(),
+    fn update_handshake_state(&mut self) {
+        if !self.is_handshake_done {
+            self.is_handshake_done = match &self.library {
+                Connection::Rustls(connection) => !connection.is_handshaking(),
+                Connection::Openssl(connection) => !connection.is_handshaking(),
             };
         }
     }
@@ -293,8 +298,8 @@ impl Session {
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
-            .field("side", &self.side())
-            .field("handshaking", &self.handshaking())
+            .field("side", &self.library_in_use())
+            .field("handshaking", &self.is_handshaking())
             .field("out", &self.out.len())
             .finish_non_exhaustive()
     }

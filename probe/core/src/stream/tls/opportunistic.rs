@@ -102,7 +102,7 @@ impl OpportunisticTls {
     }
 
     /// Queues a close_notify. Servers log a connection that ends without one.
-    pub(crate) fn close(&mut self) {
+    pub(crate) fn queue_close_notify(&mut self) {
         self.0.send_close_notify();
     }
 

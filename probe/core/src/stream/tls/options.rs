@@ -66,7 +66,7 @@ pub struct TlsOptions {
     /// Whether a valid certificate is accepted regardless of its names.
     pub(super) any_name: bool,
     /// The digest of all other fields.
-    name: [u8; 16],
+    digest: [u8; 16],
 }
 
 impl TlsOptions {
@@ -89,14 +89,14 @@ impl TlsOptions {
     /// match.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
         let ca: Arc<[_]> = match keys::text(keys, "ca_file")? {
-            Some(pem) => certificates("ca_file", &pem)?.into(),
+            Some(pem) => parse_certificates("ca_file", &pem)?.into(),
             None => Arc::default(),
         };
         let chain = keys::text(keys, "client_certificate")?;
         let key = keys::text(keys, CLIENT_KEY)?;
         let client = match (chain, key) {
             (None, None) => None,
-            (Some(chain), Some(key)) => Some(client(&chain, key)?),
+            (Some(chain), Some(key)) => Some(parse_client_identity(&chain, key)?),
             (Some(_), None) => {
                 return Err(KeyError::new(
                     "client_certificate",
@@ -114,11 +114,11 @@ impl TlsOptions {
         };
         let versions = [("1.2", MinVersion::Tls12), ("1.3", MinVersion::Tls13)];
         let min_version = keys::word(keys, "tls_min_version", &versions)?.unwrap_or_default();
-        let alpn = alpn(keys)?;
+        let alpn = read_alpn(keys)?;
         let resumption = keys::flag(keys, "tls_resumption")?.unwrap_or(true);
         let any_name = !keys::flag(keys, "verify_name")?.unwrap_or(true);
-        let usual = alpn.is_none() && min_version == MinVersion::default() && resumption;
-        if usual && !any_name && ca.is_empty() && client.is_none() {
+        let is_default = alpn.is_none() && min_version == MinVersion::default() && resumption;
+        if is_default && !any_name && ca.is_empty() && client.is_none() {
             return Ok(None);
         }
         let mut options = Self {
@@ -128,14 +128,14 @@ impl TlsOptions {
             alpn,
             resumption,
             any_name,
-            name: [0; 16],
+            digest: [0; 16],
         };
-        options.name = CheckId::of_canonical(&options.bytes()).0;
+        options.digest = CheckId::of_canonical(&options.encode_for_digest()).0;
         Ok(Some(options))
     }
 
     /// Encodes all options as length-prefixed fields, as the input of the digest.
-    fn bytes(&self) -> Vec<u8> {
+    fn encode_for_digest(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut put = |part: &[u8]| {
             bytes.extend((part.len() as u64).to_le_bytes());
@@ -174,42 +174,42 @@ impl TlsOptions {
     }
 
     /// Returns `true` if the check resumes its last session.
-    pub(crate) const fn resumption(&self) -> bool {
+    pub(crate) const fn resumes_sessions(&self) -> bool {
         self.resumption
     }
 
     /// Returns `true` if the kind's protocol `alpn` is offered, either by default or in the check's
     /// own list.
-    pub(crate) fn offers(&self, alpn: &str) -> bool {
+    pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
         let names = self.alpn.as_ref();
         names.is_none_or(|names| names.iter().any(|name| name == alpn))
     }
 
     /// Returns the digest that represents these options in the canonical encoding of a check.
-    pub(crate) const fn canonical(&self) -> [u8; 16] {
-        self.name
+    pub(crate) const fn digest(&self) -> [u8; 16] {
+        self.digest
     }
 }
 
 /// The ALPN protocol that rustls offers if neither the check nor its kind specifies one.
-pub(super) const USUAL_ALPN: &str = "http/1.1";
+pub(super) const DEFAULT_ALPN: &str = "http/1.1";
 
 /// Returns the ALPN protocols to offer: the check's own list, or else the `kind` protocol, or else
 /// `default`.
-pub(super) fn offered<'a>(
+pub(super) fn alpn_offer<'a>(
     options: Option<&'a TlsOptions>,
     kind: Option<&'a str>,
-    usual: Option<&'a str>,
+    default: Option<&'a str>,
 ) -> Vec<&'a str> {
     match options.and_then(|options| options.alpn.as_ref()) {
         Some(names) => names.iter().map(String::as_str).collect(),
-        None => kind.or(usual).into_iter().collect(),
+        None => kind.or(default).into_iter().collect(),
     }
 }
 
 impl Hash for TlsOptions {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
+        self.digest.hash(state);
     }
 }
 
@@ -228,7 +228,10 @@ impl fmt::Debug for TlsOptions {
 
 /// Parses the certificates in `pem`, the content of the file that `key` names. At least one is
 /// required.
-fn certificates(key: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
+fn parse_certificates(
+    key: &'static str,
+    pem: &str,
+) -> Result<Vec<CertificateDer<'static>>, KeyError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let found = found.map_err(|error| {
         KeyError::new(
@@ -267,8 +270,8 @@ fn certificates(key: &'static str, pem: &str) -> Result<Vec<CertificateDer<'stat
     Ok(found)
 }
 
-fn client(chain: &str, key: String) -> Result<ClientIdentity, KeyError> {
-    let chain = certificates("client_certificate", chain)?;
+fn parse_client_identity(chain: &str, key: String) -> Result<ClientIdentity, KeyError> {
+    let chain = parse_certificates("client_certificate", chain)?;
     let private = PKey::private_key_from_pem_callback(key.as_bytes(), |_| Ok(0)).map_err(|_| {
         KeyError::new(
             CLIENT_KEY,
@@ -291,7 +294,7 @@ fn client(chain: &str, key: String) -> Result<ClientIdentity, KeyError> {
     })
 }
 
-fn alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
+fn read_alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
     let bad = |what: String| {
         KeyError::new(
             "alpn",
@@ -326,86 +329,110 @@ fn alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
 mod tests {
     use super::*;
 
-    struct Given(Vec<(&'static str, KeyValue)>);
+    struct TestKeys(Vec<(&'static str, KeyValue)>);
 
-    impl Keys for Given {
+    impl Keys for TestKeys {
         fn take(&mut self, key: &'static str) -> Option<KeyValue> {
             let at = self.0.iter().position(|(name, _)| *name == key)?;
             Some(self.0.swap_remove(at).1)
         }
     }
 
-    fn read(given: &[(&'static str, KeyValue)]) -> Result<Option<TlsOptions>, KeyError> {
-        TlsOptions::read(&mut Given(given.to_vec()))
+    fn read_options(given: &[(&'static str, KeyValue)]) -> Result<Option<TlsOptions>, KeyError> {
+        TlsOptions::read(&mut TestKeys(given.to_vec()))
     }
 
-    fn text(text: &str) -> KeyValue {
+    fn text_value(text: &str) -> KeyValue {
         KeyValue::Text(text.to_owned())
     }
 
-    fn list(names: &[&str]) -> KeyValue {
-        KeyValue::List(names.iter().map(|name| text(name)).collect())
+    fn list_value(names: &[&str]) -> KeyValue {
+        KeyValue::List(names.iter().map(|name| text_value(name)).collect())
     }
 
     #[test]
-    fn what_is_usual_is_nothing() {
-        assert_eq!(read(&[]), Ok(None));
-        assert_eq!(read(&[("tls_min_version", text("1.2"))]), Ok(None));
-        assert_eq!(read(&[("tls_resumption", KeyValue::Flag(true))]), Ok(None));
-        assert_eq!(read(&[("verify_name", KeyValue::Flag(true))]), Ok(None));
+    fn default_options_parse_to_none() {
+        assert_eq!(read_options(&[]), Ok(None));
+        assert_eq!(
+            read_options(&[("tls_min_version", text_value("1.2"))]),
+            Ok(None)
+        );
+        assert_eq!(
+            read_options(&[("tls_resumption", KeyValue::Flag(true))]),
+            Ok(None)
+        );
+        assert_eq!(
+            read_options(&[("verify_name", KeyValue::Flag(true))]),
+            Ok(None)
+        );
     }
 
     #[test]
-    fn each_choice_has_its_own_name() {
+    fn each_option_changes_the_digest() {
         let all = [
-            read(&[("tls_min_version", text("1.3"))]),
-            read(&[("tls_resumption", KeyValue::Flag(false))]),
-            read(&[("verify_name", KeyValue::Flag(false))]),
-            read(&[
+            read_options(&[("tls_min_version", text_value("1.3"))]),
+            read_options(&[("tls_resumption", KeyValue::Flag(false))]),
+            read_options(&[("verify_name", KeyValue::Flag(false))]),
+            read_options(&[
                 ("tls_resumption", KeyValue::Flag(false)),
-                ("tls_min_version", text("1.3")),
+                ("tls_min_version", text_value("1.3")),
             ]),
-            read(&[("alpn", list(&[]))]),
-            read(&[("alpn", list(&["h2"]))]),
-            read(&[("alpn", list(&["h2", "http/1.1"]))]),
-            read(&[("alpn", list(&["h2"])), ("tls_min_version", text("1.3"))]),
+            read_options(&[("alpn", list_value(&[]))]),
+            read_options(&[("alpn", list_value(&["h2"]))]),
+            read_options(&[("alpn", list_value(&["h2", "http/1.1"]))]),
+            read_options(&[
+                ("alpn", list_value(&["h2"])),
+                ("tls_min_version", text_value("1.3")),
+            ]),
         ]
-        .map(|read| read.unwrap().unwrap().canonical());
+        .map(|read| read.unwrap().unwrap().digest());
         let distinct: std::collections::HashSet<_> = all.iter().collect();
         assert_eq!(distinct.len(), all.len());
     }
 
     #[test]
-    fn what_cannot_work_names_its_key_and_the_way_out() {
+    fn an_invalid_option_names_its_key_and_has_a_hint() {
         let none = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         let rows = [
-            (vec![("ca_file", text(""))], "ca_file", "no certificate"),
-            (vec![("ca_file", text(none))], "ca_file", "no certificate"),
             (
-                vec![("client_certificate", text("x"))],
+                vec![("ca_file", text_value(""))],
+                "ca_file",
+                "no certificate",
+            ),
+            (
+                vec![("ca_file", text_value(none))],
+                "ca_file",
+                "no certificate",
+            ),
+            (
+                vec![("client_certificate", text_value("x"))],
                 "client_certificate",
                 "without client_key",
             ),
             (
-                vec![("client_key", text(none))],
+                vec![("client_key", text_value(none))],
                 "client_key",
                 "without client_certificate",
             ),
             (
-                vec![("tls_min_version", text("1.1"))],
+                vec![("tls_min_version", text_value("1.1"))],
                 "tls_min_version",
                 "not a valid value",
             ),
             (
-                vec![("tls_resumption", text("no"))],
+                vec![("tls_resumption", text_value("no"))],
                 "tls_resumption",
                 "true or false",
             ),
-            (vec![("alpn", text("h2"))], "alpn", "must be a list"),
-            (vec![("alpn", list(&[""]))], "alpn", "not a valid protocol"),
+            (vec![("alpn", text_value("h2"))], "alpn", "must be a list"),
+            (
+                vec![("alpn", list_value(&[""]))],
+                "alpn",
+                "not a valid protocol",
+            ),
         ];
         for (given, key, what) in rows {
-            let error = read(&given).expect_err(what);
+            let error = read_options(&given).expect_err(what);
             assert_eq!(error.key, key);
             assert!(error.what.contains(what), "{error}");
             assert!(!error.hint.is_empty());

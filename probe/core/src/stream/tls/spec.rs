@@ -44,15 +44,15 @@ impl TlsSpec {
     }
 
     /// Returns `true` if a probe may resume the session of the previous probe.
-    pub(crate) fn resumes(&self) -> bool {
+    pub(crate) fn resumes_sessions(&self) -> bool {
         let options = self.options.as_ref();
-        options.is_none_or(|options| options.resumption())
+        options.is_none_or(|options| options.resumes_sessions())
     }
 
     /// Returns `true` if the kind's protocol `alpn` is among the offered protocols.
-    pub(crate) fn offers(&self, alpn: &str) -> bool {
+    pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
         let options = self.options.as_ref();
-        options.is_none_or(|options| options.offers(alpn))
+        options.is_none_or(|options| options.offers_alpn(alpn))
     }
 
     pub(crate) fn validate(&self) -> Result<(), KeyError> {

@@ -24,37 +24,43 @@ impl Pki {
     }
 
     fn with_periods([root, intermediate, leaf]: [(i64, i64); 3]) -> Self {
-        let root = Draft::authority("root").valid(root.0, root.1).sign(None);
-        let draft = Draft::authority("intermediate").valid(intermediate.0, intermediate.1);
+        let root = Draft::certificate_authority("root")
+            .valid_for_days(root.0, root.1)
+            .sign(None);
+        let draft = Draft::certificate_authority("intermediate")
+            .valid_for_days(intermediate.0, intermediate.1);
         let intermediate = draft.sign(Some(&root));
-        let draft = Draft::leaf("a.test").valid(leaf.0, leaf.1);
+        let draft = Draft::leaf("a.test").valid_for_days(leaf.0, leaf.1);
         let leaf = draft.sign(Some(&intermediate));
         Self([root, intermediate, leaf])
     }
 
-    fn client(&self) -> TlsClient {
-        let context = TlsContext::new([self.0[0].der()].into(), NOW_S as u64);
+    fn new_client(&self) -> TlsClient {
+        let context = TlsContext::new([self.0[0].to_der()].into(), NOW_S as u64);
         TlsClient::new(Arc::new(context.unwrap()))
     }
 
-    fn ca_file(&self) -> (&'static str, KeyValue) {
+    fn ca_file_key(&self) -> (&'static str, KeyValue) {
         let pem = String::from_utf8(self.0[0].certificate.to_pem().unwrap());
         ("ca_file", KeyValue::Text(pem.unwrap()))
     }
 
-    fn credentials(&self) -> CertifiedKey {
+    fn server_credentials(&self) -> CertifiedKey {
         let [_, intermediate, leaf] = &self.0;
         let key = PrivateKeyDer::Pkcs8(leaf.key.private_key_to_pkcs8().unwrap().into());
         let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
-        CertifiedKey::new(vec![leaf.der(), intermediate.der()], key)
+        CertifiedKey::new(vec![leaf.to_der(), intermediate.to_der()], key)
     }
 
-    fn server(&self) -> Arc<ServerConfig> {
-        serve(self.credentials(), &TLS13)
+    fn server_config(&self) -> Arc<ServerConfig> {
+        build_server_config(self.server_credentials(), &TLS13)
     }
 }
 
-fn serve(key: CertifiedKey, version: &'static SupportedProtocolVersion) -> Arc<ServerConfig> {
+fn build_server_config(
+    key: CertifiedKey,
+    version: &'static SupportedProtocolVersion,
+) -> Arc<ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();
@@ -62,21 +68,21 @@ fn serve(key: CertifiedKey, version: &'static SupportedProtocolVersion) -> Arc<S
     Arc::new(builder.with_no_client_auth().with_cert_resolver(resolver))
 }
 
-struct Given(Vec<(&'static str, KeyValue)>);
+struct TestKeys(Vec<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for TestKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
 }
 
-fn spec(name: &str, keys: &[(&'static str, KeyValue)]) -> TlsSpec {
-    TlsSpec::read(&mut Given(keys.to_vec()), Some(name), [0; 4].into()).unwrap()
+fn tls_spec(name: &str, keys: &[(&'static str, KeyValue)]) -> TlsSpec {
+    TlsSpec::read(&mut TestKeys(keys.to_vec()), Some(name), [0; 4].into()).unwrap()
 }
 
 /// Runs a handshake and receives the session tickets.
-fn handshake(
+fn run_handshake(
     client: &mut TlsClient,
     spec: &TlsSpec,
     memory: &mut TlsMemory,
@@ -84,9 +90,9 @@ fn handshake(
 ) -> Result<Box<Session>, Outcome> {
     let mut server = ServerConnection::new(Arc::clone(server)).unwrap();
     let mut session = client.connect(spec, None, memory, Time::ZERO)?;
-    while !session.outgoing().is_empty() {
-        server.read_tls(&mut session.outgoing()).unwrap();
-        session.sent();
+    while !session.outgoing_bytes().is_empty() {
+        server.read_tls(&mut session.outgoing_bytes()).unwrap();
+        session.on_sent();
         server.process_new_packets().unwrap();
         let mut reply = Vec::new();
         while server.wants_write() {
@@ -94,54 +100,70 @@ fn handshake(
         }
         session.receive(&reply, |_| true)?;
     }
-    assert!(!session.handshaking());
+    assert!(!session.is_handshaking());
     if !session.is_resumed() {
-        memory.shown(Time::ZERO, session.not_after_s());
+        memory.record_full_handshake(Time::ZERO, session.not_after_s());
     }
     Ok(session)
 }
 
-fn accepts(client: &mut TlsClient, spec: &TlsSpec, server: &Arc<ServerConfig>) -> bool {
+fn is_accepted(client: &mut TlsClient, spec: &TlsSpec, server: &Arc<ServerConfig>) -> bool {
     let mut memory = TlsMemory::new(false, CheckId([0; 16]));
-    handshake(client, spec, &mut memory, server).is_ok()
+    run_handshake(client, spec, &mut memory, server).is_ok()
 }
 
 /// Returns a client that has the chain of `pki` in its cache, for the name `a.test`.
 fn warm_client(pki: &Pki) -> TlsClient {
-    let mut client = pki.client();
+    let mut client = pki.new_client();
     for _ in 0..3 {
-        assert!(accepts(&mut client, &spec("a.test", &[]), &pki.server()));
+        assert!(is_accepted(
+            &mut client,
+            &tls_spec("a.test", &[]),
+            &pki.server_config()
+        ));
     }
-    assert_eq!(client.chains.misses(), 1);
+    assert_eq!(client.chains.miss_count(), 1);
     client
 }
 
 #[test]
 fn a_cached_chain_is_rejected_for_another_name() {
     let pki = Pki::new();
-    let (mut client, server) = (warm_client(&pki), pki.server());
-    let any_name = spec("b.test", &[("verify_name", KeyValue::Flag(false))]);
-    assert!(accepts(&mut client, &any_name, &server));
-    assert!(!accepts(&mut client, &spec("b.test", &[]), &server));
+    let (mut client, server) = (warm_client(&pki), pki.server_config());
+    let any_name = tls_spec("b.test", &[("verify_name", KeyValue::Flag(false))]);
+    assert!(is_accepted(&mut client, &any_name, &server));
+    assert!(!is_accepted(&mut client, &tls_spec("b.test", &[]), &server));
 }
 
 #[test]
 fn a_cached_chain_is_rejected_by_another_trust_store() {
     let (pki, other) = (Pki::new(), Pki::new());
     let mut client = warm_client(&pki);
-    let trusts_other = spec("a.test", &[other.ca_file()]);
-    assert!(!accepts(&mut client, &trusts_other, &pki.server()));
-    assert!(accepts(&mut client, &trusts_other, &other.server()));
-    assert!(!accepts(&mut client, &spec("a.test", &[]), &other.server()));
+    let trusts_other = tls_spec("a.test", &[other.ca_file_key()]);
+    assert!(!is_accepted(
+        &mut client,
+        &trusts_other,
+        &pki.server_config()
+    ));
+    assert!(is_accepted(
+        &mut client,
+        &trusts_other,
+        &other.server_config()
+    ));
+    assert!(!is_accepted(
+        &mut client,
+        &tls_spec("a.test", &[]),
+        &other.server_config()
+    ));
 }
 
 #[test]
 fn a_handshake_without_verification_does_not_fill_the_cache() {
-    let (mut client, server) = (Pki::new().client(), Pki::new().server());
-    let unverified = spec("a.test", &[("verify", KeyValue::Flag(false))]);
-    assert!(accepts(&mut client, &unverified, &server));
+    let (mut client, server) = (Pki::new().new_client(), Pki::new().server_config());
+    let unverified = tls_spec("a.test", &[("verify", KeyValue::Flag(false))]);
+    assert!(is_accepted(&mut client, &unverified, &server));
     for _ in 0..2 {
-        assert!(!accepts(&mut client, &spec("a.test", &[]), &server));
+        assert!(!is_accepted(&mut client, &tls_spec("a.test", &[]), &server));
     }
 }
 
@@ -159,7 +181,7 @@ fn a_cached_chain_is_rejected_outside_the_period_of_any_certificate_in_its_path(
             (-DAY_S - 1, false),
         ] {
             client.context.set_wall_s((NOW_S + offset_s) as u64);
-            let accepted = accepts(&mut client, &spec("a.test", &[]), &pki.server());
+            let accepted = is_accepted(&mut client, &tls_spec("a.test", &[]), &pki.server_config());
             assert_eq!(accepted, valid, "certificate {shortest} at {offset_s} s");
         }
     }
@@ -168,12 +190,12 @@ fn a_cached_chain_is_rejected_outside_the_period_of_any_certificate_in_its_path(
 #[test]
 fn a_cached_certificate_is_rejected_without_its_intermediate() {
     let pki = Pki::new();
-    let mut credentials = pki.credentials();
+    let mut credentials = pki.server_credentials();
     credentials.cert.pop();
-    let server = serve(credentials, &TLS13);
-    assert!(!accepts(
+    let server = build_server_config(credentials, &TLS13);
+    assert!(!is_accepted(
         &mut warm_client(&pki),
-        &spec("a.test", &[]),
+        &tls_spec("a.test", &[]),
         &server
     ));
 }
@@ -183,11 +205,11 @@ fn another_ocsp_response_causes_another_verification() {
     let pki = Pki::new();
     let mut client = warm_client(&pki);
     for (response, misses) in [(b"one", 2), (b"one", 2), (b"two", 3)] {
-        let mut credentials = pki.credentials();
+        let mut credentials = pki.server_credentials();
         credentials.ocsp = Some(response.to_vec());
-        let server = serve(credentials, &TLS13);
-        assert!(accepts(&mut client, &spec("a.test", &[]), &server));
-        assert_eq!(client.chains.misses(), misses);
+        let server = build_server_config(credentials, &TLS13);
+        assert!(is_accepted(&mut client, &tls_spec("a.test", &[]), &server));
+        assert_eq!(client.chains.miss_count(), misses);
     }
 }
 
@@ -196,26 +218,33 @@ fn a_cached_chain_is_rejected_if_the_origin_lacks_the_private_key() {
     let pki = Pki::new();
     let mut client = warm_client(&pki);
     for version in [&TLS12, &TLS13] {
-        let mut credentials = pki.credentials();
-        let genuine = serve(credentials.clone(), version);
-        assert!(accepts(&mut client, &spec("a.test", &[]), &genuine));
-        credentials.key = Pki::new().credentials().key;
-        let impostor = serve(credentials, version);
-        assert!(!accepts(&mut client, &spec("a.test", &[]), &impostor));
+        let mut credentials = pki.server_credentials();
+        let genuine = build_server_config(credentials.clone(), version);
+        assert!(is_accepted(&mut client, &tls_spec("a.test", &[]), &genuine));
+        credentials.key = Pki::new().server_credentials().key;
+        let impostor = build_server_config(credentials, version);
+        assert!(!is_accepted(
+            &mut client,
+            &tls_spec("a.test", &[]),
+            &impostor
+        ));
     }
-    assert_eq!(client.chains.misses(), 1);
+    assert_eq!(client.chains.miss_count(), 1);
 }
 
 #[test]
 fn checks_share_their_configuration_but_not_their_sessions() {
     let pki = Pki::new();
     for version in [&TLS12, &TLS13] {
-        let (mut client, server) = (pki.client(), serve(pki.credentials(), version));
+        let (mut client, server) = (
+            pki.new_client(),
+            build_server_config(pki.server_credentials(), version),
+        );
         let mut memories = [0, 1].map(|id| TlsMemory::new(true, CheckId([id; 16])));
         for resumed in [false, true, true] {
             for memory in &mut memories {
-                let spec = spec("a.test", &[pki.ca_file()]);
-                let session = handshake(&mut client, &spec, memory, &server).unwrap();
+                let spec = tls_spec("a.test", &[pki.ca_file_key()]);
+                let session = run_handshake(&mut client, &spec, memory, &server).unwrap();
                 assert_eq!(session.is_resumed(), resumed);
             }
         }
@@ -231,7 +260,7 @@ fn openssl_accepts(
     chain: &[&Issued],
     offset_s: i64,
 ) -> bool {
-    let mut store = trust::store_of(&[root.der()]).unwrap();
+    let mut store = trust::store_builder_for(&[root.to_der()]).unwrap();
     let mut parameters = X509VerifyParam::new().unwrap();
     parameters.set_time(NOW_S + offset_s);
     store.set_param(&parameters).unwrap();
@@ -241,10 +270,13 @@ fn openssl_accepts(
     }
     let cached = CachedVerification {
         chains: Arc::clone(chains),
-        trust: Arc::new(TrustStore::new([root.der()].into())),
+        trust: Arc::new(TrustStore::new([root.to_der()].into())),
         now_s: (NOW_S + offset_s) as u64,
     };
-    let ders: Vec<_> = chain.iter().map(|issued| issued.der().to_vec()).collect();
+    let ders: Vec<_> = chain
+        .iter()
+        .map(|issued| issued.to_der().to_vec())
+        .collect();
     let verify = |context: &mut _| Ok(cached.verify(context, &ders));
     let mut context = X509StoreContext::new().unwrap();
     let result = context.init(&store.build(), &chain[0].certificate, &untrusted, verify);
@@ -261,7 +293,7 @@ fn the_cache_agrees_with_openssl_at_every_time_and_for_every_root() {
         for _ in 0..3 {
             assert!(openssl_accepts(&chains, root, &chain, 0));
         }
-        assert_eq!(chains.misses(), 1);
+        assert_eq!(chains.miss_count(), 1);
         assert!(!openssl_accepts(&chains, &Pki::new().0[0], &chain, 0));
         assert!(!openssl_accepts(&chains, root, &[leaf], 0));
         for offset_s in [DAY_S - 1, DAY_S, DAY_S + 1, -DAY_S, -DAY_S - 1] {
@@ -277,8 +309,8 @@ fn the_cache_agrees_with_openssl_at_every_time_and_for_every_root() {
 fn a_cached_result_ends_when_openssl_would_choose_another_issuer() {
     let Pki([root, intermediate, leaf]) = &Pki::new();
     // This certificate has the name of the issuer and becomes valid tomorrow.
-    let decoy = Draft::authority("intermediate")
-        .valid(1, 9)
+    let decoy = Draft::certificate_authority("intermediate")
+        .valid_for_days(1, 9)
         .sign(Some(root));
     let (chains, chain) = (Arc::default(), [leaf, &decoy, intermediate]);
     assert!(openssl_accepts(&chains, root, &chain, 0));

@@ -20,7 +20,7 @@ use openssl::x509::{X509, X509PurposeId, X509Ref, X509StoreContext};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::time_provider::TimeProvider;
 
-use super::cache::{ChainCache, Digest, digest};
+use super::cache::{ChainCache, Digest, digest_parts};
 use super::validity::Validity;
 
 /// A set of trusted certificates. They are parsed for the first verification, because a system
@@ -46,7 +46,7 @@ impl fmt::Debug for TrustStore {
 impl TrustStore {
     pub(super) fn new(roots: Arc<[CertificateDer<'static>]>) -> Self {
         Self {
-            digest: digest(roots.iter().map(AsRef::as_ref)),
+            digest: digest_parts(roots.iter().map(AsRef::as_ref)),
             roots,
             store: OnceLock::new(),
             openssl: OnceLock::new(),
@@ -67,9 +67,11 @@ impl TrustStore {
         name: Option<&str>,
         cache: &ChainCache,
     ) -> Option<Validity> {
-        let store = self.store.get_or_init(|| build(&self.roots).ok());
+        let store = self
+            .store
+            .get_or_init(|| build_verify_store(&self.roots).ok());
         let leaf = X509::from_der(leaf).ok()?;
-        if name.is_some_and(|name| !bears(&leaf, name)) {
+        if name.is_some_and(|name| !is_valid_for_name(&leaf, name)) {
             return None;
         }
         let mut untrusted = Stack::new().ok()?;
@@ -80,25 +82,27 @@ impl TrustStore {
         let period = context.init(store.as_ref()?, &leaf, &untrusted, |context| {
             let is_trusted = context.verify_cert()?;
             let path = context.chain().filter(|_| is_trusted);
-            Ok(path.and_then(Validity::of_path))
+            Ok(path.and_then(Validity::from_path))
         });
         period.ok()?
     }
 }
 
-fn build(roots: &[CertificateDer<'static>]) -> Result<X509Store, ErrorStack> {
-    let mut store = store_of(roots)?;
+fn build_verify_store(roots: &[CertificateDer<'static>]) -> Result<X509Store, ErrorStack> {
+    let mut store = store_builder_for(roots)?;
     let mut rules = X509VerifyParam::new()?;
     // The caller compares the validity period with its own clock.
     rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::NO_CHECK_TIME)?;
     rules.set_purpose(X509PurposeId::SSL_SERVER)?;
-    rules.set_auth_level(level());
+    rules.set_auth_level(system_security_level());
     store.set_param(&rules)?;
     Ok(store.build())
 }
 
 /// Creates a store builder with `roots`, skipping those that cannot be parsed.
-pub(super) fn store_of(roots: &[CertificateDer<'static>]) -> Result<X509StoreBuilder, ErrorStack> {
+pub(super) fn store_builder_for(
+    roots: &[CertificateDer<'static>],
+) -> Result<X509StoreBuilder, ErrorStack> {
     let mut store = X509StoreBuilder::new()?;
     for root in roots {
         if let Ok(root) = X509::from_der(root) {
@@ -112,7 +116,7 @@ pub(super) fn store_of(roots: &[CertificateDer<'static>]) -> Result<X509StoreBui
 
 /// Returns the system's OpenSSL security level, which sets the minimum strength of keys and
 /// signatures.
-fn level() -> i32 {
+fn system_security_level() -> i32 {
     static LEVEL: OnceLock<i32> = OnceLock::new();
     *LEVEL.get_or_init(|| {
         let context = SslContext::builder(SslMethod::tls_client());
@@ -123,7 +127,7 @@ fn level() -> i32 {
 
 /// Returns `true` if `certificate` is valid for the host name or IP address `name`. The last common
 /// name is used only if there are no DNS or IP alternative names.
-pub(super) fn bears(certificate: &X509Ref, name: &str) -> bool {
+pub(super) fn is_valid_for_name(certificate: &X509Ref, name: &str) -> bool {
     let address: Option<IpAddr> = name.parse().ok();
     let octets = address.map(|address| match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
@@ -133,7 +137,7 @@ pub(super) fn bears(certificate: &X509Ref, name: &str) -> bool {
     let mut any = false;
     for other in alternatives.iter().flatten() {
         let is_it = match (other.dnsname(), other.ipaddress()) {
-            (Some(pattern), _) => octets.is_none() && matches(pattern, name),
+            (Some(pattern), _) => octets.is_none() && matches_host_pattern(pattern, name),
             (_, Some(known)) => octets.as_deref() == Some(known),
             _ => continue,
         };
@@ -147,13 +151,13 @@ pub(super) fn bears(certificate: &X509Ref, name: &str) -> bool {
     let common = common.and_then(|common| common.data().to_string().ok());
     !any && common.is_some_and(|common| match address {
         Some(_) => common == name,
-        None => matches(&common, name),
+        None => matches_host_pattern(&common, name),
     })
 }
 
 /// Returns `true` if `name` matches `pattern`. A leading `*.` matches exactly one label, and only
 /// if at least two labels follow it.
-fn matches(pattern: &str, name: &str) -> bool {
+fn matches_host_pattern(pattern: &str, name: &str) -> bool {
     let [pattern, name] = [pattern, name].map(|text| text.strip_suffix('.').unwrap_or(text));
     match (pattern.strip_prefix("*."), name.split_once('.')) {
         (Some(parent), Some((label, rest))) if parent.contains('.') => {
@@ -201,32 +205,42 @@ mod tests {
     #[test]
     fn every_certificate_in_the_path_must_be_valid() {
         let usage = |usage: &mut KeyUsage| usage.critical().build().unwrap();
-        let root = Draft::authority("root").sign(None);
-        let between = Draft::authority("between").sign(Some(&root));
-        let expired = Draft::authority("expired").valid(-2, -1).sign(None);
+        let root = Draft::certificate_authority("root").sign(None);
+        let between = Draft::certificate_authority("between").sign(Some(&root));
+        let expired = Draft::certificate_authority("expired")
+            .valid_for_days(-2, -1)
+            .sign(None);
         let only_signs = usage(KeyUsage::new().digital_signature());
-        let unfit = Draft::authority("unfit").with(only_signs).sign(Some(&root));
-        let store = TrustStore::new([root.der(), expired.der()].into());
-        let (shown, cache) = ([between.der(), unfit.der()], ChainCache::default());
+        let unfit = Draft::certificate_authority("unfit")
+            .with_extension(only_signs)
+            .sign(Some(&root));
+        let store = TrustStore::new([root.to_der(), expired.to_der()].into());
+        let (shown, cache) = ([between.to_der(), unfit.to_der()], ChainCache::default());
         let accepts = |draft: Draft<'_>, issuer: &Issued| {
-            let leaf = draft.sign(Some(issuer)).der();
+            let leaf = draft.sign(Some(issuer)).to_der();
             let period = store.verify(&leaf, &shown, Some("a.test"), &cache);
             period.is_some_and(|period| period.contains(NOW_S as u64))
         };
         let leaf = || Draft::leaf("a.test");
         assert!(accepts(leaf(), &root));
         assert!(accepts(leaf(), &between));
-        assert!(!accepts(leaf().valid(-2, -1), &between), "expired leaf");
+        assert!(
+            !accepts(leaf().valid_for_days(-2, -1), &between),
+            "expired leaf"
+        );
         assert!(!accepts(leaf(), &expired), "expired root");
         assert!(!accepts(leaf(), &unfit), "the issuer lacks keyCertSign");
         let crls = usage(KeyUsage::new().crl_sign());
-        assert!(!accepts(leaf().with(crls), &root), "the key is for CRLs");
-        let stranger = Draft::authority("root").sign(None);
+        assert!(
+            !accepts(leaf().with_extension(crls), &root),
+            "the key is for CRLs"
+        );
+        let stranger = Draft::certificate_authority("root").sign(None);
         assert!(!accepts(leaf(), &stranger), "another root with that name");
     }
 
     #[test]
-    fn a_star_stands_for_one_label() {
+    fn a_wildcard_matches_exactly_one_label() {
         for (pattern, name, same) in [
             ("a.test", "A.test.", true),
             ("a.test.", "a.test", true),
@@ -238,12 +252,16 @@ mod tests {
             ("b*.a.test", "bb.a.test", false),
             ("*", "a", false),
         ] {
-            assert_eq!(matches(pattern, name), same, "{pattern} {name}");
+            assert_eq!(
+                matches_host_pattern(pattern, name),
+                same,
+                "{pattern} {name}"
+            );
         }
     }
 
     #[test]
-    fn a_common_name_counts_where_there_is_no_other() {
+    fn the_common_name_applies_only_without_alternative_names() {
         let certificate = |common: &str, dns: &[&str], ip: &[&str]| {
             let mut subject = X509NameBuilder::new().unwrap();
             subject
@@ -265,14 +283,22 @@ mod tests {
             builder.build()
         };
         let plain = certificate("a.test", &[], &[]);
-        assert!(bears(&plain, "a.test") && !bears(&plain, "b.test"));
+        assert!(is_valid_for_name(&plain, "a.test") && !is_valid_for_name(&plain, "b.test"));
         let named = certificate("a.test", &["b.test"], &[]);
-        assert!(bears(&named, "b.test") && !bears(&named, "a.test"));
+        assert!(is_valid_for_name(&named, "b.test") && !is_valid_for_name(&named, "a.test"));
         let addressed = certificate("a.test", &[], &["192.0.2.7", "2001:db8::1"]);
-        assert!(bears(&addressed, "192.0.2.7") && bears(&addressed, "2001:db8::1"));
-        assert!(!bears(&addressed, "a.test") && !bears(&addressed, "192.0.2.8"));
+        assert!(
+            is_valid_for_name(&addressed, "192.0.2.7")
+                && is_valid_for_name(&addressed, "2001:db8::1")
+        );
+        assert!(
+            !is_valid_for_name(&addressed, "a.test") && !is_valid_for_name(&addressed, "192.0.2.8")
+        );
         // Appliances often put their IP address into the common name.
         let appliance = certificate("192.0.2.7", &[], &[]);
-        assert!(bears(&appliance, "192.0.2.7") && !bears(&appliance, "192.0.2.8"));
+        assert!(
+            is_valid_for_name(&appliance, "192.0.2.7")
+                && !is_valid_for_name(&appliance, "192.0.2.8")
+        );
     }
 }

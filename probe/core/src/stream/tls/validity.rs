@@ -14,9 +14,9 @@ pub(super) struct Validity {
 
 impl Validity {
     /// Returns the period of `certificate`, or `None` if it is malformed or ended before 1970.
-    pub(super) fn of(certificate: &X509Ref) -> Option<Self> {
+    pub(super) fn from_x509(certificate: &X509Ref) -> Option<Self> {
         Some(Self {
-            not_before_s: u64::try_from(unix_s(certificate.not_before())?).unwrap_or(0),
+            not_before_s: u64::try_from(to_unix_seconds(certificate.not_before())?).unwrap_or(0),
             not_after_s: not_after_s(certificate)?,
         })
     }
@@ -25,15 +25,20 @@ impl Validity {
     ///
     /// OpenSSL 3.0 needs about as long to parse a certificate as rustls needs for a handshake,
     /// so OpenSSL parses only those certificates that the `der` crate rejects.
-    pub(super) fn of_der(der: &[u8]) -> Option<Self> {
-        let by_openssl = || X509::from_der(der).ok().as_deref().and_then(Self::of);
-        decode(der).ok().or_else(by_openssl)
+    pub(super) fn from_der(der: &[u8]) -> Option<Self> {
+        let by_openssl = || {
+            X509::from_der(der)
+                .ok()
+                .as_deref()
+                .and_then(Self::from_x509)
+        };
+        decode_validity(der).ok().or_else(by_openssl)
     }
 
     /// Returns the period in which all certificates of `path` are valid, or `None` if `path` is
     /// empty or has a malformed period.
-    pub(super) fn of_path<'a>(path: impl IntoIterator<Item = &'a X509Ref>) -> Option<Self> {
-        let mut periods = path.into_iter().map(Self::of);
+    pub(super) fn from_path<'a>(path: impl IntoIterator<Item = &'a X509Ref>) -> Option<Self> {
+        let mut periods = path.into_iter().map(Self::from_x509);
         let first = periods.next()??;
         periods.try_fold(first, |all, next| {
             let next = next?;
@@ -65,16 +70,16 @@ impl Validity {
 
 /// Returns the expiry time of `certificate`, or `None` if it is malformed or before 1970.
 pub(super) fn not_after_s(certificate: &X509Ref) -> Option<u64> {
-    u64::try_from(unix_s(certificate.not_after())?).ok()
+    u64::try_from(to_unix_seconds(certificate.not_after())?).ok()
 }
 
-fn unix_s(time: &Asn1TimeRef) -> Option<i64> {
+fn to_unix_seconds(time: &Asn1TimeRef) -> Option<i64> {
     let span = Asn1Time::from_unix(0).ok()?.diff(time).ok()?;
     Some(i64::from(span.days) * 86_400 + i64::from(span.secs))
 }
 
 /// Decodes the `validity` field of a certificate (RFC 5280, section 4.1).
-fn decode(der: &[u8]) -> der::Result<Validity> {
+fn decode_validity(der: &[u8]) -> der::Result<Validity> {
     let certificate = AnyRef::from_der(der)?;
     let signed: AnyRef<'_> = SliceReader::new(certificate.value())?.decode()?;
     let mut fields = SliceReader::new(signed.value())?;
@@ -128,8 +133,8 @@ mod tests {
                 not_before_s: 0,
                 not_after_s: end_s as u64,
             };
-            assert_eq!(decode(&issued.der()), Ok(expected));
-            assert_eq!(Validity::of(&issued.certificate), Some(expected));
+            assert_eq!(decode_validity(&issued.to_der()), Ok(expected));
+            assert_eq!(Validity::from_x509(&issued.certificate), Some(expected));
         }
     }
 
@@ -139,11 +144,11 @@ mod tests {
             period_s: (-86_400, 1_000),
             ..Draft::leaf("a.test")
         };
-        let der = draft.sign(None).der();
-        assert!(decode(&der).is_err());
-        assert_eq!(Validity::of_der(&der).unwrap().not_after_s, 1_000);
+        let der = draft.sign(None).to_der();
+        assert!(decode_validity(&der).is_err());
+        assert_eq!(Validity::from_der(&der).unwrap().not_after_s, 1_000);
         for length in 0..der.len() {
-            assert_eq!(Validity::of_der(&der[..length]), None);
+            assert_eq!(Validity::from_der(&der[..length]), None);
         }
     }
 }

@@ -8,7 +8,7 @@ use openssl::stack::StackRef;
 use openssl::x509::{X509, X509Ref, X509StoreContext, X509StoreContextRef};
 
 use super::cache::{ChainCache, Inputs};
-use super::handshake::Side;
+use super::handshake::TlsLibrary;
 use super::trust::TrustStore;
 use super::validity::Validity;
 
@@ -27,39 +27,39 @@ pub(super) struct CachedVerification {
 impl CachedVerification {
     /// Stores this value in `ssl`, where [`verify_chain`] finds it.
     pub(super) fn attach(self, ssl: &mut SslRef) {
-        if let Some(index) = index() {
+        if let Some(index) = ex_data_index() {
             ssl.set_ex_data(index, self);
         }
     }
 
-    fn of(context: &X509StoreContextRef) -> Option<Self> {
+    fn from_store_context(context: &X509StoreContextRef) -> Option<Self> {
         let ssl = context.ex_data(X509StoreContext::ssl_idx().ok()?)?;
-        ssl.ex_data(index()?).cloned()
+        ssl.ex_data(ex_data_index()?).cloned()
     }
 
     /// Verifies `chain`, which is the DER form of the certificates in `context`.
     pub(super) fn verify(&self, context: &mut X509StoreContextRef, chain: &[Vec<u8>]) -> bool {
         let chain = || chain.iter().map(Vec::as_slice);
         let inputs = Inputs {
-            library: Side::Broad,
+            library: TlsLibrary::Openssl,
             roots: &self.trust.digest,
             // The connection matches the name after every full handshake.
             name: None,
             // OpenSSL handshakes do not request an OCSP response.
             ocsp: &[],
         };
-        let key = inputs.key(chain());
+        let key = inputs.cache_key(chain());
         if self.chains.is_verified(&key, self.now_s) {
             return true;
         }
         if !verify_uncached(context) {
             return false;
         }
-        if let Some(period) = context.chain().and_then(Validity::of_path) {
+        if let Some(period) = context.chain().and_then(Validity::from_path) {
             // OpenSSL prefers issuers that are currently valid. It may therefore build another
             // path as soon as any candidate becomes valid or expires.
             let candidates = chain().chain(self.trust.roots().iter().map(AsRef::as_ref));
-            let periods = candidates.filter_map(Validity::of_der);
+            let periods = candidates.filter_map(Validity::from_der);
             let period = periods.fold(period, |all, it| all.exclude_bounds_of(it, self.now_s));
             self.chains.insert(key, period);
         }
@@ -78,7 +78,7 @@ pub fn verify_chain(
 ) -> bool {
     let chain = core::iter::once(leaf).chain(untrusted).map(X509Ref::to_der);
     match (
-        CachedVerification::of(context),
+        CachedVerification::from_store_context(context),
         chain.collect::<Result<Vec<_>, _>>(),
     ) {
         (Some(cached), Ok(chain)) => cached.verify(context, &chain),
@@ -94,7 +94,7 @@ fn verify_uncached(context: &mut X509StoreContextRef) -> bool {
     })
 }
 
-fn index() -> Option<Index<Ssl, CachedVerification>> {
+fn ex_data_index() -> Option<Index<Ssl, CachedVerification>> {
     static INDEX: OnceLock<Option<Index<Ssl, CachedVerification>>> = OnceLock::new();
     *INDEX.get_or_init(|| Ssl::new_ex_index().ok())
 }

@@ -6,14 +6,14 @@ use super::*;
 use crate::limits::HEADERS;
 
 /// A matcher that accepts the status codes for which its predicate holds.
-struct Only(fn(u16) -> bool);
+struct AcceptIf(fn(u16) -> bool);
 
-impl Wanted for Only {
-    fn header(&mut self, _name: &[u8], _value: &[u8]) {}
+impl HeadMatcher for AcceptIf {
+    fn on_header(&mut self, _name: &[u8], _value: &[u8]) {}
 
-    fn again(&mut self) {}
+    fn discard_headers(&mut self) {}
 
-    fn judge(&mut self, status: u16) -> Result<(), Reason> {
+    fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
         if (self.0)(status) {
             Ok(())
         } else {
@@ -23,25 +23,26 @@ impl Wanted for Only {
 }
 
 /// Feeds `bytes` in chunks that end at `cuts`, followed by EOF, and returns the result.
-fn read(bytes: &[u8], cuts: &[usize], head_only: bool) -> Progress {
+fn parse_in_chunks(bytes: &[u8], cuts: &[usize], head_only: bool) -> Progress {
     let mut response = Response::new(head_only, 0, u64::MAX);
     let mut from = 0;
     for &cut in cuts.iter().chain([&bytes.len()]) {
         let cut = cut.clamp(from, bytes.len());
-        let progress = response.feed(&bytes[from..cut], &mut Only(|status| status == 200));
+        let progress =
+            response.feed_bytes(&bytes[from..cut], &mut AcceptIf(|status| status == 200));
         if progress != Progress::More {
             return progress;
         }
         from = cut;
     }
-    response.eof()
+    response.on_eof()
 }
 
-fn whole(text: &str) -> Progress {
-    read(text.as_bytes(), &[], false)
+fn parse_whole(text: &str) -> Progress {
+    parse_in_chunks(text.as_bytes(), &[], false)
 }
 
-const fn done(keep_alive: bool) -> Progress {
+const fn done_progress(keep_alive: bool) -> Progress {
     Progress::Done {
         status: 200,
         keep_alive,
@@ -49,7 +50,7 @@ const fn done(keep_alive: bool) -> Progress {
 }
 
 #[test]
-fn every_framing_ends_where_it_says() {
+fn every_body_framing_is_parsed_to_its_end() {
     let cases = [
         ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", true),
         ("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", true),
@@ -93,12 +94,12 @@ fn every_framing_ends_where_it_says() {
         ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n \r\n\r\nok", true),
     ];
     for (text, keep_alive) in cases {
-        assert_eq!(whole(text), done(keep_alive), "{text:?}");
+        assert_eq!(parse_whole(text), done_progress(keep_alive), "{text:?}");
     }
 }
 
 #[test]
-fn a_body_is_read_no_further_than_it_tells_anything() {
+fn a_body_is_read_only_up_to_the_limit() {
     let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
     let text = format!("{head}{}", "1\r\nx\r\n".repeat(100_000));
     for cut in [1, 7, 1_024, text.len()] {
@@ -106,36 +107,42 @@ fn a_body_is_read_no_further_than_it_tells_anything() {
         let mut read = 0;
         let ended = text.as_bytes().chunks(cut).find_map(|piece| {
             read += piece.len();
-            let progress = response.feed(piece, &mut Only(|_| true));
+            let progress = response.feed_bytes(piece, &mut AcceptIf(|_| true));
             (progress != Progress::More).then_some(progress)
         });
-        assert_eq!(ended, Some(done(false)), "{cut}");
+        assert_eq!(ended, Some(done_progress(false)), "{cut}");
         assert!(read <= head.len() + 16_384 + cut, "{cut}");
     }
     // A framing error before the read limit fails the probe.
     let mut response = Response::new(false, 0, 16_384);
     let text = format!("{head}{}zz", "1\r\nx\r\n".repeat(1_000));
-    let progress = response.feed(text.as_bytes(), &mut Only(|_| true));
+    let progress = response.feed_bytes(text.as_bytes(), &mut AcceptIf(|_| true));
     assert_eq!(progress, Progress::Failed(Reason::BadBody));
     let mut response = Response::new(false, 8, u64::MAX);
     let text = b"HTTP/1.1 200 OK\r\n\r\n0123456789";
-    assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
+    assert_eq!(
+        response.feed_bytes(text, &mut AcceptIf(|_| true)),
+        done_progress(false)
+    );
     let is_kept = |content: &[u8]| content.starts_with(b"01234567");
-    assert_eq!(response.kept().verify(is_kept), Ok(()));
+    assert_eq!(response.body_prefix().verify(is_kept), Ok(()));
     // The read limit applies regardless of the declared length.
     let mut response = Response::new(false, 0, 8);
     let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n0123456789";
-    assert_eq!(response.feed(text, &mut Only(|_| true)), done(false));
+    assert_eq!(
+        response.feed_bytes(text, &mut AcceptIf(|_| true)),
+        done_progress(false)
+    );
 }
 
 #[test]
 fn a_head_request_and_some_statuses_have_no_body() {
     let text = b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n";
-    assert_eq!(read(text, &[], true), done(true));
+    assert_eq!(parse_in_chunks(text, &[], true), done_progress(true));
     let mut response = Response::new(false, 0, u64::MAX);
     let text = b"HTTP/1.1 204 No Content\r\nContent-Length: 9\r\n\r\n";
     assert!(matches!(
-        response.feed(text, &mut Only(|_| true)),
+        response.feed_bytes(text, &mut AcceptIf(|_| true)),
         Progress::Done { status: 204, .. }
     ));
 }
@@ -226,7 +233,7 @@ fn every_fault_has_its_reason() {
     ];
     for (text, reason) in cases {
         let shown = &text[..text.len().min(80)];
-        assert_eq!(whole(text), Progress::Failed(reason), "{shown:?}");
+        assert_eq!(parse_whole(text), Progress::Failed(reason), "{shown:?}");
     }
 }
 
@@ -268,8 +275,8 @@ proptest! {
             Progress::Done { status, .. } => Progress::Done { status, keep_alive: false },
             other => other,
         };
-        let at_once = verdict(read(&bytes, &[], head_only));
-        prop_assert_eq!(at_once, verdict(read(&bytes, &cuts, head_only)));
-        prop_assert_eq!(at_once, verdict(read(&bytes, &all, head_only)));
+        let at_once = verdict(parse_in_chunks(&bytes, &[], head_only));
+        prop_assert_eq!(at_once, verdict(parse_in_chunks(&bytes, &cuts, head_only)));
+        prop_assert_eq!(at_once, verdict(parse_in_chunks(&bytes, &all, head_only)));
     }
 }

@@ -11,33 +11,33 @@ use super::report::Report;
 use crate::health::Transition;
 use crate::outcome::{Outcome, Phases};
 use crate::tape::Recorder;
-use crate::trace::{Deciding, EndedProbe, shown};
+use crate::trace::{Deciding, EndedProbe, redact_head};
 
 /// The output that the engine's caller has not collected yet.
 #[derive(Debug, Default)]
 pub(super) struct ReportQueue {
     /// The indexes of the checks that have a pending report.
-    pub(super) listed: VecDeque<u32>,
+    pub(super) pending_checks: VecDeque<u32>,
     /// The results of second-opinion probes.
     pub(super) opinions: VecDeque<Report>,
     /// The history records of finished probes, or `None` if the history is disabled.
-    pub(super) probed: Option<Vec<EndedProbe>>,
+    pub(super) history: Option<Vec<EndedProbe>>,
     /// The recorder for sent and received data, if a single probe is being displayed.
     pub(super) recorder: Option<Arc<Recorder>>,
 }
 
 impl ReportQueue {
     /// Adds the check at `index` to the checks with a pending report, unless it is already queued.
-    pub(super) fn list(&mut self, index: u32, entry: &mut RunningCheck) {
-        if !entry.flags.has(CheckFlags::LISTED) {
-            entry.flags.set(CheckFlags::LISTED);
-            self.listed.push_back(index);
+    pub(super) fn enqueue_check(&mut self, index: u32, entry: &mut RunningCheck) {
+        if !entry.flags.contains(CheckFlags::QUEUED) {
+            entry.flags.set(CheckFlags::QUEUED);
+            self.pending_checks.push_back(index);
         }
     }
 
     /// Adds a finished probe to the history, if that is enabled. Second-opinion probes are omitted.
     #[inline]
-    pub(super) fn tell_of(
+    pub(super) fn record_probe(
         &mut self,
         index: u32,
         entry: &RunningCheck,
@@ -45,11 +45,11 @@ impl ReportQueue {
         phases: Phases,
         now: Time,
     ) {
-        let Some(probed) = &mut self.probed else {
+        let Some(history) = &mut self.history else {
             return;
         };
-        if !entry.flags.has(CheckFlags::ONCE) {
-            probed.push(EndedProbe {
+        if !entry.flags.contains(CheckFlags::SECOND_OPINION) {
+            history.push(EndedProbe {
                 place: index,
                 check: entry.id,
                 at: now,
@@ -61,7 +61,7 @@ impl ReportQueue {
     }
 
     /// Attaches `transition` and the response that caused it to the latest history record.
-    pub(super) fn tell_of_turn(
+    pub(super) fn record_transition(
         &mut self,
         flight: &Flight,
         entry: &RunningCheck,
@@ -70,15 +70,15 @@ impl ReportQueue {
         if !transition.is_news() {
             return;
         }
-        let Some(probed) = self.probed.as_mut().and_then(|all| all.last_mut()) else {
+        let Some(last) = self.history.as_mut().and_then(|all| all.last_mut()) else {
             return;
         };
-        let fails = matches!(probed.outcome, Outcome::Fail(_));
+        let fails = matches!(last.outcome, Outcome::Fail(_));
         let tls = flight.tls.as_ref().filter(|_| fails);
-        probed.turned = Some(Box::new(Deciding {
+        last.turned = Some(Box::new(Deciding {
             to: transition.to,
-            answer: shown(&entry.spec.kind.legible(&flight.heard)),
-            tls: tls.and_then(|session| session.complaint()),
+            answer: redact_head(&entry.spec.kind.legible(&flight.response_head)),
+            tls: tls.and_then(|session| session.error_message()),
         }));
     }
 }

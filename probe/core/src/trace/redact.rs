@@ -21,9 +21,9 @@ const HIDDEN: &str = "(hidden)";
 
 /// Returns the lines of `bytes` up to the first empty one, escaped, truncated and with secrets
 /// redacted.
-pub(crate) fn shown(bytes: &[u8]) -> String {
+pub(crate) fn redact_head(bytes: &[u8]) -> String {
     let mut text = String::new();
-    let mut hides = false;
+    let mut is_redacted = false;
     for line in bytes.split(|byte| *byte == b'\n') {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         if line.is_empty() {
@@ -36,22 +36,22 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
             .position(|byte| *byte == b':')
             .filter(|_| !folded);
         if !folded {
-            hides = colon.is_some_and(|colon| is_secret(&line[..colon]));
+            is_redacted = colon.is_some_and(|colon| is_secret(&line[..colon]));
         }
-        let shown = match colon {
-            _ if folded && hides => &[][..],
-            Some(colon) if hides => &line[..=colon],
+        let visible = match colon {
+            _ if folded && is_redacted => &[][..],
+            Some(colon) if is_redacted => &line[..=colon],
             Some(colon) if line[..colon].eq_ignore_ascii_case(b"location") => {
                 let query = line.iter().position(|byte| *byte == b'?');
                 &line[..query.unwrap_or(line.len())]
             }
             _ => line,
         };
-        text.extend(shown.escape_ascii().map(char::from));
-        if hides {
+        text.extend(visible.escape_ascii().map(char::from));
+        if is_redacted {
             text.push(' ');
         }
-        if shown.len() < line.len() {
+        if visible.len() < line.len() {
             text.push_str(HIDDEN);
         }
         text.push('\n');
@@ -75,32 +75,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_hidden_and_the_head_is_all_there_is() {
+    fn secrets_are_redacted_and_the_body_is_omitted() {
         let head = b"HTTP/1.1 503 Busy\r\nServer: x\x1b[2J\r\nSet-Cookie: id=s3cret\r\n \
                      more=s3cret\r\nLOCATION: /login?next=s3cret\r\nX-Api-Key: s3cret\r\n\
                      proxy-authorization:s3cret\r\nRetry-After: 5\r\n\r\nbody s3cret";
         assert_eq!(
-            shown(head),
+            redact_head(head),
             "HTTP/1.1 503 Busy\nServer: x\\x1b[2J\nSet-Cookie: (hidden)\n (hidden)\n\
              LOCATION: /login(hidden)\nX-Api-Key: (hidden)\nproxy-authorization: (hidden)\n\
              Retry-After: 5\n"
         );
         // No truncation of the input reveals a secret.
         for end in 0..head.len() {
-            assert!(!shown(&head[..end]).contains("s3"), "{end}");
+            assert!(!redact_head(&head[..end]).contains("s3"), "{end}");
         }
     }
 
     #[test]
-    fn whatever_comes_is_printable_and_bounded() {
+    fn any_input_gives_printable_and_bounded_text() {
         let bytes: Vec<u8> = (0..=255)
             .cycle()
             .take(100_000)
             .filter(|b| *b != b'\n')
             .collect();
-        let text = shown(&bytes);
+        let text = redact_head(&bytes);
         assert!(text.len() <= TRACED_TEXT_BYTES + 4);
         assert!(text.chars().all(|c| c == '\n' || (' '..='~').contains(&c)));
-        assert_eq!(shown(b""), "");
+        assert_eq!(redact_head(b""), "");
     }
 }

@@ -19,11 +19,11 @@ use rustls::pki_types::CertificateDer;
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::client::Profile;
-use super::fault;
-use super::handshake::{Fed, HandshakeStart};
-use super::options::{ClientIdentity, MinVersion, offered};
-use super::told::{Certificate, SessionInfo};
-use super::trust::{bears, store_of};
+use super::errors;
+use super::handshake::{HandshakeStart, StreamState};
+use super::options::{ClientIdentity, MinVersion, alpn_offer};
+use super::session_info::{Certificate, SessionInfo};
+use super::trust::{is_valid_for_name, store_builder_for};
 use super::validity::not_after_s;
 use super::verify_hook::{CachedVerification, InstallVerifier};
 use crate::limits::TLS_OUT_BYTES;
@@ -34,7 +34,7 @@ use crate::shelf::Shelf;
 #[derive(Debug, Default)]
 pub(super) struct OpensslContext {
     /// The context of checks that do not verify certificates, created on first use.
-    lax: OnceLock<Option<SslContext>>,
+    unverified: OnceLock<Option<SslContext>>,
     pub(super) resume: Option<Resume>,
     pub(super) install_verifier: Option<InstallVerifier>,
 }
@@ -66,15 +66,15 @@ impl KeptSession {
 }
 
 /// The cell that stores the latest session of one check.
-type Last = Shelf<Option<KeptSession>>;
+type SessionCell = Shelf<Option<KeptSession>>;
 
 /// The OpenSSL state of one check.
 #[derive(Debug)]
 pub(super) struct OpensslState {
     /// The cell for the latest session, or `None` if the check does not resume sessions.
-    last: Option<Arc<Last>>,
+    last: Option<Arc<SessionCell>>,
     /// The cell for a chain that fails verification, or `None` unless the probe is being displayed.
-    refused: Option<Arc<Shelf<Vec<Certificate>>>>,
+    rejected_chain: Option<Arc<Shelf<Vec<Certificate>>>>,
 }
 
 /// A parsed client certificate chain and its private key.
@@ -108,15 +108,15 @@ impl OpensslContext {
     ) -> Result<OpensslConnection, Outcome> {
         let internal = Outcome::NotMeasured(Unmeasured::Internal);
         let state = state.get_or_insert_with(|| OpensslState {
-            last: start.remembers.then(Arc::<Last>::default),
-            refused: start.curious.then(Arc::default),
+            last: start.stores_sessions.then(Arc::<SessionCell>::default),
+            rejected_chain: start.captures_chain.then(Arc::default),
         });
         let context = match &profile.trust {
             Some(trust) => {
-                let create = || strict(trust.roots(), self.install_verifier).ok();
+                let create = || verifying_context(trust.roots(), self.install_verifier).ok();
                 trust.openssl.get_or_init(create)
             }
-            None => self.lax.get_or_init(|| lax().ok()),
+            None => self.unverified.get_or_init(|| unverified_context().ok()),
         };
         let mut ssl = Ssl::new(context.as_ref().ok_or(internal)?).map_err(|_| internal)?;
         if let Some(trust) = &profile.trust {
@@ -132,28 +132,29 @@ impl OpensslContext {
             let identity = profile
                 .identity
                 .get_or_init(|| Identity::parse(client).ok());
-            present(&mut ssl, identity.as_ref().ok_or(internal)?).map_err(|_| internal)?;
+            set_client_identity(&mut ssl, identity.as_ref().ok_or(internal)?)
+                .map_err(|_| internal)?;
         }
         let resume = self.resume.filter(|_| start.resume);
         // Like the proxies, offer no protocol by default, because some servers reject a mismatch.
-        let alpn = wire(&offered(options, start.alpn, None));
-        begin(ssl, start, &alpn, state, resume).map_err(|_| internal)
+        let alpn = encode_alpn(&alpn_offer(options, start.alpn, None));
+        start_connection(ssl, start, &alpn, state, resume).map_err(|_| internal)
     }
 }
 
 /// Returns the `ex_data` index under which a connection stores its check's session cell.
-fn place() -> Option<Index<Ssl, Arc<Last>>> {
-    static PLACE: OnceLock<Option<Index<Ssl, Arc<Last>>>> = OnceLock::new();
-    *PLACE.get_or_init(|| Ssl::new_ex_index().ok())
+fn session_cell_index() -> Option<Index<Ssl, Arc<SessionCell>>> {
+    static INDEX: OnceLock<Option<Index<Ssl, Arc<SessionCell>>>> = OnceLock::new();
+    *INDEX.get_or_init(|| Ssl::new_ex_index().ok())
 }
 
-fn builder() -> Result<SslContextBuilder, ErrorStack> {
+fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
     let mut builder = SslContext::builder(SslMethod::tls_client())?;
     builder.set_mode(SslMode::RELEASE_BUFFERS | SslMode::ENABLE_PARTIAL_WRITE);
     builder.set_verify(SslVerifyMode::NONE);
     builder.set_session_cache_mode(SslSessionCacheMode::CLIENT | SslSessionCacheMode::NO_INTERNAL);
     builder.set_new_session_callback(|ssl, session| {
-        if let Some(last) = place().and_then(|place| ssl.ex_data(place)) {
+        if let Some(last) = session_cell_index().and_then(|index| ssl.ex_data(index)) {
             let context = ssl.ssl_context().to_owned();
             last.with(|last| *last = Some(KeptSession { session, context }));
         }
@@ -161,16 +162,16 @@ fn builder() -> Result<SslContextBuilder, ErrorStack> {
     Ok(builder)
 }
 
-fn lax() -> Result<SslContext, ErrorStack> {
-    builder().map(SslContextBuilder::build)
+fn unverified_context() -> Result<SslContext, ErrorStack> {
+    context_builder().map(SslContextBuilder::build)
 }
 
-fn strict(
+fn verifying_context(
     roots: &[CertificateDer<'static>],
     install_verifier: Option<InstallVerifier>,
 ) -> Result<SslContext, ErrorStack> {
-    let mut builder = builder()?;
-    builder.set_cert_store(store_of(roots)?.build());
+    let mut builder = context_builder()?;
+    builder.set_cert_store(store_builder_for(roots)?.build());
     builder.set_verify(SslVerifyMode::PEER);
     if let Some(install) = install_verifier {
         install(&mut builder);
@@ -179,7 +180,7 @@ fn strict(
 }
 
 /// Sets the client certificate of `ssl`.
-fn present(ssl: &mut SslRef, identity: &Identity) -> Result<(), ErrorStack> {
+fn set_client_identity(ssl: &mut SslRef, identity: &Identity) -> Result<(), ErrorStack> {
     if let Some((leaf, issuers)) = identity.chain.split_first() {
         ssl.set_certificate(leaf)?;
         for issuer in issuers {
@@ -191,7 +192,7 @@ fn present(ssl: &mut SslRef, identity: &Identity) -> Result<(), ErrorStack> {
 }
 
 /// Encodes ALPN protocol `names` in wire format, each with a length prefix.
-fn wire(names: &[&str]) -> Vec<u8> {
+fn encode_alpn(names: &[&str]) -> Vec<u8> {
     let with_length = |name: &&str| {
         let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
         core::iter::once(length)
@@ -201,7 +202,7 @@ fn wire(names: &[&str]) -> Vec<u8> {
     names.iter().flat_map(with_length).collect()
 }
 
-fn begin(
+fn start_connection(
     mut ssl: Ssl,
     start: HandshakeStart<'_>,
     alpn: &[u8],
@@ -224,31 +225,31 @@ fn begin(
     if (spec.options.as_ref()).is_some_and(|options| options.min_version == MinVersion::Tls13) {
         ssl.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     }
-    if let (Some(refused), true) = (&own.refused, spec.verify) {
-        let refused = Arc::clone(refused);
+    if let (Some(rejected_chain), true) = (&own.rejected_chain, spec.verify) {
+        let rejected_chain = Arc::clone(rejected_chain);
         ssl.set_verify_callback(SslVerifyMode::PEER, move |good, verified| {
             let chain = verified.chain().into_iter().flatten();
-            let chain: Vec<_> = chain.map(Certificate::of).collect();
-            refused.with(|refused| *refused = chain);
+            let chain: Vec<_> = chain.map(Certificate::from_x509).collect();
+            rejected_chain.with(|rejected_chain| *rejected_chain = chain);
             good
         });
     }
     let mut offered = false;
-    if let (Some(last), Some(place)) = (&own.last, place()) {
+    if let (Some(last), Some(index)) = (&own.last, session_cell_index()) {
         offered = last.with(|last| match (resume, last) {
             (Some(resume), Some(kept)) => resume(&mut ssl, kept),
             _ => false,
         });
-        ssl.set_ex_data(place, Arc::clone(last));
+        ssl.set_ex_data(index, Arc::clone(last));
     }
     ssl.set_connect_state();
     Ok(OpensslConnection {
         tls: SslStream::new(ssl, Pipe::default())?,
         name: spec.verify.then(|| spec.server_name.clone()),
         any_name: (spec.options.as_ref()).is_some_and(|options| options.any_name),
-        shaken: false,
+        is_established: false,
         offered,
-        refused: own.refused.clone(),
+        rejected_chain: own.rejected_chain.clone(),
         failed: None,
     })
 }
@@ -260,9 +261,9 @@ pub(super) struct OpensslConnection {
     name: Option<String>,
     /// Whether a certificate for another name is accepted.
     any_name: bool,
-    shaken: bool,
+    is_established: bool,
     offered: bool,
-    refused: Option<Arc<Shelf<Vec<Certificate>>>>,
+    rejected_chain: Option<Arc<Shelf<Vec<Certificate>>>>,
     failed: Option<Failure>,
 }
 
@@ -276,7 +277,7 @@ enum Failure {
 
 impl Drop for OpensslConnection {
     fn drop(&mut self) {
-        if self.shaken {
+        if self.is_established {
             // The probe closes with a reset, and OpenSSL does not resume a session that was not
             // shut down.
             self.tls.set_shutdown(ShutdownState::SENT);
@@ -285,7 +286,7 @@ impl Drop for OpensslConnection {
 }
 
 impl OpensslConnection {
-    pub(super) const fn offered(&self) -> bool {
+    pub(super) const fn has_offered_session(&self) -> bool {
         self.offered
     }
 
@@ -294,17 +295,17 @@ impl OpensslConnection {
     }
 
     /// Returns the protocol that ALPN selected, if any.
-    pub(super) fn agreed(&self) -> Option<&[u8]> {
+    pub(super) fn negotiated_alpn(&self) -> Option<&[u8]> {
         self.tls.ssl().selected_alpn_protocol()
     }
 
-    pub(super) fn told(&self) -> SessionInfo {
+    pub(super) fn session_info(&self) -> SessionInfo {
         let ssl = self.tls.ssl();
         let cipher = ssl.current_cipher();
-        let shown = ssl.peer_cert_chain().into_iter().flatten();
-        let mut chain: Vec<_> = shown.map(Certificate::of).collect();
-        if let (true, Some(refused)) = (chain.is_empty(), &self.refused) {
-            chain = refused.with(core::mem::take);
+        let presented = ssl.peer_cert_chain().into_iter().flatten();
+        let mut chain: Vec<_> = presented.map(Certificate::from_x509).collect();
+        if let (true, Some(rejected_chain)) = (chain.is_empty(), &self.rejected_chain) {
+            chain = rejected_chain.with(core::mem::take);
         }
         SessionInfo {
             library: "OpenSSL",
@@ -323,36 +324,36 @@ impl OpensslConnection {
         not_after_s(&leaf)
     }
 
-    pub(super) const fn handshaking(&self) -> bool {
-        !self.shaken
+    pub(super) const fn is_handshaking(&self) -> bool {
+        !self.is_established
     }
 
-    fn fail(&mut self, error: openssl::ssl::Error) -> Outcome {
-        let outcome = fault::of_openssl(self.tls.ssl(), &error, self.name.is_some());
+    fn record_failure(&mut self, error: openssl::ssl::Error) -> Outcome {
+        let outcome = errors::classify_openssl_error(self.tls.ssl(), &error, self.name.is_some());
         self.failed = Some(Failure::Error(error));
         outcome
     }
 
     /// Returns `true` if the certificate matches the server name, or if the name need not be
     /// verified.
-    fn is_named(&self) -> bool {
-        let looked_at = !self.any_name && !self.is_resumed();
-        let Some(name) = self.name.as_ref().filter(|_| looked_at) else {
+    fn has_expected_name(&self) -> bool {
+        let must_match = !self.any_name && !self.is_resumed();
+        let Some(name) = self.name.as_ref().filter(|_| must_match) else {
             return true;
         };
         let own = self.tls.ssl().peer_certificate();
-        own.is_some_and(|own| bears(&own, name))
+        own.is_some_and(|own| is_valid_for_name(&own, name))
     }
 
     /// Returns the error message if the connection has failed.
-    pub(super) fn complaint(&self) -> Option<String> {
+    pub(super) fn error_message(&self) -> Option<String> {
         let error = match self.failed.as_ref()? {
             Failure::Name => return Some("hostname mismatch".to_owned()),
             Failure::Error(error) => error,
         };
-        let judged = self.tls.ssl().verify_result();
-        if self.name.is_some() && judged != X509VerifyResult::OK {
-            return Some(judged.error_string().to_owned());
+        let verify_result = self.tls.ssl().verify_result();
+        if self.name.is_some() && verify_result != X509VerifyResult::OK {
+            return Some(verify_result.error_string().to_owned());
         }
         let stack = error.ssl_error().map_or(&[][..], |stack| stack.errors());
         let reason = stack.first().and_then(|first| first.reason());
@@ -366,7 +367,7 @@ impl OpensslConnection {
             let count = self.tls.ssl_write(rest).ok()?;
             rest = &rest[count..];
         }
-        self.pull(out)
+        self.flush_records(out)
     }
 
     pub(super) fn receive(
@@ -374,46 +375,46 @@ impl OpensslConnection {
         bytes: &[u8],
         out: &mut Vec<u8>,
         plain: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<Fed, Outcome> {
+    ) -> Result<StreamState, Outcome> {
         let internal = Outcome::NotMeasured(Unmeasured::Internal);
         self.tls.get_mut().incoming.extend_from_slice(bytes);
-        if !self.shaken {
+        if !self.is_established {
             match self.tls.do_handshake() {
-                Ok(()) if !self.is_named() => {
+                Ok(()) if !self.has_expected_name() => {
                     self.failed = Some(Failure::Name);
                     return Err(Outcome::Fail(Reason::TlsName));
                 }
-                Ok(()) => self.shaken = true,
+                Ok(()) => self.is_established = true,
                 Err(error) if error.code() == ErrorCode::WANT_READ => {
-                    self.pull(out).ok_or(internal)?;
-                    return Ok(Fed::Open);
+                    self.flush_records(out).ok_or(internal)?;
+                    return Ok(StreamState::Open);
                 }
                 Err(error) => {
-                    return Err(self.fail(error));
+                    return Err(self.record_failure(error));
                 }
             }
         }
         let mut buffer = [0; 4_096];
-        let fed = loop {
+        let state_after = loop {
             match self.tls.ssl_read(&mut buffer) {
                 Ok(count) => {
                     if !plain(&buffer[..count]) {
-                        return Ok(Fed::Open);
+                        return Ok(StreamState::Open);
                     }
                 }
-                Err(error) if error.code() == ErrorCode::WANT_READ => break Fed::Open,
-                Err(error) if error.code() == ErrorCode::ZERO_RETURN => break Fed::Closed,
+                Err(error) if error.code() == ErrorCode::WANT_READ => break StreamState::Open,
+                Err(error) if error.code() == ErrorCode::ZERO_RETURN => break StreamState::Closed,
                 Err(error) => {
-                    return Err(self.fail(error));
+                    return Err(self.record_failure(error));
                 }
             }
         };
-        self.pull(out).ok_or(internal)?;
-        Ok(fed)
+        self.flush_records(out).ok_or(internal)?;
+        Ok(state_after)
     }
 
     /// Moves the pending TLS records to `out`. Returns `None` if they exceed the buffer limit.
-    fn pull(&mut self, out: &mut Vec<u8>) -> Option<()> {
+    fn flush_records(&mut self, out: &mut Vec<u8>) -> Option<()> {
         let outgoing = &mut self.tls.get_mut().outgoing;
         if out.len() + outgoing.len() > TLS_OUT_BYTES {
             return None;

@@ -60,29 +60,29 @@ pub struct Demand {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Crowds {
     limits: Limits,
-    addresses: Gaps,
-    prefixes: Gaps,
+    addresses: MinIntervals,
+    prefixes: MinIntervals,
 }
 
-type Gaps = HashMap<(IpAddr, Tenant), Duration>;
+type MinIntervals = HashMap<(IpAddr, Tenant), Duration>;
 
 impl Crowds {
     /// Computes the minimum intervals from the demands of all configured checks.
     #[doc(alias = "from_demands")]
     #[must_use]
-    pub fn of(asks: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
-        let at = |ask: Demand| Demand {
-            addr: ask.addr.to_canonical(),
-            ..ask
+    pub fn of(demands: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
+        let at = |demand: Demand| Demand {
+            addr: demand.addr.to_canonical(),
+            ..demand
         };
-        let in_prefix = |ask: Demand| Demand {
-            addr: limits.prefix(ask.addr.to_canonical()),
-            ..ask
+        let in_prefix = |demand: Demand| Demand {
+            addr: limits.prefix(demand.addr.to_canonical()),
+            ..demand
         };
         Self {
             limits: *limits,
-            addresses: gaps(asks.clone().map(at), limits.per_address),
-            prefixes: gaps(asks.map(in_prefix), limits.per_prefix),
+            addresses: compute_min_intervals(demands.clone().map(at), limits.per_address),
+            prefixes: compute_min_intervals(demands.map(in_prefix), limits.per_prefix),
         }
     }
 
@@ -133,36 +133,42 @@ impl Crowds {
 }
 
 /// Returns the rate of `demand` in probes per second.
-fn rate(ask: &Demand) -> f64 {
-    1.0 / ask.interval.as_secs_f64().max(1e-6)
+fn probes_per_second(demand: &Demand) -> f64 {
+    1.0 / demand.interval.as_secs_f64().max(1e-6)
 }
 
 /// Returns the minimum interval for each tenant that exceeds its fair share of `limit`.
-fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
-    let Some(most) = most.map(f64::from) else {
-        return Gaps::new();
+fn compute_min_intervals(
+    demands: impl Iterator<Item = Demand> + Clone,
+    limit: Option<u32>,
+) -> MinIntervals {
+    let Some(limit) = limit.map(f64::from) else {
+        return MinIntervals::new();
     };
     let mut sums: HashMap<IpAddr, f64> = HashMap::new();
-    for ask in asks.clone() {
-        *sums.entry(ask.addr).or_default() += rate(&ask);
+    for demand in demands.clone() {
+        *sums.entry(demand.addr).or_default() += probes_per_second(&demand);
     }
     // The tolerance absorbs the rounding errors of the sum.
-    sums.retain(|_, sum| *sum > most + 1e-6);
+    sums.retain(|_, sum| *sum > limit + 1e-6);
     if sums.is_empty() {
-        return Gaps::new();
+        return MinIntervals::new();
     }
     let mut crowded: BTreeMap<IpAddr, BTreeMap<Tenant, Vec<f64>>> = BTreeMap::new();
-    for ask in asks.filter(|ask| sums.contains_key(&ask.addr)) {
-        let tenants = crowded.entry(ask.addr).or_default();
-        tenants.entry(ask.tenant).or_default().push(rate(&ask));
+    for demand in demands.filter(|demand| sums.contains_key(&demand.addr)) {
+        let tenants = crowded.entry(demand.addr).or_default();
+        tenants
+            .entry(demand.tenant)
+            .or_default()
+            .push(probes_per_second(&demand));
     }
-    let mut gaps = Gaps::new();
+    let mut gaps = MinIntervals::new();
     for (addr, tenants) in crowded {
         let sum = |rates: &Vec<f64>| rates.iter().sum::<f64>();
-        let part = equal_part(most, tenants.values().map(sum).collect());
+        let part = max_min_share(limit, tenants.values().map(sum).collect());
         for (tenant, rates) in tenants {
             if sum(&rates) > part {
-                let each = equal_part(part, rates);
+                let each = max_min_share(part, rates);
                 let gap_ms = (1_000.0 / each - 1e-6).ceil() as u64;
                 gaps.insert((addr, tenant), Duration::from_millis(gap_ms));
             }
@@ -173,14 +179,14 @@ fn gaps(asks: impl Iterator<Item = Demand> + Clone, most: Option<u32>) -> Gaps {
 
 /// Returns the max-min fair share of `capacity`: the largest cap on each of `rates` that keeps
 /// their sum within `capacity`. Returns infinity if all rates fit.
-fn equal_part(mut there_is: f64, mut wanted: Vec<f64>) -> f64 {
-    wanted.sort_by(f64::total_cmp);
-    let mut left = wanted.len() as f64;
-    for want in wanted {
-        if want * left > there_is {
-            return there_is / left;
+fn max_min_share(mut capacity: f64, mut rates: Vec<f64>) -> f64 {
+    rates.sort_by(f64::total_cmp);
+    let mut left = rates.len() as f64;
+    for rate in rates {
+        if rate * left > capacity {
+            return capacity / left;
         }
-        there_is -= want;
+        capacity -= rate;
         left -= 1.0;
     }
     f64::INFINITY
@@ -197,7 +203,7 @@ mod tests {
         len_v6: 48,
     };
 
-    fn asks(count: u8, of: &str, host: u8, interval_ms: u64) -> Vec<Demand> {
+    fn make_demands(count: u8, of: &str, host: u8, interval_ms: u64) -> Vec<Demand> {
         let one = |_| Demand {
             addr: [192, 0, 2, host].into(),
             tenant: Tenant::of(of),
@@ -206,52 +212,66 @@ mod tests {
         (0..count).map(one).collect()
     }
 
-    fn gap(crowds: &Crowds, of: &str, host: u8) -> Duration {
+    fn min_interval_for(crowds: &Crowds, of: &str, host: u8) -> Duration {
         crowds.gap([192, 0, 2, host].into(), Tenant::of(of))
     }
 
     #[test]
-    fn what_fits_is_left_alone() {
-        let all = [asks(100, "a", 1, 200), asks(50, "b", 1, 100)].concat();
+    fn demand_within_the_limit_is_not_throttled() {
+        let all = [
+            make_demands(100, "a", 1, 200),
+            make_demands(50, "b", 1, 100),
+        ]
+        .concat();
         assert!(Crowds::of(all.iter().copied(), &LIMITS).is_empty());
     }
 
     #[test]
-    fn who_asks_for_much_has_what_the_modest_leave() {
+    fn a_heavy_tenant_gets_what_light_tenants_leave() {
         let all = [
-            asks(200, "much", 1, 10),
-            asks(5, "little", 1, 1_000),
-            asks(5, "much", 2, 10),
+            make_demands(200, "much", 1, 10),
+            make_demands(5, "little", 1, 1_000),
+            make_demands(5, "much", 2, 10),
         ];
         let limits = Limits {
             per_prefix: None,
             ..LIMITS
         };
         let crowds = Crowds::of(all.concat().into_iter(), &limits);
-        assert_eq!(gap(&crowds, "little", 1), Duration::ZERO);
-        assert_eq!(gap(&crowds, "much", 2), Duration::ZERO);
+        assert_eq!(min_interval_for(&crowds, "little", 1), Duration::ZERO);
+        assert_eq!(min_interval_for(&crowds, "much", 2), Duration::ZERO);
         // The 200 checks share 995 probes per second.
-        assert_eq!(gap(&crowds, "much", 1), Duration::from_millis(202));
+        assert_eq!(
+            min_interval_for(&crowds, "much", 1),
+            Duration::from_millis(202)
+        );
     }
 
     #[test]
-    fn the_modest_checks_of_one_tenant_have_all_they_want() {
-        let all = [asks(100, "a", 1, 10), asks(100, "a", 1, 1_000)].concat();
+    fn light_checks_of_a_throttled_tenant_keep_their_interval() {
+        let all = [
+            make_demands(100, "a", 1, 10),
+            make_demands(100, "a", 1, 1_000),
+        ]
+        .concat();
         let crowds = Crowds::of(all.into_iter(), &LIMITS);
         // The minimum interval slows down the 10 ms checks, but not the 1 s checks.
-        assert_eq!(gap(&crowds, "a", 1), Duration::from_millis(112));
+        assert_eq!(
+            min_interval_for(&crowds, "a", 1),
+            Duration::from_millis(112)
+        );
     }
 
     #[test]
-    fn a_prefix_has_a_cap_of_its_own() {
-        let hosts = (0..20).flat_map(|host| asks(9, "a", host, 10));
+    fn the_prefix_limit_applies_independently() {
+        let hosts = (0..20).flat_map(|host| make_demands(9, "a", host, 10));
         let crowds = Crowds::of(hosts.clone(), &LIMITS);
         assert_eq!(
             crowds.at_address([192, 0, 2, 1].into(), Tenant::of("a")),
             Duration::ZERO
         );
         // The 180 checks share 10,000 probes per second.
-        assert_eq!(gap(&crowds, "a", 1), Duration::from_millis(18));
+        assert_eq!(min_interval_for(&crowds, "a", 1), Duration::from_millis(18));
         let none = Limits {
             per_prefix: None,
             ..LIMITS

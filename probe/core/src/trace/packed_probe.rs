@@ -22,37 +22,44 @@ pub(super) struct ProbeFacts {
 }
 
 /// The mantissa width of a phase timing, in bits.
-const PHASE: u32 = 7;
+const PHASE_MANTISSA: u32 = 7;
 /// The mantissa width of the time since the previous probe, in bits.
-const AGO: u32 = 9;
+const AGO_MANTISSA: u32 = 9;
 /// The exponent width of all stored times, in bits.
 const EXPONENT: u32 = 5;
 
 impl PackedProbe {
     pub(super) fn pack(facts: &ProbeFacts) -> Self {
-        let mut bits = Bits(0);
+        let mut bits = BitStack(0);
         let phases = &facts.phases;
         let before_the_end = [phases.connect_us, phases.tls_us, phases.first_byte_us];
         for us in before_the_end.into_iter().chain([Some(phases.total_us)]) {
             // Add one, so that zero can represent `None`.
             let us = us.map_or(0, |us| u64::from(us) + 1);
-            bits.put(u64::from(cut(us, PHASE)), PHASE + EXPONENT);
+            bits.push_bits(
+                u64::from(encode_float(us, PHASE_MANTISSA)),
+                PHASE_MANTISSA + EXPONENT,
+            );
         }
-        bits.put(u64::from(cut(facts.ago_ms, AGO)), AGO + EXPONENT);
+        bits.push_bits(
+            u64::from(encode_float(facts.ago_ms, AGO_MANTISSA)),
+            AGO_MANTISSA + EXPONENT,
+        );
         let status = phases.status.filter(|status| *status < 1_000);
-        bits.put(status.unwrap_or(0).into(), 10);
-        bits.put(facts.cause.code().into(), 8);
+        bits.push_bits(status.unwrap_or(0).into(), 10);
+        bits.push_bits(facts.cause.code().into(), 8);
         Self([0, 1, 2, 3, 4].map(|part| (bits.0 >> (16 * part)) as u16))
     }
 
     pub(super) fn unpack(self) -> ProbeFacts {
         let parts = self.0.iter().rev();
-        let mut bits = Bits(parts.fold(0, |bits, part| bits << 16 | u128::from(*part)));
-        let cause = Cause::from_code(bits.take(8) as u8);
-        let status = bits.take(10) as u16;
-        let ago_ms = whole(bits.take(AGO + EXPONENT), AGO);
+        let mut bits = BitStack(parts.fold(0, |bits, part| bits << 16 | u128::from(*part)));
+        let cause = Cause::from_code(bits.pop_bits(8) as u8);
+        let status = bits.pop_bits(10) as u16;
+        let ago_ms = decode_float(bits.pop_bits(AGO_MANTISSA + EXPONENT), AGO_MANTISSA);
         let mut phase = || {
-            let us = whole(bits.take(PHASE + EXPONENT), PHASE).checked_sub(1)?;
+            let us = decode_float(bits.pop_bits(PHASE_MANTISSA + EXPONENT), PHASE_MANTISSA)
+                .checked_sub(1)?;
             Some(u32::try_from(us).unwrap_or(u32::MAX))
         };
         let total_us = phase().unwrap_or(0);
@@ -74,14 +81,14 @@ impl PackedProbe {
 }
 
 /// A stack of bit fields: the field that was pushed last is popped first.
-struct Bits(u128);
+struct BitStack(u128);
 
-impl Bits {
-    fn put(&mut self, value: u64, bits: u32) {
+impl BitStack {
+    fn push_bits(&mut self, value: u64, bits: u32) {
         self.0 = self.0 << bits | u128::from(value);
     }
 
-    fn take(&mut self, bits: u32) -> u64 {
+    fn pop_bits(&mut self, bits: u32) -> u64 {
         let value = self.0 & ((1 << bits) - 1);
         self.0 >>= bits;
         value as u64
@@ -89,7 +96,7 @@ impl Bits {
 }
 
 /// Encodes `value` as a small float with `mantissa` bits of mantissa, rounding down.
-const fn cut(value: u64, mantissa: u32) -> u32 {
+const fn encode_float(value: u64, mantissa: u32) -> u32 {
     let bits = u64::BITS - value.leading_zeros();
     if bits <= mantissa {
         return value as u32;
@@ -102,8 +109,8 @@ const fn cut(value: u64, mantissa: u32) -> u32 {
     (shift + 1) << mantissa | ((value >> shift) as u32 & ((1 << mantissa) - 1))
 }
 
-const fn whole(cut: u64, mantissa: u32) -> u64 {
-    let (exponent, fraction) = (cut >> mantissa, cut & ((1 << mantissa) - 1));
+const fn decode_float(encoded: u64, mantissa: u32) -> u64 {
+    let (exponent, fraction) = (encoded >> mantissa, encoded & ((1 << mantissa) - 1));
     match exponent {
         0 => fraction,
         exponent => (fraction | 1 << mantissa) << (exponent - 1),
@@ -116,13 +123,13 @@ mod tests {
 
     use super::*;
 
-    fn near(kept: u32, true_us: u32) -> bool {
+    fn is_within_one_percent(kept: u32, true_us: u32) -> bool {
         kept <= true_us && (true_us - kept) <= true_us / 100 + 1
     }
 
     proptest! {
         #[test]
-        fn what_is_packed_is_there_again_within_a_hundredth(
+        fn packing_preserves_times_within_one_percent(
             connect in proptest::option::of(0..60_000_000_u32),
             tls in proptest::option::of(any::<u32>()),
             first_byte in proptest::option::of(0..1_000_u32),
@@ -147,16 +154,19 @@ mod tests {
                 (Some(kept.phases.total_us), Some(total_us)),
             ] {
                 prop_assert_eq!(kept.is_some(), us.is_some());
-                prop_assert!(kept.zip(us).is_none_or(|(kept, us)| near(kept, us)), "{kept:?} {us:?}");
+                prop_assert!(kept.zip(us).is_none_or(|(kept, us)| is_within_one_percent(kept, us)), "{kept:?} {us:?}");
             }
         }
     }
 
     #[test]
-    fn small_numbers_are_kept_whole_and_monstrous_ones_are_large() {
+    fn small_values_are_exact_and_huge_values_saturate() {
         for value in 0..256 {
-            assert_eq!(whole(cut(value, PHASE).into(), PHASE), value);
+            assert_eq!(
+                decode_float(encode_float(value, PHASE_MANTISSA).into(), PHASE_MANTISSA),
+                value
+            );
         }
-        assert!(whole(cut(u64::MAX, AGO).into(), AGO) > 1 << 38);
+        assert!(decode_float(encode_float(u64::MAX, AGO_MANTISSA).into(), AGO_MANTISSA) > 1 << 38);
     }
 }

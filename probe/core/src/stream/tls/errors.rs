@@ -9,7 +9,7 @@ use crate::outcome::Outcome;
 
 /// Maps a rustls error to an outcome. A failed handshake is then retried with OpenSSL, whose result
 /// is final.
-pub(super) fn of_rustls(error: rustls::Error) -> Outcome {
+pub(super) fn classify_rustls_error(error: rustls::Error) -> Outcome {
     Outcome::Fail(match error {
         rustls::Error::InvalidCertificate(error) => match error {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
@@ -43,10 +43,10 @@ pub(super) fn of_rustls(error: rustls::Error) -> Outcome {
 }
 
 /// Maps an OpenSSL error to an outcome. If `verify` is set, a verification error takes precedence.
-pub(super) fn of_openssl(ssl: &SslRef, error: &Error, verify: bool) -> Outcome {
-    let judged = ssl.verify_result().as_raw();
-    if verify && judged != VERIFIED {
-        return of_verification(judged);
+pub(super) fn classify_openssl_error(ssl: &SslRef, error: &Error, verify: bool) -> Outcome {
+    let verify_result = ssl.verify_result().as_raw();
+    if verify && verify_result != VERIFIED {
+        return classify_verify_error(verify_result);
     }
     let Some(first) = error.ssl_error().and_then(|stack| stack.errors().first()) else {
         return Outcome::Fail(Reason::TlsHandshake);
@@ -75,7 +75,7 @@ pub(super) fn of_openssl(ssl: &SslRef, error: &Error, verify: bool) -> Outcome {
 }
 
 /// Maps an `X509_V_ERR_*` code to an outcome.
-fn of_verification(error: i32) -> Outcome {
+fn classify_verify_error(error: i32) -> Outcome {
     Outcome::Fail(match error {
         // These are local errors: out of memory, an invalid call, or an unusable store.
         1 | 17 | 65 | 69 | 70 => return Outcome::NotMeasured(Unmeasured::Internal),

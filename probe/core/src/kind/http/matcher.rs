@@ -9,20 +9,20 @@ use super::extra::{Extra, Signs};
 use super::spec::Spec;
 
 /// Evaluates the head of a response while it is parsed.
-pub(crate) trait Wanted {
-    /// Handles one header. After a [`reset`](Self::reset), the same header may be passed again.
-    fn header(&mut self, name: &[u8], value: &[u8]);
+pub(crate) trait HeadMatcher {
+    /// Handles one header. After [`Self::discard_headers`], the same header may be passed again.
+    fn on_header(&mut self, name: &[u8], value: &[u8]);
 
     /// Discards the headers so far, because they belong to an interim response or will be parsed
     /// again.
-    fn again(&mut self);
+    fn discard_headers(&mut self);
 
     /// Evaluates the final `status` together with the preceding headers. Returns the reason if the
     /// probe fails.
-    fn judge(&mut self, status: u16) -> Result<(), Reason>;
+    fn evaluate_status(&mut self, status: u16) -> Result<(), Reason>;
 
     /// Returns the content codings among the headers, if the check has body rules.
-    fn codings(&self) -> Codings {
+    fn content_codings(&self) -> Codings {
         Codings::default()
     }
 }
@@ -39,7 +39,7 @@ pub(crate) struct HeadMatches {
 
 impl HeadMatches {
     /// Creates empty results, or returns `None` if `spec` has no optional settings.
-    pub(crate) fn of(spec: &Spec) -> Option<Box<Self>> {
+    pub(crate) fn for_spec(spec: &Spec) -> Option<Box<Self>> {
         spec.extra.as_ref().map(|_| Box::default())
     }
 
@@ -50,24 +50,24 @@ impl HeadMatches {
 
 /// Returns `true` if a passing response was too slow or matched a `degraded_*` rule.
 pub(crate) fn is_degraded(spec: &Spec, seen: Option<&HeadMatches>, first_byte_us: u32) -> bool {
-    let most = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
-    is_late(most, first_byte_us) || seen.is_some_and(|seen| seen.degraded)
+    let limit = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
+    exceeds_first_byte_limit(limit, first_byte_us) || seen.is_some_and(|seen| seen.degraded)
 }
 
 /// Returns `true` if the time to the first byte exceeds `limit`.
-pub(crate) fn is_late(most: Option<Duration>, first_byte_us: u32) -> bool {
-    most.is_some_and(|most| u128::from(first_byte_us) > most.as_micros())
+pub(crate) fn exceeds_first_byte_limit(limit: Option<Duration>, first_byte_us: u32) -> bool {
+    limit.is_some_and(|limit| u128::from(first_byte_us) > limit.as_micros())
 }
 
 /// The matcher for a check that inspects only the status code.
-pub(crate) struct Plain<'a>(pub(crate) &'a Spec);
+pub(crate) struct StatusMatcher<'a>(pub(crate) &'a Spec);
 
-impl Wanted for Plain<'_> {
-    fn header(&mut self, _name: &[u8], _value: &[u8]) {}
+impl HeadMatcher for StatusMatcher<'_> {
+    fn on_header(&mut self, _name: &[u8], _value: &[u8]) {}
 
-    fn again(&mut self) {}
+    fn discard_headers(&mut self) {}
 
-    fn judge(&mut self, status: u16) -> Result<(), Reason> {
+    fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
         if self.0.expect.contains(status) {
             Ok(())
         } else {
@@ -77,50 +77,55 @@ impl Wanted for Plain<'_> {
 }
 
 /// The matcher for a check that has optional rules for the status and headers.
-pub(crate) struct Expected<'a> {
+pub(crate) struct RuleMatcher<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) extra: &'a Extra,
     pub(crate) seen: &'a mut HeadMatches,
 }
 
-impl Wanted for Expected<'_> {
-    fn header(&mut self, name: &[u8], value: &[u8]) {
-        for (place, rule) in self.extra.expect_headers.iter().enumerate() {
-            if rule.holds(name, value) {
-                self.seen.expected |= 1 << place;
+impl HeadMatcher for RuleMatcher<'_> {
+    fn on_header(&mut self, name: &[u8], value: &[u8]) {
+        for (index, rule) in self.extra.expect_headers.iter().enumerate() {
+            if rule.is_satisfied_by(name, value) {
+                self.seen.expected |= 1 << index;
             }
         }
-        let shown = |signs: &Signs| signs.headers.iter().any(|rule| rule.holds(name, value));
-        self.seen.degraded |= shown(&self.extra.degraded);
-        self.seen.down_at_once |= shown(&self.extra.down_at_once);
+        let header_matches = |signs: &Signs| {
+            signs
+                .headers
+                .iter()
+                .any(|rule| rule.is_satisfied_by(name, value))
+        };
+        self.seen.degraded |= header_matches(&self.extra.degraded);
+        self.seen.down_at_once |= header_matches(&self.extra.down_at_once);
         if !self.extra.expect_body.is_empty() && name.eq_ignore_ascii_case(b"content-encoding") {
             self.seen.codings.append(value);
         }
     }
 
-    fn codings(&self) -> Codings {
+    fn content_codings(&self) -> Codings {
         self.seen.codings
     }
 
-    fn again(&mut self) {
+    fn discard_headers(&mut self) {
         *self.seen = HeadMatches::default();
     }
 
-    fn judge(&mut self, status: u16) -> Result<(), Reason> {
-        let among = |signs: &Signs| {
+    fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
+        let status_matches = |signs: &Signs| {
             signs
                 .status
                 .as_ref()
                 .is_some_and(|set| set.contains(status))
         };
-        let is_sign = among(&self.extra.degraded);
-        self.seen.degraded |= is_sign;
-        self.seen.down_at_once |= among(&self.extra.down_at_once);
+        let is_degraded_status = status_matches(&self.extra.degraded);
+        self.seen.degraded |= is_degraded_status;
+        self.seen.down_at_once |= status_matches(&self.extra.down_at_once);
         if self.seen.down_at_once {
             return Err(Reason::DownAtOnce);
         }
         // A status in `degraded_status` passes even if `expect` does not list it.
-        if !is_sign && !self.spec.expect.contains(status) {
+        if !is_degraded_status && !self.spec.expect.contains(status) {
             return Err(Reason::BadStatus);
         }
         let all = self.extra.expect_headers.len();

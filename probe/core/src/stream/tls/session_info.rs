@@ -35,35 +35,35 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    pub(super) fn of(certificate: &X509Ref) -> Self {
+    pub(super) fn from_x509(certificate: &X509Ref) -> Self {
         let names = certificate.subject_alt_names();
         let names = names.iter().flatten().filter_map(|name| {
             let text = name.dnsname().or(name.uri()).or(name.email());
             text.map(str::to_owned)
-                .or_else(|| address(name.ipaddress()?))
+                .or_else(|| format_ip_address(name.ipaddress()?))
         });
         Self {
-            subject: name_of(certificate.subject_name()),
-            issuer: name_of(certificate.issuer_name()),
+            subject: format_name(certificate.subject_name()),
+            issuer: format_name(certificate.issuer_name()),
             not_after_s: not_after_s(certificate),
             names: names.collect(),
         }
     }
 
-    pub(super) fn of_der(der: &[u8]) -> Option<Self> {
+    pub(super) fn from_der(der: &[u8]) -> Option<Self> {
         X509::from_der(der)
             .ok()
-            .map(|certificate| Self::of(&certificate))
+            .map(|certificate| Self::from_x509(&certificate))
     }
 }
 
-fn address(bytes: &[u8]) -> Option<String> {
+fn format_ip_address(bytes: &[u8]) -> Option<String> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let any = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
     any.ok().map(|address| address.to_string())
 }
 
-fn name_of(name: &X509NameRef) -> String {
+fn format_name(name: &X509NameRef) -> String {
     let parts = name.entries().map(|entry| {
         let key = entry.object().nid().short_name().unwrap_or("?");
         let value = entry.data().to_string();

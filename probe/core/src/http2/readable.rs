@@ -9,13 +9,13 @@ use crate::limits::HTTP2_FRAME_BYTES;
 
 /// Converts the first `bytes` of one direction of a connection into text. It shows headers, data,
 /// GOAWAY and RST_STREAM, and skips other frames. Input that is not HTTP/2 is returned unchanged.
-pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn to_readable(bytes: &[u8]) -> Vec<u8> {
     // Skip any bytes before the preface, such as a PROXY header.
     let preface = bytes
         .windows(PREFACE.len())
         .position(|part| part == PREFACE);
     let mut rest = preface.map_or(bytes, |at| &bytes[at + PREFACE.len()..]);
-    let first = FrameHeader::read(rest);
+    let first = FrameHeader::parse(rest);
     if first.is_none_or(|head| head.kind > frame::CONTINUATION || head.length > HTTP2_FRAME_BYTES) {
         return bytes.to_vec();
     }
@@ -23,7 +23,7 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
     let mut decoder = Decoder::new(TABLE_BYTES as usize);
     let mut block = Vec::new();
     let mut in_body = false;
-    while let Some(head) = FrameHeader::read(rest) {
+    while let Some(head) = FrameHeader::parse(rest) {
         let after = &rest[HEAD_BYTES..];
         let (payload, next) = after.split_at_checked(head.length).unwrap_or((after, &[]));
         rest = next;
@@ -31,15 +31,15 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
             frame::HEADERS | frame::CONTINUATION => {
                 let mut piece = payload;
                 if head.kind == frame::HEADERS {
-                    piece = head.unpadded(payload).unwrap_or_default();
-                    if head.has(frame::WITH_PRIORITY) {
+                    piece = head.strip_padding(payload).unwrap_or_default();
+                    if head.has_flag(frame::WITH_PRIORITY) {
                         piece = piece.get(5..).unwrap_or_default();
                     }
                 }
                 block.extend_from_slice(piece);
                 // If the input ends within the block, show the fields that are complete.
-                if head.has(frame::END_HEADERS) || rest.is_empty() {
-                    put_fields(&mut decoder, &block, &mut text);
+                if head.has_flag(frame::END_HEADERS) || rest.is_empty() {
+                    write_fields(&mut decoder, &block, &mut text);
                     block.clear();
                 }
             }
@@ -47,10 +47,12 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
                 if !core::mem::replace(&mut in_body, true) {
                     text.extend(b"\r\n");
                 }
-                text.extend_from_slice(head.unpadded(payload).unwrap_or_default());
+                text.extend_from_slice(head.strip_padding(payload).unwrap_or_default());
             }
-            frame::GOAWAY => put_end("GOAWAY", payload.get(4..8), in_body, &mut text),
-            frame::RST_STREAM => put_end("RST_STREAM", payload.get(..4), in_body, &mut text),
+            frame::GOAWAY => write_error_frame("GOAWAY", payload.get(4..8), in_body, &mut text),
+            frame::RST_STREAM => {
+                write_error_frame("RST_STREAM", payload.get(..4), in_body, &mut text)
+            }
             _ => {}
         }
     }
@@ -59,7 +61,7 @@ pub(crate) fn legible(bytes: &[u8]) -> Vec<u8> {
 
 /// Appends a header `block` to `text` in HTTP/1 syntax. Bytes that cannot be decoded are omitted,
 /// because they might contain a secret.
-fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
+fn write_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
     let (mut first, mut host) = ([&b""[..]; 3].map(<[u8]>::to_vec), Vec::new());
     let mut begun = false;
     let mut begin = |first: &[Vec<u8>; 3], host: &[u8], text: &mut Vec<u8>| {
@@ -68,10 +70,10 @@ fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
         }
         let [method, path, status] = first;
         if !status.is_empty() {
-            put_line(&[b"HTTP/2 ", status], text);
+            write_line(&[b"HTTP/2 ", status], text);
         } else if !method.is_empty() {
-            put_line(&[method, b" ", path, b" HTTP/2"], text);
-            put_line(&[b"host: ", host], text);
+            write_line(&[method, b" ", path, b" HTTP/2"], text);
+            write_line(&[b"host: ", host], text);
         }
     };
     let _ = decoder.decode(block, |name, value| {
@@ -83,7 +85,7 @@ fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
             [b':', ..] => {}
             _ => {
                 begin(&first, &host, text);
-                put_line(&[name, b": ", value], text);
+                write_line(&[name, b": ", value], text);
             }
         }
         // Stop here, because longer text is never displayed.
@@ -96,7 +98,7 @@ fn put_fields(decoder: &mut Decoder, block: &[u8], text: &mut Vec<u8>) {
 }
 
 /// Appends `parts` to `text` as one line, replacing CR and LF with spaces.
-fn put_line(parts: &[&[u8]], text: &mut Vec<u8>) {
+fn write_line(parts: &[&[u8]], text: &mut Vec<u8>) {
     let bytes = parts.iter().flat_map(|part| part.iter());
     text.extend(bytes.map(|byte| match byte {
         b'\r' | b'\n' => &b' ',
@@ -105,7 +107,7 @@ fn put_line(parts: &[&[u8]], text: &mut Vec<u8>) {
     text.extend_from_slice(b"\r\n");
 }
 
-fn put_end(what: &str, error: Option<&[u8]>, in_body: bool, text: &mut Vec<u8>) {
+fn write_error_frame(what: &str, error: Option<&[u8]>, in_body: bool, text: &mut Vec<u8>) {
     if in_body {
         text.extend_from_slice(b"\r\n");
     }
@@ -132,34 +134,34 @@ mod tests {
             body: b"ask",
         };
         let built = request.build();
-        let sent = legible(&built);
+        let sent = to_readable(&built);
         // A preceding PROXY header does not change the output.
         let proxied = [&b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"[..], &built].concat();
-        assert_eq!(legible(&proxied), sent);
+        assert_eq!(to_readable(&proxied), sent);
         assert_eq!(
             String::from_utf8_lossy(&sent),
             "GET /health HTTP/2\r\nhost: shop.test\r\nuser-agent: test\r\ncontent-length: 3\r\n\
              x-key: s3cret\r\n\r\nask"
         );
-        let mut came = b"\0\0\0\x04\0\0\0\0\0".to_vec();
+        let mut received = b"\0\0\0\x04\0\0\0\0\0".to_vec();
         let block = b"\x88\x0f\x28\x03a=b";
-        frame::put(frame::HEADERS, frame::END_HEADERS, 1, block, &mut came);
-        frame::put(frame::DATA, frame::END_STREAM, 1, b"ok", &mut came);
-        frame::put(frame::GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\x02", &mut came);
-        let text = legible(&came);
+        frame::write_frame(frame::HEADERS, frame::END_HEADERS, 1, block, &mut received);
+        frame::write_frame(frame::DATA, frame::END_STREAM, 1, b"ok", &mut received);
+        frame::write_frame(frame::GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\x02", &mut received);
+        let text = to_readable(&received);
         let text = String::from_utf8_lossy(&text);
         assert_eq!(
             text,
             "HTTP/2 200\r\nset-cookie: a=b\r\n\r\nok\r\nGOAWAY with error 2\r\n"
         );
         // Truncated input must not cause a panic.
-        for end in 0..came.len() {
-            legible(&came[..end]);
+        for end in 0..received.len() {
+            to_readable(&received[..end]);
         }
         assert_eq!(
-            legible(b"HTTP/1.1 400 Bad Request\r\n"),
+            to_readable(b"HTTP/1.1 400 Bad Request\r\n"),
             b"HTTP/1.1 400 Bad Request\r\n"
         );
-        assert_eq!(legible(b""), b"");
+        assert_eq!(to_readable(b""), b"");
     }
 }

@@ -20,10 +20,10 @@ use rustls::{
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::cache::{ChainCache, Inputs};
-use super::fault;
-use super::handshake::{Fed, HandshakeStart, Side};
-use super::options::{MinVersion, TlsOptions, USUAL_ALPN, offered};
-use super::told::{Certificate, SessionInfo};
+use super::errors;
+use super::handshake::{HandshakeStart, StreamState, TlsLibrary};
+use super::options::{DEFAULT_ALPN, MinVersion, TlsOptions, alpn_offer};
+use super::session_info::{Certificate, SessionInfo};
 use super::trust::{TrustStore, WallClock};
 use super::validity::Validity;
 use crate::limits::TLS_OUT_BYTES;
@@ -35,7 +35,7 @@ use crate::shelf::Shelf;
 /// # Errors
 ///
 /// Fails if it does not support TLS 1.2 and 1.3.
-pub(super) fn provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
+pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,
     // instead of SHA-384. The sort is stable, and no suite is removed.
@@ -63,7 +63,7 @@ pub(super) fn connect(
     let store = store.get_or_insert_with(|| {
         Arc::new(SessionStore {
             last: Shelf::default(),
-            stores_sessions: start.remembers,
+            stores_sessions: start.stores_sessions,
         })
     });
     if !start.resume {
@@ -73,24 +73,28 @@ pub(super) fn connect(
     // the connection.
     let mut config = shared.clone();
     config.resumption = Resumption::store(Arc::<SessionStore>::clone(store));
-    if !start.remembers {
+    if !start.stores_sessions {
         config.resumption = config
             .resumption
             .tls12_resumption(Tls12Resumption::Disabled);
     }
-    let protocols = offered(start.spec.options.as_deref(), start.alpn, Some(USUAL_ALPN));
+    let protocols = alpn_offer(
+        start.spec.options.as_deref(),
+        start.alpn,
+        Some(DEFAULT_ALPN),
+    );
     let name = ServerName::try_from(start.spec.server_name.clone())
         .map_err(|_| Outcome::NotMeasured(Unmeasured::Unsupported))?;
     // rustls removes a TLS 1.3 ticket from the store when it creates the connection.
-    let offered = store.holds_one();
-    let tls = ClientConnection::new_with_alpn(Arc::new(config), name, wire(&protocols))
+    let offered = store.has_session();
+    let tls = ClientConnection::new_with_alpn(Arc::new(config), name, encode_alpn(&protocols))
         .map_err(|_| Outcome::NotMeasured(Unmeasured::Internal))?;
     Ok(RustlsConnection {
         tls,
         offered,
         failed: None,
-        has_spoken: false,
-        is_asked_anew: false,
+        has_received_data: false,
+        is_renegotiation_requested: false,
     })
 }
 
@@ -98,19 +102,19 @@ pub(super) fn connect(
 /// that group first avoids a `HelloRetryRequest`, even if the check does not resume sessions.
 #[derive(Debug)]
 pub(super) struct SessionStore {
-    last: Shelf<Last>,
+    last: Shelf<StoredSession>,
     stores_sessions: bool,
 }
 
 #[derive(Default)]
-struct Last {
+struct StoredSession {
     group: Option<NamedGroup>,
     tls12: Option<Box<Tls12ClientSessionValue>>,
     tls13: Option<Box<Tls13ClientSessionValue>>,
 }
 
 impl SessionStore {
-    fn holds_one(&self) -> bool {
+    fn has_session(&self) -> bool {
         self.last
             .with(|last| last.tls12.is_some() || last.tls13.is_some())
     }
@@ -157,7 +161,7 @@ impl ClientSessionStore for SessionStore {
 }
 
 /// Builds the configuration that all checks with these `options` share.
-pub(super) fn configure(
+pub(super) fn build_config(
     provider: &Arc<CryptoProvider>,
     clock: &Arc<WallClock>,
     verifier: Verifier,
@@ -186,7 +190,7 @@ pub(super) fn configure(
 }
 
 /// Converts ALPN protocol `names` into the form that rustls expects.
-fn wire(names: &[&str]) -> Vec<Vec<u8>> {
+fn encode_alpn(names: &[&str]) -> Vec<Vec<u8>> {
     names.iter().map(|name| name.as_bytes().to_vec()).collect()
 }
 
@@ -196,19 +200,19 @@ pub(super) struct RustlsConnection {
     offered: bool,
     failed: Option<rustls::Error>,
     /// Whether any application data has been received.
-    has_spoken: bool,
-    is_asked_anew: bool,
+    has_received_data: bool,
+    is_renegotiation_requested: bool,
 }
 
 impl RustlsConnection {
-    pub(super) const fn offered(&self) -> bool {
+    pub(super) const fn has_offered_session(&self) -> bool {
         self.offered
     }
 
     /// Returns `true` if the server requested a renegotiation before it responded, which rustls
     /// refuses. TLS 1.2 servers do this to require a client certificate for some paths only.
-    pub(super) const fn is_asked_anew(&self) -> bool {
-        self.is_asked_anew
+    pub(super) const fn is_renegotiation_requested(&self) -> bool {
+        self.is_renegotiation_requested
     }
 
     pub(super) fn is_resumed(&self) -> bool {
@@ -216,15 +220,15 @@ impl RustlsConnection {
     }
 
     /// Returns the protocol that ALPN selected, if any.
-    pub(super) fn agreed(&self) -> Option<&[u8]> {
+    pub(super) fn negotiated_alpn(&self) -> Option<&[u8]> {
         self.tls.alpn_protocol()
     }
 
-    pub(super) fn told(&self) -> SessionInfo {
+    pub(super) fn session_info(&self) -> SessionInfo {
         let version = self.tls.protocol_version();
         let suite = self.tls.negotiated_cipher_suite();
         let alpn = self.tls.alpn_protocol();
-        let shown = self.tls.peer_certificates().unwrap_or_default().iter();
+        let presented = self.tls.peer_certificates().unwrap_or_default().iter();
         SessionInfo {
             library: "rustls",
             version: version
@@ -234,29 +238,31 @@ impl RustlsConnection {
                 .and_then(|suite| suite.suite().as_str())
                 .map(str::to_owned),
             alpn: alpn.map(|name| name.escape_ascii().to_string()),
-            chain: shown.filter_map(|der| Certificate::of_der(der)).collect(),
+            chain: presented
+                .filter_map(|der| Certificate::from_der(der))
+                .collect(),
         }
     }
 
     /// Returns the expiry time of the origin's certificate.
     pub(super) fn not_after_s(&self) -> Option<u64> {
         let leaf = self.tls.peer_certificates()?.first()?;
-        Some(Validity::of_der(leaf)?.not_after_s)
+        Some(Validity::from_der(leaf)?.not_after_s)
     }
 
-    pub(super) fn handshaking(&self) -> bool {
+    pub(super) fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
     }
 
     /// Returns the error message if the connection has failed.
-    pub(super) fn complaint(&self) -> Option<String> {
+    pub(super) fn error_message(&self) -> Option<String> {
         self.failed.as_ref().map(ToString::to_string)
     }
 
     /// Encrypts `bytes` and appends the records to `out`. Returns `None` on failure.
     pub(super) fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         self.tls.writer().write_all(bytes).ok()?;
-        self.pull(out)
+        self.flush_records(out)
     }
 
     pub(super) fn receive(
@@ -264,18 +270,18 @@ impl RustlsConnection {
         mut bytes: &[u8],
         out: &mut Vec<u8>,
         plain: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<Fed, Outcome> {
+    ) -> Result<StreamState, Outcome> {
         let mut buffer = [0; 4_096];
-        let mut fed = Fed::Open;
-        while !bytes.is_empty() && fed == Fed::Open {
+        let mut state_after = StreamState::Open;
+        while !bytes.is_empty() && state_after == StreamState::Open {
             let before = bytes.len();
-            let stood = !self.tls.is_handshaking();
+            let was_established = !self.tls.is_handshaking();
             let read = self.tls.read_tls(&mut bytes);
             let state = match self.tls.process_new_packets() {
                 Ok(state) => state,
                 Err(error) => {
                     self.failed = Some(error.clone());
-                    return Err(fault::of_rustls(error));
+                    return Err(errors::classify_rustls_error(error));
                 }
             };
             if read.is_err() || (bytes.len() == before && state.plaintext_bytes_to_read() == 0) {
@@ -284,20 +290,20 @@ impl RustlsConnection {
             // In an established TLS 1.2 session, rustls writes unprompted only to refuse a
             // renegotiation.
             let is_old = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_2);
-            if stood && is_old && !self.has_spoken && self.tls.wants_write() {
-                self.is_asked_anew = true;
+            if was_established && is_old && !self.has_received_data && self.tls.wants_write() {
+                self.is_renegotiation_requested = true;
                 return Err(Outcome::Fail(Reason::TlsHandshake));
             }
             loop {
                 match self.tls.reader().read(&mut buffer) {
                     Ok(0) => {
-                        fed = Fed::Closed;
+                        state_after = StreamState::Closed;
                         break;
                     }
                     Ok(count) => {
-                        self.has_spoken = true;
+                        self.has_received_data = true;
                         if !plain(&buffer[..count]) {
-                            return Ok(Fed::Open);
+                            return Ok(StreamState::Open);
                         }
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -305,13 +311,13 @@ impl RustlsConnection {
                 }
             }
         }
-        self.pull(out)
+        self.flush_records(out)
             .ok_or(Outcome::NotMeasured(Unmeasured::Internal))?;
-        Ok(fed)
+        Ok(state_after)
     }
 
     /// Moves the pending TLS records to `out`. Returns `None` if they exceed the buffer limit.
-    fn pull(&mut self, out: &mut Vec<u8>) -> Option<()> {
+    fn flush_records(&mut self, out: &mut Vec<u8>) -> Option<()> {
         while self.tls.wants_write() {
             if out.len() > TLS_OUT_BYTES {
                 return None;
@@ -346,13 +352,13 @@ impl ServerCertVerifier for Verifier {
         };
         let name = server_name.to_str();
         let inputs = Inputs {
-            library: Side::Modern,
+            library: TlsLibrary::Rustls,
             roots: &trust.digest,
             name: (!self.any_name).then_some(&name),
             ocsp: ocsp_response,
         };
         let chain = core::iter::once(end_entity.as_ref());
-        let key = inputs.key(chain.chain(intermediates.iter().map(AsRef::as_ref)));
+        let key = inputs.cache_key(chain.chain(intermediates.iter().map(AsRef::as_ref)));
         if !self.chains.is_verified(&key, now.as_secs()) {
             // After this error, the probe retries with OpenSSL, which reports the exact reason.
             let period = trust
