@@ -1,6 +1,6 @@
-//! Whether this host could probe a check at all, found out before anybody is
-//! told to: what it lacks is a property of the check here, said once, and no
-//! probe's outcome.
+//! Determines whether this host can probe a check at all, before the check is assigned to a probe
+//! thread. A missing prerequisite is a property of the check on this host. It is reported once, and
+//! is not the outcome of a probe.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -12,22 +12,24 @@ use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::{CheckSpec, Egress};
 use watchfire_wire::Unmeasured;
 
-use crate::driver::socket::{is_v6, kind_of};
+use crate::driver::socket::{is_v6, socket_type_and_protocol};
 use crate::options::Options;
 use crate::{host, tls_roots};
 
-/// What this host has. It answers as of when it was made.
+/// Tests whether this host meets the prerequisites for probing a check. Results are cached, so
+/// create a new instance to detect changes to the host.
+#[doc(alias = "HostCapabilities")]
 #[derive(Debug)]
 pub struct Ability {
     options: Options,
-    trusts: OnceLock<bool>,
+    has_trusted_roots: OnceLock<bool>,
     families: OnceLock<Families>,
-    /// By way, as many as the checks that it was asked about have: it is made anew for each
-    /// set of them.
-    ways: RefCell<HashMap<Way, Option<Lack>>>,
+    /// The cached result for each socket configuration. The cache is bounded by the checks that
+    /// were tested, because callers create a new `Ability` for each set of checks.
+    socket_results: RefCell<HashMap<SocketConfig, Option<Lack>>>,
 }
 
-/// Which families of addresses reach beyond this host.
+/// The IP address families in which this host can reach other hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Families {
     v4: bool,
@@ -35,11 +37,13 @@ pub struct Families {
 }
 
 impl Families {
-    /// Those of which an interface has an address that others can answer to.
+    /// Detects the families for which an interface has an address that is neither loopback nor
+    /// link-local.
+    #[doc(alias = "detect")]
     #[must_use]
     pub fn here() -> Self {
         let Some(interfaces) = host::interface_addresses() else {
-            // Nothing is held against an address that nobody can be asked about.
+            // If the interfaces cannot be listed, assume that both families work.
             return Self { v4: true, v6: true };
         };
         let mut here = Self {
@@ -59,8 +63,8 @@ impl Families {
         here
     }
 
-    /// This host has no address from which to go there.
-    fn lack(self, target: IpAddr) -> bool {
+    /// Returns whether this host has no source address from which it can reach `target`.
+    fn cannot_reach(self, target: IpAddr) -> bool {
         match target.to_canonical() {
             IpAddr::V4(v4) => !self.v4 && !v4.is_loopback(),
             IpAddr::V6(v6) => !self.v6 && !v6.is_loopback() && !v6.is_unicast_link_local(),
@@ -68,34 +72,38 @@ impl Families {
     }
 }
 
-/// A way out, for sockets of a manner, by IPv6 or not.
-type Way = (Option<Box<Egress>>, SocketMode, bool);
+/// The egress settings of a socket, its mode, and whether it is IPv6.
+type SocketConfig = (Option<Box<Egress>>, SocketMode, bool);
 
-/// What this host lacks for a check.
+/// A prerequisite for probing a check that this host does not meet.
+#[doc(alias = "MissingPrerequisite")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lack {
-    /// What a probe would come to.
+    /// The reason for which a probe of the check would be reported as not measured.
     pub reason: Unmeasured,
-    /// In words, with the way out.
+    /// A message for the operator that states the cause and the remedy.
+    #[doc(alias = "message")]
     pub because: String,
 }
 
 impl Ability {
-    /// Of a prober with these options.
+    /// Creates an instance that tests checks against this host and the prober's `options`.
     #[must_use]
     pub fn new(options: &Options) -> Self {
         Self {
             options: options.clone(),
-            trusts: OnceLock::new(),
+            has_trusted_roots: OnceLock::new(),
             families: OnceLock::new(),
-            ways: RefCell::default(),
+            socket_results: RefCell::default(),
         }
     }
 
-    /// What it lacks for this check; nothing if it can be tried.
+    /// Returns the prerequisite that this host lacks for probing `spec`, or `None` if the check can
+    /// be probed.
+    #[doc(alias = "missing_prerequisite")]
     #[must_use]
     pub fn lack(&self, spec: &CheckSpec) -> Option<Lack> {
-        if spec.tls.as_ref().is_some_and(|tls| tls.verify) && !self.trusts() {
+        if spec.tls.as_ref().is_some_and(|tls| tls.verify) && !self.has_trusted_roots() {
             return Some(Lack {
                 reason: Unmeasured::Unsupported,
                 because: "this host has no trusted CA certificates; install the ca-certificates \
@@ -104,8 +112,8 @@ impl Ability {
             });
         }
         let v6 = is_v6(&spec.target);
-        // Of a name's addresses those of the other family are left.
-        if spec.name.is_some() && self.families().lack(spec.target.ip()) {
+        // If a host name resolves to both families, only the reachable family is probed.
+        if spec.name.is_some() && self.families().cannot_reach(spec.target.ip()) {
             return Some(Lack {
                 reason: Unmeasured::NetUnreachable,
                 because: format!(
@@ -115,31 +123,32 @@ impl Ability {
             });
         }
         let key = (spec.egress.clone(), spec.socket_mode(), v6);
-        if let Some(known) = self.ways.borrow().get(&key) {
+        if let Some(known) = self.socket_results.borrow().get(&key) {
             return known.clone();
         }
-        let lack = Self::try_way(spec.egress.as_deref(), spec.socket_mode(), v6);
-        self.ways.borrow_mut().insert(key, lack.clone());
+        let lack = Self::try_open_socket(spec.egress.as_deref(), spec.socket_mode(), v6);
+        self.socket_results.borrow_mut().insert(key, lack.clone());
         lack
     }
 
-    /// Which families of addresses this host has.
+    /// Returns the IP address families in which this host can reach other hosts.
     #[must_use]
     pub fn families(&self) -> Families {
         *self.families.get_or_init(Families::here)
     }
 
-    /// Whether anything could be verified at all.
-    fn trusts(&self) -> bool {
-        *self.trusts.get_or_init(|| {
-            // A file that cannot be read keeps the prober from starting.
-            tls_roots::roots(&self.options).map_or(true, |roots| !roots.is_empty())
+    /// Returns whether any trusted CA certificate is available for TLS verification.
+    fn has_trusted_roots(&self) -> bool {
+        *self.has_trusted_roots.get_or_init(|| {
+            // An unreadable CA file is reported elsewhere, because it prevents the prober from
+            // starting.
+            tls_roots::load_roots(&self.options).map_or(true, |roots| !roots.is_empty())
         })
     }
 
-    fn try_way(egress: Option<&Egress>, socket_mode: SocketMode, v6: bool) -> Option<Lack> {
+    fn try_open_socket(egress: Option<&Egress>, socket_mode: SocketMode, v6: bool) -> Option<Lack> {
         let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-        let (kind, protocol) = kind_of(socket_mode, v6);
+        let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
         let kind = Type::from(kind).cloexec();
         let socket = match Socket::new(family, kind, Some(Protocol::from(protocol))) {
             Ok(socket) => socket,
@@ -168,7 +177,7 @@ impl Ability {
                     ),
                 });
             }
-            // Out of files, most likely: that is no property of the check.
+            // The process is probably out of file descriptors, which is unrelated to the check.
             Err(_) => return None,
         };
         let egress = egress?;
@@ -200,7 +209,7 @@ impl Ability {
             ));
         }
         if let Some(source) = egress.source
-            && let Err(error) = bind(&socket, source)
+            && let Err(error) = bind_source(&socket, source)
             && matches!(
                 error.raw_os_error(),
                 Some(
@@ -217,7 +226,7 @@ impl Ability {
     }
 }
 
-fn bind(socket: &Socket, source: IpAddr) -> std::io::Result<()> {
+fn bind_source(socket: &Socket, source: IpAddr) -> std::io::Result<()> {
     socket.bind(&std::net::SocketAddr::new(source, 0).into())
 }
 
@@ -227,8 +236,9 @@ mod tests {
     use watchfire_probe_core::CheckDraft;
 
     #[test]
-    fn a_family_without_an_address_leads_to_this_host_alone() {
-        let lacks = |v4, v6, target: &str| Families { v4, v6 }.lack(target.parse().unwrap());
+    fn a_family_without_an_address_reaches_only_local_targets() {
+        let lacks =
+            |v4, v6, target: &str| Families { v4, v6 }.cannot_reach(target.parse().unwrap());
         assert!(lacks(false, true, "192.0.2.1"));
         assert!(lacks(true, false, "2001:db8::1"));
         assert!(lacks(false, false, "192.0.2.1") && !lacks(true, true, "2001:db8::1"));
@@ -238,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_here_is_named_with_the_way_out() {
+    fn a_missing_source_address_or_interface_is_named() {
         let ability = Ability::new(&Options::default());
         let by = |egress: Egress| {
             CheckDraft {
@@ -255,7 +265,9 @@ mod tests {
             })
         };
         assert_eq!(ability.lack(&from([127, 0, 0, 7])), None);
-        let lack = ability.lack(&from([192, 0, 2, 77])).expect("not ours");
+        let lack = ability
+            .lack(&from([192, 0, 2, 77]))
+            .expect("the address is not local");
         assert_eq!(lack.reason, Unmeasured::NoWay);
         assert!(lack.because.contains("192.0.2.77"), "{}", lack.because);
         let nowhere = by(Egress {

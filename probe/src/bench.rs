@@ -1,8 +1,8 @@
-//! Measures the engine: open loop at a rate, or closed loop at the maximum.
+//! Benchmarks the probe engine, in an open loop at a fixed rate or in a closed loop at the maximum
+//! rate.
 //!
-//! What is measured is what runs in production: the same threads, engine and
-//! drivers. Only the caps on destinations are off, so it must be pointed at
-//! origins of one's own.
+//! The benchmark uses the same threads, engine and drivers as production. Only the per-destination
+//! rate limits are disabled, so run it only against origins that you own.
 
 use core::time::Duration;
 use std::io::{self, Write};
@@ -19,118 +19,120 @@ use crate::error::StartError;
 use crate::options::Options;
 use crate::prober::Prober;
 
-/// What to measure.
+/// The settings of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct BenchOptions {
-    /// What to probe, all of one kind; not empty, and each
-    /// [valid](CheckDraft::build). Intervals are set by the bench.
+    /// The checks to probe. The list must not be empty, and the checks must be
+    /// [valid](CheckDraft::build) and of one kind. The benchmark sets their intervals.
     pub specs: Vec<CheckDraft>,
-    /// How fast.
+    /// The rate at which probes start.
     pub rate: BenchRate,
-    /// In an open loop, about the interval of each check; targets are probed
-    /// by several checks each where they are too few for the rate. As long as
-    /// in production, or a prober at its limit is helped by short timers.
+    /// The approximate interval of each check in an open loop. If there are too few targets for the
+    /// rate, several checks probe each target. Use a production-like interval, because short timers
+    /// flatter a prober that is at its limit.
     pub interval: Duration,
-    /// For how long it is measured.
+    /// The duration of the measurement.
     pub duration: Duration,
-    /// For how long it runs before that.
+    /// The time for which probes run before the measurement starts.
     pub warm_up: Duration,
-    /// How the prober is set up; the caps are ignored. In a closed loop
-    /// `in_flight_max` probes of each thread are in flight all the time.
+    /// The prober's options, whose rate limits are ignored. In a closed loop, each thread keeps
+    /// `in_flight_max` probes in flight at all times.
     pub prober: Options,
 }
 
-/// How fast a bench probes.
+/// The rate at which a benchmark starts probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BenchRate {
-    /// Open loop: so many probes a second are due, whatever becomes of them;
-    /// at least 1.
+    /// An open loop that schedules this number of probes per second, regardless of their outcomes.
+    /// The number must be at least 1.
     PerSecond(u32),
-    /// Closed loop: the next one starts when one ends.
+    /// A closed loop that starts a new probe whenever one finishes.
     Max,
 }
 
-/// How far a bench has come.
+/// The progress of a running benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct BenchProgress {
-    /// Since its start, warm-up included.
+    /// The time since the benchmark started, including the warm-up.
     pub elapsed: Duration,
-    /// Until its end.
+    /// The total duration of the benchmark, including the warm-up.
     pub total: Duration,
-    /// Probes started so far.
+    /// The number of probes started so far.
     pub probes: u64,
 }
 
-/// What was measured. The public fields are those of the JSON form.
+/// The results of a benchmark. All fields except `latency_us` appear in the JSON output.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct BenchResult {
-    /// The kind's name, like `tcp` or `https`.
+    /// The name of the check kind, such as `tcp` or `https`.
     pub kind: &'static str,
-    /// The driver: `io_uring` or `epoll`.
+    /// The name of the I/O driver: `io_uring` or `epoll`.
     pub backend: &'static str,
-    /// Probe threads.
+    /// The number of probe threads.
     pub threads: usize,
-    /// Targets as given.
+    /// The number of checks in [`BenchOptions::specs`].
     pub targets: usize,
-    /// Probes that ended, one way or another.
+    /// The number of probes that finished, with any outcome.
     pub probes: u64,
-    /// Those that passed.
+    /// The number of probes that passed.
     pub ok: u64,
-    /// Those that the origin failed.
+    /// The number of probes that failed because of the origin.
     pub failed: u64,
-    /// Those that measured nothing.
+    /// The number of probes that a local problem prevented from testing the origin.
     pub not_measured: u64,
-    /// Probes that ended, per second.
+    /// The number of probes that finished per second.
     pub rate_per_s: f64,
-    /// CPU time of the probe threads per probe, user and system, microseconds.
+    /// The user and system CPU time of the probe threads per probe, in microseconds.
     pub cpu_us_per_probe: f64,
-    /// Median of scheduled against actual start, microseconds; 0 in a closed
-    /// loop, which has no schedule.
+    /// The median delay between a probe's scheduled start and its actual start, in microseconds. It
+    /// is 0 in a closed loop, which has no schedule.
     pub late_us_p50: u64,
-    /// The same, 99th percentile.
+    /// The 99th percentile of the delay between a probe's scheduled start and its actual start, in
+    /// microseconds.
     pub late_us_p99: u64,
-    /// Median of what a measured probe took, microseconds.
+    /// The median latency of the probes that passed or failed, in microseconds.
     pub latency_us_p50: u64,
-    /// The same, 99th percentile.
+    /// The 99th percentile latency of the probes that passed or failed, in microseconds.
     pub latency_us_p99: u64,
-    /// Due times that went by without a probe.
+    /// The number of scheduled probes that were skipped.
     pub skipped: u64,
-    /// Resident memory of the whole process at the end.
+    /// The resident memory of the whole process at the end of the run, in bytes.
     pub rss_bytes: u64,
-    /// What measured probes took, microseconds.
+    /// The latency histogram of the probes that passed or failed, in microseconds.
     #[serde(skip)]
     pub latency_us: Histogram<u64>,
 }
 
-/// Why nothing was measured.
+/// An error that prevented a benchmark from running.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// There is nothing to probe.
+    /// The list of checks is empty.
     #[error("the benchmark has no targets; specify at least one")]
     NoTargets,
-    /// A rate of nothing.
+    /// The requested rate is 0 probes per second.
     #[error("the rate must not be 0; use at least 1 probe per second, or \"max\"")]
     NoRate,
-    /// A check cannot be run, or not at this rate.
+    /// A check is invalid, either by itself or with the interval that the rate requires.
     #[error(transparent)]
     Check(#[from] SpecError),
-    /// The prober did not start.
+    /// The probe threads failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
-/// From one call of `progress` to the next.
+/// The interval between calls of the progress callback.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// Slots for each check that keeps its connection: not all of a thread's may
-/// be kept, and the threads do not get equally many checks.
-const SLOTS_PER_KEPT: u32 = 3;
+/// The number of concurrency slots to allocate per keep-alive check. More than one is needed
+/// because only some of a thread's slots may hold keep-alive connections, and checks are not spread
+/// evenly across threads.
+const SLOTS_PER_KEEP_ALIVE_CHECK: u32 = 3;
 
-/// Runs a bench; `progress` is called a few times a second.
+/// Runs a benchmark with `options`, and calls `progress` a few times per second.
 ///
 /// # Errors
 ///
-/// There is nothing to do, or the prober cannot be started.
+/// Fails if there are no targets, the rate is 0, a check is invalid, or the prober cannot start.
 pub fn bench(
     mut options: BenchOptions,
     mut progress: impl FnMut(BenchProgress),
@@ -149,27 +151,28 @@ pub fn bench(
         BenchRate::PerSecond(0) => return Err(BenchError::NoRate),
         BenchRate::PerSecond(rate) => (
             Pacing::Scheduled,
-            open_loop(&options.specs, rate, options.interval),
+            open_loop_checks(&options.specs, rate, options.interval),
         ),
         BenchRate::Max => {
             let wanted = prober.in_flight_max as usize * prober.threads;
             let keeps = first.kind.keeps_connection();
             if keeps {
-                // As many checks as are to be in flight, and for each of them
-                // a connection of its own.
-                prober.in_flight_max = (prober.in_flight_max * SLOTS_PER_KEPT).min(SLOTS);
+                // Use one check per concurrent probe, and allocate enough slots for each check to
+                // keep its own connection.
+                prober.in_flight_max =
+                    (prober.in_flight_max * SLOTS_PER_KEEP_ALIVE_CHECK).min(SLOTS);
             }
             let from = if keeps {
                 &options.specs[..options.specs.len().min(wanted)]
             } else {
                 &options.specs[..]
             };
-            (Pacing::Closed, copies(from, wanted))
+            (Pacing::Closed, replicate_checks(from, wanted))
         }
     };
-    // Whoever probes holds them once.
+    // Free the drafts, so that the memory measurement counts each check only once.
     options.specs = Vec::new();
-    let mut prober = Prober::start_paced(prober, Arc::new(|| {}), pacing)?;
+    let mut prober = Prober::start_with_pacing(prober, Arc::new(|| {}), pacing)?;
     for spec in specs {
         prober.start_check(Tenant::NOBODY, Arc::new(spec.build()?), Start::default());
     }
@@ -177,7 +180,7 @@ pub fn bench(
     let total = options.warm_up + options.duration;
     let mut run_until = |span: Duration| {
         loop {
-            let all = prober.flush();
+            let is_flushed = prober.flush();
             while prober.poll().is_some() {}
             let elapsed = clock::now().since(began);
             progress(BenchProgress {
@@ -188,18 +191,18 @@ pub fn bench(
             let Some(left) = span.checked_sub(elapsed).filter(|left| !left.is_zero()) else {
                 break;
             };
-            let pause = if all {
+            let pause = if is_flushed {
                 PROGRESS_EVERY
             } else {
                 Duration::from_millis(1)
             };
             std::thread::sleep(left.min(pause));
         }
-        (prober.statistics().census(), clock::now())
+        (prober.statistics().collect_current_stats(), clock::now())
     };
     let ((before, cpu_before_us), from) = run_until(options.warm_up);
     let ((after, cpu_after_us), until) = run_until(total);
-    let measured = Measured {
+    let measured = Measurement {
         before,
         after,
         cpu_us: cpu_after_us.saturating_sub(cpu_before_us),
@@ -208,16 +211,16 @@ pub fn bench(
     let backend = prober.backend().as_str();
     let rss_bytes = rss_bytes();
     drop(prober);
-    Ok(measured.result((kind, targets), backend, &options, rss_bytes))
+    Ok(measured.to_result((kind, targets), backend, &options, rss_bytes))
 }
 
 impl BenchResult {
-    /// Writes what measured probes took in the text form that HdrHistogram's
-    /// plotting tools read (`.hgrm`), in microseconds.
+    /// Writes the latency histogram to `to`, in microseconds, in the text format that
+    /// HdrHistogram's plotting tools read (`.hgrm`).
     ///
     /// # Errors
     ///
-    /// The writer's.
+    /// Returns any error from the writer.
     pub fn write_hgrm(&self, mut to: impl Write) -> io::Result<()> {
         let histogram = &self.latency_us;
         writeln!(
@@ -253,16 +256,16 @@ impl BenchResult {
     }
 }
 
-/// Two counts and what lies between them.
-struct Measured {
+/// The statistics at the start and end of the measurement, and the CPU and wall time between them.
+struct Measurement {
     before: Stats,
     after: Stats,
     cpu_us: u64,
     wall: Duration,
 }
 
-impl Measured {
-    fn result(
+impl Measurement {
+    fn to_result(
         &self,
         (kind, targets): (&'static str, usize),
         backend: &'static str,
@@ -274,11 +277,12 @@ impl Measured {
         let failed = after.failed() - before.failed();
         let not_measured = after.not_measured() - before.not_measured();
         let probes = ok + failed + not_measured;
-        let late_us = difference(&after.lateness_us, &before.lateness_us);
+        let late_us = subtract_histogram(&after.lateness_us, &before.lateness_us);
         let mut latency_us = Stats::new().lateness_us;
         for (after, before) in after.kinds.iter().zip(&before.kinds) {
-            // Equal bounds: the one kind that was probed adds up.
-            let _ = latency_us.add(difference(&after.total_us, &before.total_us));
+            // All histograms have the same bounds, so adding cannot fail. Only one kind has
+            // samples.
+            let _ = latency_us.add(subtract_histogram(&after.total_us, &before.total_us));
         }
         BenchResult {
             kind,
@@ -302,7 +306,7 @@ impl Measured {
     }
 }
 
-fn difference(after: &Histogram<u64>, before: &Histogram<u64>) -> Histogram<u64> {
+fn subtract_histogram(after: &Histogram<u64>, before: &Histogram<u64>) -> Histogram<u64> {
     let mut difference = after.clone();
     difference
         .subtract(before)
@@ -310,11 +314,11 @@ fn difference(after: &Histogram<u64>, before: &Histogram<u64>) -> Histogram<u64>
     difference
 }
 
-/// Checks that are due `rate` times a second in all, each about once per
-/// `interval`, or less often if there are many.
-fn open_loop(specs: &[CheckDraft], rate: u32, interval: Duration) -> Vec<CheckDraft> {
+/// Returns checks whose combined schedule is `rate` probes per second. Each check runs about once
+/// per `interval`, or less often if `specs` has more checks than the rate needs.
+fn open_loop_checks(specs: &[CheckDraft], rate: u32, interval: Duration) -> Vec<CheckDraft> {
     let wanted = f64::from(rate) * interval.as_secs_f64();
-    let mut checks = copies(specs, wanted as usize);
+    let mut checks = replicate_checks(specs, wanted as usize);
     let interval = Duration::from_micros(checks.len() as u64 * 1_000_000 / u64::from(rate));
     for check in &mut checks {
         check.interval = interval;
@@ -325,9 +329,9 @@ fn open_loop(specs: &[CheckDraft], rate: u32, interval: Duration) -> Vec<CheckDr
     checks
 }
 
-/// The specs, so often that there are at least `wanted`. A check is named by
-/// its content: copies differ by some microseconds of timeout.
-fn copies(specs: &[CheckDraft], wanted: usize) -> Vec<CheckDraft> {
+/// Repeats `specs` until there are at least `wanted` checks. A check's ID is derived from its
+/// settings, so each copy gets a timeout that differs by a few microseconds.
+fn replicate_checks(specs: &[CheckDraft], wanted: usize) -> Vec<CheckDraft> {
     let rounds = wanted.div_ceil(specs.len()).max(1);
     (0..rounds as u64)
         .flat_map(|round| {
@@ -339,7 +343,7 @@ fn copies(specs: &[CheckDraft], wanted: usize) -> Vec<CheckDraft> {
         .collect()
 }
 
-/// Resident memory of this process; 0 if the kernel does not say.
+/// Returns the resident memory of this process in bytes, or 0 if it cannot be read.
 fn rss_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()

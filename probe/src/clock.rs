@@ -1,4 +1,4 @@
-//! The clocks, read here and nowhere below.
+//! Reads the system clocks. The sans-IO crates never read a clock, and receive the time from here.
 
 use std::io;
 use std::sync::Once;
@@ -6,20 +6,21 @@ use std::sync::Once;
 use nix::time::{ClockId, clock_gettime};
 use watchfire_wire::Time;
 
-/// `CLOCK_MONOTONIC`, whole microseconds: the time base of the whole agent.
+/// Returns the `CLOCK_MONOTONIC` time in whole microseconds. This clock is the time base of the
+/// whole agent.
 #[must_use]
 pub fn now() -> Time {
-    Time(micros(ClockId::CLOCK_MONOTONIC))
+    Time(read_clock_us(ClockId::CLOCK_MONOTONIC))
 }
 
-/// The wall clock, microseconds since 1970.
-pub(crate) fn wall_us() -> u64 {
-    micros(ClockId::CLOCK_REALTIME)
+/// Returns the wall-clock time in microseconds since the Unix epoch.
+pub(crate) fn wall_clock_us() -> u64 {
+    read_clock_us(ClockId::CLOCK_REALTIME)
 }
 
-/// CPU time that this thread has used, user and system, microseconds.
+/// Returns the user and system CPU time of the calling thread, in microseconds.
 pub(crate) fn thread_cpu_us() -> u64 {
-    micros(ClockId::CLOCK_THREAD_CPUTIME_ID)
+    read_clock_us(ClockId::CLOCK_THREAD_CPUTIME_ID)
 }
 
 /// Returns whether the kernel reports the wall clock as synchronised (NTP, PTP). If the query
@@ -43,12 +44,12 @@ pub fn is_synchronised() -> bool {
 ///
 /// # Errors
 ///
-/// A seccomp filter blocks `adjtimex`.
+/// Fails if a seccomp filter blocks `adjtimex`.
 pub fn read_clock_sync() -> io::Result<bool> {
-    // SAFETY: all fields of a timex are integers, so zeros are one.
+    // SAFETY: All fields of `timex` are integers, so the all-zero value is valid.
     let mut timex: libc::timex = unsafe { core::mem::zeroed() };
-    // SAFETY: with `modes` zero the call only fills the structure in, which is
-    // ours and lives longer than the call.
+    // SAFETY: `timex` is a valid local that outlives the call. With `modes` set to zero, the call
+    // only fills it in.
     let state = unsafe { libc::adjtimex(&raw mut timex) };
     if state == -1 {
         return Err(io::Error::last_os_error());
@@ -56,8 +57,8 @@ pub fn read_clock_sync() -> io::Result<bool> {
     Ok(state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0)
 }
 
-fn micros(clock: ClockId) -> u64 {
-    // These clocks exist on every Linux; the call has no other way to fail.
+fn read_clock_us(clock: ClockId) -> u64 {
+    // These clocks exist on every Linux kernel, and the call cannot fail for another reason.
     clock_gettime(clock).map_or(0, |time| {
         time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
     })

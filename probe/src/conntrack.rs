@@ -16,9 +16,9 @@ use crate::limits::{CONNTRACK_LOG_EVERY, CONNTRACK_POLL, CONNTRACK_PRESSURE_PERC
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Conntrack {
-    /// Entries in the table (`net.netfilter.nf_conntrack_count`).
+    /// The number of entries in the table (`net.netfilter.nf_conntrack_count`).
     pub count: u64,
-    /// The limit on entries (`net.netfilter.nf_conntrack_max`); 0 if there is none.
+    /// The maximum number of entries (`net.netfilter.nf_conntrack_max`), or 0 if there is no limit.
     pub max: u64,
 }
 
@@ -27,7 +27,7 @@ impl Conntrack {
     ///
     /// # Errors
     ///
-    /// `/proc/sys/net` is hidden from this process, or cannot be read.
+    /// Fails if `/proc/sys/net` is hidden from this process or cannot be read.
     pub fn read() -> io::Result<Option<Self>> {
         let number = |path| -> io::Result<u64> {
             let text = fs::read_to_string(path)?;
@@ -55,32 +55,33 @@ impl Conntrack {
     }
 }
 
-/// Polls the table for one probe thread.
+/// Polls the conntrack table on behalf of one probe thread.
 #[derive(Debug, Default)]
 pub(crate) struct ConntrackMonitor {
     next_poll: Time,
-    /// The kernel's count of lost connections at the last poll, if that found pressure.
+    /// The kernel's count of dropped connections at the last poll, if the table was nearly full.
     losses: Option<u64>,
 }
 
 impl ConntrackMonitor {
-    /// Polls the table if that is due. If it is full, returns the time of the next poll, until
-    /// which it must be assumed to stay full.
+    /// Polls the conntrack table if a poll is due. If the table is full, returns the time of the
+    /// next poll. The caller must assume that the table stays full until then.
     pub(crate) fn poll(&mut self, now: Time) -> Option<Time> {
         if now < self.next_poll {
             return None;
         }
         self.next_poll = now + CONNTRACK_POLL;
-        let table = Conntrack::read().inspect_err(log_unreadable);
+        let table = Conntrack::read().inspect_err(log_read_error);
         let table = table.ok().flatten()?;
-        self.is_full(table, read_losses).then(|| {
-            log_full(table, now);
+        self.is_full(table, read_drop_count).then(|| {
+            log_table_full(table, now);
             self.next_poll
         })
     }
 
-    /// Decides whether `table` is full. Just below its limit, that depends on whether
-    /// `read_losses` shows new losses; a kernel without the counters gets no benefit of the doubt.
+    /// Returns whether `table` is full. A table just below its limit counts as full if
+    /// `read_losses` shows newly dropped connections, or if there is no earlier count to compare
+    /// with.
     fn is_full(&mut self, table: Conntrack, read_losses: impl FnOnce() -> Option<u64>) -> bool {
         let before = self.losses.take();
         if !table.is_under_pressure() {
@@ -93,12 +94,12 @@ impl ConntrackMonitor {
 
 /// Reads how many connections the kernel has dropped or evicted for lack of room. The file
 /// exists only with `CONFIG_NF_CONNTRACK_PROCFS`.
-fn read_losses() -> Option<u64> {
-    sum_losses(&fs::read_to_string("/proc/net/stat/nf_conntrack").ok()?)
+fn read_drop_count() -> Option<u64> {
+    sum_drop_counters(&fs::read_to_string("/proc/net/stat/nf_conntrack").ok()?)
 }
 
 /// Sums the `drop` and `early_drop` columns, which have one hexadecimal row per CPU.
-fn sum_losses(statistics: &str) -> Option<u64> {
+fn sum_drop_counters(statistics: &str) -> Option<u64> {
     let mut lines = statistics.lines();
     let names = lines.next()?;
     lines
@@ -108,7 +109,7 @@ fn sum_losses(statistics: &str) -> Option<u64> {
         .sum()
 }
 
-fn log_unreadable(error: &io::Error) {
+fn log_read_error(error: &io::Error) {
     static LOGGED: Once = Once::new();
     LOGGED.call_once(|| {
         tracing::warn!(
@@ -119,7 +120,7 @@ fn log_unreadable(error: &io::Error) {
     });
 }
 
-fn log_full(Conntrack { count, max }: Conntrack, now: Time) {
+fn log_table_full(Conntrack { count, max }: Conntrack, now: Time) {
     static NEXT_LINE: Mutex<Time> = Mutex::new(Time::ZERO);
     let mut next_line = NEXT_LINE.lock().unwrap_or_else(PoisonError::into_inner);
     if now >= *next_line {
@@ -159,7 +160,7 @@ mod tests {
         let statistics = "entries insert_failed drop early_drop icmp_error\n\
                           000000ff 00000007 0000000a 00000001 00000009\n\
                           000000ff 00000007 00000010 00000000 00000009\n";
-        assert_eq!(sum_losses(statistics), Some(27));
-        assert_eq!(sum_losses(""), None);
+        assert_eq!(sum_drop_counters(statistics), Some(27));
+        assert_eq!(sum_drop_counters(""), None);
     }
 }

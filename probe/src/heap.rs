@@ -1,7 +1,8 @@
 //! Returns freed heap memory to the operating system. With a C library other than glibc, these
 //! functions do nothing.
 
-/// Makes the allocator return large blocks as soon as they are freed.
+/// Configures the allocator to return large blocks to the operating system as soon as they are
+/// freed.
 ///
 /// By default, glibc raises its thresholds each time that a large block is freed. One large
 /// temporary buffer can therefore make every thread retain up to 64 MiB of free memory.
@@ -15,7 +16,8 @@ pub fn limit_retention() {
     }
 }
 
-/// Returns the free pages between live allocations. Takes a few milliseconds on a large heap.
+/// Releases the free pages between live allocations to the operating system. This takes a few
+/// milliseconds on a large heap.
 pub fn trim() {
     // SAFETY: `malloc_trim` takes no pointers, is thread-safe and affects only free memory.
     #[cfg(target_env = "gnu")]

@@ -21,7 +21,7 @@ pub(crate) fn interface_addresses() -> Option<InterfaceAddressIterator> {
 }
 
 /// Returns the range from which the kernel chooses local ports, both ends included.
-pub(crate) fn local_ports() -> (u16, u16) {
+pub(crate) fn ephemeral_port_range() -> (u16, u16) {
     const PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
     const KERNEL_DEFAULT: (u16, u16) = (32_768, 60_999);
     static LOGGED: Once = Once::new();
@@ -43,7 +43,7 @@ pub(crate) fn local_ports() -> (u16, u16) {
 
 /// Returns the port ranges that the kernel never selects as local ports.
 pub(crate) fn reserved_ports() -> Vec<(u16, u16)> {
-    // If `/proc/sys` is unreadable, `local_ports` has logged it.
+    // If `/proc/sys` is unreadable, `ephemeral_port_range` has logged it.
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports");
     let parse = |range: &str| {
         let (low, high) = range.split_once('-').unwrap_or((range, range));

@@ -1,7 +1,7 @@
-//! Interfaces without a link: what leaves by one of them goes nowhere, and the kernel says
-//! nothing of it. A probe waits, as for an origin that is gone.
+//! Detects network interfaces that have lost their link. The kernel silently drops packets on such
+//! an interface, so a probe times out exactly as if the origin were unreachable.
 //!
-//! It is asked once an origin would be Down, and no earlier.
+//! The link state is queried only when an origin is about to be reported Down.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,23 +14,23 @@ use watchfire_wire::Time;
 use crate::host;
 use crate::limits::LINKS_LOOK;
 
-/// Those that had no link when somebody looked last.
+/// Caches the names and addresses of the interfaces that had no link at the last poll.
 #[derive(Debug, Default)]
-pub(crate) struct Links {
-    looked: Option<Time>,
+pub(crate) struct LinkMonitor {
+    polled_at: Option<Time>,
     names: HashSet<String>,
     addresses: HashSet<IpAddr>,
 }
 
-impl Links {
-    /// Whether a check's packets leave by one that has no link.
-    pub(crate) fn is_cut(&mut self, now: Time, spec: &CheckSpec) -> bool {
+impl LinkMonitor {
+    /// Returns whether the packets of the check `spec` leave through an interface that has no link.
+    pub(crate) fn is_egress_link_down(&mut self, now: Time, spec: &CheckSpec) -> bool {
         if self
-            .looked
-            .is_none_or(|looked| now.since(looked) >= LINKS_LOOK)
+            .polled_at
+            .is_none_or(|polled_at| now.since(polled_at) >= LINKS_LOOK)
         {
-            self.looked = Some(now);
-            self.look();
+            self.polled_at = Some(now);
+            self.poll_interfaces();
         }
         if self.names.is_empty() {
             return false;
@@ -40,10 +40,11 @@ impl Links {
             return self.names.contains(name);
         }
         let source = egress.and_then(|egress| egress.source);
-        source_to(spec.target, source).is_some_and(|source| self.addresses.contains(&source))
+        source_address_for(spec.target, source)
+            .is_some_and(|source| self.addresses.contains(&source))
     }
 
-    fn look(&mut self) {
+    fn poll_interfaces(&mut self) {
         self.names.clear();
         self.addresses.clear();
         for interface in host::interface_addresses().into_iter().flatten() {
@@ -56,7 +57,8 @@ impl Links {
             let v4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
             let v6 = address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip()));
             let name = interface.interface_name;
-            // That of a bridge says that nobody is there, not that the way is cut.
+            // A bridge has no link if nothing is attached to it, which is not a local network
+            // fault.
             if let Some(address) = v4.or(v6).filter(|_| !is_bridge(&name)) {
                 self.addresses.insert(address);
                 self.names.insert(name);
@@ -72,15 +74,16 @@ fn is_bridge(name: &str) -> bool {
         .exists()
 }
 
-/// The address from which this host sends there. A connected datagram socket sends nothing.
-fn source_to(target: SocketAddr, source: Option<IpAddr>) -> Option<IpAddr> {
+/// Returns the source address that this host would use to reach `target`. The lookup connects a UDP
+/// socket, which sends no packet.
+fn source_address_for(target: SocketAddr, source: Option<IpAddr>) -> Option<IpAddr> {
     let any = match target {
         SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
     let socket = UdpSocket::bind((source.unwrap_or(any), 0)).ok()?;
     let mut target = target;
-    // An echo has no port, and a connect wants one.
+    // An ICMP echo target has port 0, but `connect` requires a nonzero port.
     target.set_port(target.port().max(1));
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip())

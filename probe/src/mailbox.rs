@@ -1,5 +1,5 @@
-//! What a probe thread and its prober share: two bounded queues, a doorbell,
-//! and what the thread publishes once a second.
+//! The state that a probe thread shares with its `Prober`: two bounded queues, a wake-up eventfd,
+//! and the statistics that the thread publishes once per second.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -16,36 +16,36 @@ use watchfire_probe_core::{CheckSpec, Stats};
 use watchfire_wire::{CheckId, Time};
 
 use crate::limits::{COMMANDS, REPORTS};
-use crate::wake::Wake;
+use crate::wake::WakeFd;
 
-/// What the prober wants of a thread.
+/// A command from the `Prober` handle to a probe thread.
 #[derive(Debug)]
 pub(crate) enum ThreadCommand {
-    /// Probe a check from now on.
+    /// Starts probing a check.
     Start {
         id: CheckId,
         spec: Arc<CheckSpec>,
         start: Start,
         caps: Caps,
     },
-    /// Go on at another address of its name.
+    /// Moves a running check to another address of its host name.
     Retarget {
         id: CheckId,
         spec: Arc<CheckSpec>,
         caps: Caps,
     },
-    /// Probe it no more.
+    /// Stops probing a check.
     Stop(CheckId),
-    /// Trust by this from now on.
+    /// Replaces the TLS context, and with it the trusted CA certificates, for new connections.
     Trust(Arc<TlsContext>),
-    /// Record what is said and heard.
+    /// Starts recording the bytes that probes send and receive.
     Record(Arc<Recorder>),
-    /// Report its next outcome.
-    Attend(CheckId),
-    /// Start its next probe now.
+    /// Requests a report of the check's next outcome, even if its verdict does not change.
+    ReportNextOutcome(CheckId),
+    /// Starts the check's next probe immediately.
     Expedite(CheckId),
-    /// Probe once and answer.
-    Ask {
+    /// Runs one unscheduled probe and reports its outcome, for example as a second opinion.
+    ProbeOnce {
         id: CheckId,
         spec: Arc<CheckSpec>,
         ask: u64,
@@ -53,110 +53,115 @@ pub(crate) enum ThreadCommand {
     },
 }
 
-/// The shared part of one thread.
+/// The queues and state that one probe thread shares with other threads.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    /// To the thread. When it is full, the prober keeps the rest.
+    /// The commands for the probe thread. If the queue is full, the `Prober` holds back the rest.
     pub(crate) commands: ArrayQueue<ThreadCommand>,
-    /// What is in doubt is probed at its fast interval.
-    pub(crate) hurry: AtomicBool,
-    /// From the thread. When it is full, the thread keeps the rest, merged by
-    /// check.
+    /// Whether checks whose verdict is in doubt are probed at their `fast_interval`.
+    pub(crate) use_fast_interval: AtomicBool,
+    /// The reports from the probe thread. If the queue is full, the thread holds back the rest,
+    /// merged by check.
     pub(crate) reports: ArrayQueue<Report>,
-    pub(crate) wake: Wake,
-    /// By how much this server's wall clock is ahead of the time, seconds.
+    pub(crate) wake: WakeFd,
+    /// The number of seconds by which this host's wall clock is ahead of the true time.
     pub(crate) clock_ahead_s: AtomicI64,
-    /// The thread is to end.
+    /// Whether the probe thread has been asked to shut down.
     pub(crate) quit: AtomicBool,
-    /// The thread is to publish now: a ticket that it repeats when it did.
+    /// The number of the latest request to publish statistics immediately. The thread copies this
+    /// number to [`ThreadStats::ticket`] when it has published them.
     pub(crate) publish: AtomicU64,
-    pub(crate) pulse: CachePadded<Pulse>,
+    pub(crate) health: CachePadded<ThreadHealth>,
     published: Mutex<ThreadStats>,
-    /// The last probes. The thread writes them when nobody looks.
+    /// The history of recent probes. The probe thread writes to it only if the lock is free.
     trace: Mutex<Trace>,
-    /// Probes that were forgotten because somebody looked for too long.
+    /// The number of probes that were dropped from the trace because a reader held its lock too
+    /// long.
     pub(crate) untraced: AtomicU64,
 }
 
-/// Signs of life, written by the thread alone.
+/// The liveness and load indicators that a probe thread publishes.
 #[derive(Debug, Default)]
-pub(crate) struct Pulse {
-    /// When its last turn began, microseconds.
-    pub(crate) beat_us: AtomicU64,
-    /// By how much a turn was late at most, since this was last asked,
-    /// microseconds.
+pub(crate) struct ThreadHealth {
+    /// The monotonic time at which the thread's last loop iteration began, in microseconds.
+    pub(crate) heartbeat_us: AtomicU64,
+    /// The longest delay of a loop iteration since a reader last reset this value, in microseconds.
     pub(crate) late_us: AtomicU64,
-    /// See [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
+    /// The total time by which overload has delayed the schedule, in microseconds. See
+    /// [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
     pub(crate) schedule_delay_us: AtomicU64,
-    /// Most of its probes failed on our side, and it was not yet tried again.
-    pub(crate) sick: AtomicBool,
-    /// It ended, in order or not.
+    /// Whether most of the thread's probes failed for local reasons and it has not been retried
+    /// yet.
+    pub(crate) is_failing: AtomicBool,
+    /// Whether the thread has exited, either normally or because of an error.
     pub(crate) ended: AtomicBool,
 }
 
-impl Pulse {
-    /// When its last turn began.
-    pub(crate) fn beat(&self) -> Time {
-        Time(self.beat_us.load(Ordering::Relaxed))
+impl ThreadHealth {
+    /// Returns the time at which the thread's last loop iteration began.
+    pub(crate) fn last_heartbeat(&self) -> Time {
+        Time(self.heartbeat_us.load(Ordering::Relaxed))
     }
 }
 
-/// What a thread did since its start, as of its last publication.
+/// The cumulative statistics of a probe thread, as it last published them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ThreadStats {
     pub(crate) stats: Stats,
-    /// CPU time of the thread, microseconds.
+    /// The CPU time that the thread has used, in microseconds.
     pub(crate) cpu_us: u64,
-    /// The last ticket that was served.
+    /// The number of the last publication request that the thread has served.
     pub(crate) ticket: u64,
 }
 
 impl Mailbox {
-    /// Of one of so many threads.
+    /// Creates the mailbox for one probe thread. The trace capacity is divided among `threads`
+    /// threads.
     pub(crate) fn new(threads: usize) -> std::io::Result<Self> {
         let share = TRACED_CHECKS / u32::try_from(threads.max(1)).unwrap_or(u32::MAX);
         Ok(Self {
             commands: ArrayQueue::new(COMMANDS),
             reports: ArrayQueue::new(REPORTS),
-            wake: Wake::new()?,
-            hurry: AtomicBool::new(true),
+            wake: WakeFd::new()?,
+            use_fast_interval: AtomicBool::new(true),
             clock_ahead_s: AtomicI64::new(0),
             quit: AtomicBool::new(false),
             publish: AtomicU64::new(0),
-            pulse: CachePadded::default(),
+            health: CachePadded::default(),
             published: Mutex::default(),
             trace: Mutex::new(Trace::new(share)),
             untraced: AtomicU64::new(0),
         })
     }
 
-    /// Rings the thread after something was put in.
-    pub(crate) fn ring(&self) {
-        self.wake.ring();
+    /// Wakes the probe thread, so that it processes new commands and flags.
+    pub(crate) fn wake_thread(&self) {
+        self.wake.signal();
     }
 
-    /// Tells the thread to end.
-    pub(crate) fn dismiss(&self) {
+    /// Signals the probe thread to shut down, and wakes it.
+    pub(crate) fn request_shutdown(&self) {
         self.quit.store(true, Ordering::Release);
-        self.ring();
+        self.wake_thread();
     }
 
-    /// What the thread published. A thread that died while publishing left
-    /// numbers, no broken invariant.
-    pub(crate) fn published(&self) -> MutexGuard<'_, ThreadStats> {
+    /// Locks the statistics that the thread has published. A poisoned lock is ignored, because a
+    /// partial update of the counters breaks no invariant.
+    pub(crate) fn lock_stats(&self) -> MutexGuard<'_, ThreadStats> {
         self.published
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is remembered of the last probes. A thread that died while writing it
-    /// left probes, no broken invariant.
-    pub(crate) fn trace(&self) -> MutexGuard<'_, Trace> {
+    /// Locks the history of recent probes. A poisoned lock is ignored, because a partial update of
+    /// the history breaks no invariant.
+    pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
         self.trace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same for the thread itself; nothing while somebody looks.
-    pub(crate) fn try_trace(&self) -> Option<MutexGuard<'_, Trace>> {
+    /// Locks the history of recent probes without blocking. Returns `None` if a reader holds the
+    /// lock.
+    pub(crate) fn try_lock_trace(&self) -> Option<MutexGuard<'_, Trace>> {
         match self.trace.try_lock() {
             Ok(trace) => Some(trace),
             Err(TryLockError::Poisoned(trace)) => Some(trace.into_inner()),

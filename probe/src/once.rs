@@ -1,4 +1,4 @@
-//! One probe, for people at a terminal.
+//! Runs a single probe for command-line use.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -14,30 +14,31 @@ use crate::error::StartError;
 use crate::options::{Backend, Options};
 use crate::prober::Prober;
 
-/// What one probe found.
+/// The result of a single probe that [`once`] ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OnceReport {
-    /// Pass, fail or not measured, and why.
+    /// The outcome of the probe (passed, failed or not measured), with its reason.
     pub outcome: Outcome,
-    /// How long each phase took.
+    /// The duration of each phase of the probe.
     pub phases: Phases,
-    /// The driver that probed.
+    /// The I/O driver that ran the probe.
     pub backend: Backend,
-    /// Why it is not io_uring, if it might have been.
+    /// The reason why io_uring was not used, if the options allowed it and it was unavailable.
     pub fallback: Option<String>,
-    /// What it said and heard.
+    /// The transcript of the data that the probe sent and received.
+    #[doc(alias = "transcript")]
     pub tape: Tape,
 }
 
-/// How much longer than its timeout a probe is waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The extra time to wait for the probe's report, in addition to twice its timeout.
+const REPORT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Probes `spec` one time on a
-/// thread of its own.
+/// Probes `spec` once on a dedicated thread, and blocks until the probe has finished.
 ///
 /// # Errors
 ///
-/// The thread cannot be started.
+/// Fails if the probe thread cannot be started.
+#[doc(alias = "probe_once")]
 pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError> {
     let parker = Parker::new();
     let unparker = parker.unparker().clone();
@@ -47,9 +48,9 @@ pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError
         ..options.clone()
     };
     let mut prober = Prober::start(options, Arc::new(move || unparker.unpark()))?;
-    let until = clock::now() + spec.timeout * 2 + PATIENCE;
+    let until = clock::now() + spec.timeout * 2 + REPORT_GRACE_PERIOD;
     let recorder = Arc::<Recorder>::default();
-    prober.record(&recorder);
+    prober.start_recording(&recorder);
     prober.ask(Tenant::NOBODY, Arc::new(spec), 0);
     prober.flush();
     let mut outcome = Outcome::NotMeasured(Unmeasured::Internal);

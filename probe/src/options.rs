@@ -1,4 +1,4 @@
-//! How a prober is set up.
+//! The configuration of a prober, and its validation.
 
 use core::fmt;
 use core::str::FromStr;
@@ -8,46 +8,45 @@ use std::path::PathBuf;
 use watchfire_probe_core::crowd::Limits;
 use watchfire_probe_core::limits::SLOTS;
 
-/// How to start a [`Prober`](crate::Prober).
+/// The settings with which a [`Prober`](crate::Prober) starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Probe threads, each with a ring or an epoll of its own; at least 1.
+    /// The number of probe threads, at least 1. Each thread has its own ring or epoll instance.
     pub threads: usize,
-    /// Which driver to run on.
+    /// The I/O driver that the probe threads use.
     pub backend: Backend,
-    /// Cores to pin the threads to, in turn; none leaves them to the kernel.
+    /// The CPU cores to which the threads are pinned, in round-robin order. `None` disables
+    /// pinning.
     pub pin_cores: Option<Vec<usize>>,
-    /// The User-Agent of HTTP checks.
+    /// The value of the `User-Agent` header in HTTP checks.
     pub user_agent: String,
-    /// Connections at once per thread, those kept open included; at most
-    /// [`SLOTS`], and at most what the limit on open files allows. Due checks
-    /// beyond it wait in the order in which they fell due.
+    /// The maximum number of concurrent connections per thread, including idle keep-alive
+    /// connections. It must not exceed [`SLOTS`], and the limit on open files can lower it. At the
+    /// limit, checks wait in the order in which they became due.
     pub in_flight_max: u32,
-    /// Addresses to probe from, by turns among those of the target's family;
-    /// none lets the kernel choose.
+    /// The source addresses of probes. Probes rotate through the addresses of the target's family.
+    /// If there are none, the kernel selects the address.
     pub source_addrs: Vec<IpAddr>,
-    /// Local ports to probe from, both ends included; the host's range if
-    /// none.
+    /// The inclusive range of local ports for probes. `None` uses the host's ephemeral port range.
     pub port_range: Option<(u16, u16)>,
-    /// Mark of the probes' packets (`SO_MARK`, needs `CAP_NET_ADMIN`).
+    /// The firewall mark for probe packets (`SO_MARK`), which requires `CAP_NET_ADMIN`.
     pub mark: Option<u32>,
-    /// Differentiated services code point of the probes' packets, 0 to 63.
+    /// The differentiated services code point (DSCP) of probe packets, from 0 to 63.
     pub dscp: Option<u8>,
-    /// Let the kernel give up on its own too (`TCP_SYNCNT`,
-    /// `TCP_USER_TIMEOUT`), should this process ever fail to close a
-    /// connection. Costs two socket options per connection.
+    /// Whether to set kernel timeouts on each connection (`TCP_SYNCNT` and `TCP_USER_TIMEOUT`), in
+    /// case this process fails to close it. This costs two socket options per connection.
     pub backstops: bool,
-    /// Probes per second to one address, whatever is configured; none is no
-    /// cap.
+    /// The maximum number of probes per second to one IP address, regardless of the checks'
+    /// intervals. `None` disables the limit.
     pub rate_per_address: Option<u32>,
-    /// Probes per second to one prefix; none is no cap.
+    /// The maximum number of probes per second to one network prefix. `None` disables the limit.
     pub rate_per_prefix: Option<u32>,
-    /// Length of such a prefix for IPv4, bits.
+    /// The IPv4 prefix length for `rate_per_prefix`, in bits.
     pub prefix_len_v4: u8,
-    /// Length of such a prefix for IPv6, bits.
+    /// The IPv6 prefix length for `rate_per_prefix`, in bits.
     pub prefix_len_v6: u8,
-    /// Certificates that HTTPS checks trust, as one file of PEM; the system's
-    /// if none.
+    /// The PEM file of the CA certificates that TLS checks trust. `None` uses the system's CA
+    /// bundle.
     pub tls_roots: Option<PathBuf>,
 }
 
@@ -73,20 +72,20 @@ impl Default for Options {
     }
 }
 
-/// Which driver probes.
+/// The I/O driver that the probe threads use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Backend {
-    /// io_uring where it works, epoll elsewhere.
+    /// Uses io_uring if it is available, and epoll otherwise.
     #[default]
     Auto,
-    /// io_uring, or an error.
+    /// Uses io_uring, and fails to start if it is unavailable.
     IoUring,
-    /// epoll.
+    /// Always uses epoll.
     Epoll,
 }
 
 impl Backend {
-    /// As it is written in a configuration: `auto`, `io_uring` or `epoll`.
+    /// Returns the backend's name in the configuration: `auto`, `io_uring` or `epoll`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -103,7 +102,7 @@ impl fmt::Display for Backend {
     }
 }
 
-/// A text that names no backend.
+/// The error for a string that is not the name of a [`Backend`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not a probe backend; use \"auto\", \"io_uring\" or \"epoll\"")]
 pub struct UnknownBackend(String);
@@ -119,41 +118,42 @@ impl FromStr for Backend {
     }
 }
 
-/// What is wrong with [`Options`].
+/// A validation error in [`Options`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// No thread, or more than there can be.
+    /// The number of threads is 0 or exceeds [`THREADS_MAX`].
     #[error("the number of probe threads ({0}) is out of range; use 1 to {THREADS_MAX}")]
     Threads(usize),
-    /// No connection at all, or more than there can be.
+    /// The limit on concurrent probes is 0 or exceeds [`SLOTS`].
     #[error("the limit on concurrent probes ({0}) is out of range; use 1 to {SLOTS}")]
     InFlight(u32),
-    /// The range is empty or holds port 0.
+    /// The port range is empty or includes port 0.
     #[error(
         "the port range {0}-{1} is invalid; put the lower port first, and do not include port 0"
     )]
     PortRange(u16, u16),
-    /// Not six bits.
+    /// The DSCP value does not fit into six bits.
     #[error("DSCP {0} is out of range; use 0 to 63")]
     Dscp(u8),
-    /// A cap that would stop everything.
+    /// A rate limit is 0, which would block every probe.
     #[error(
         "a rate limit of 0 probes per second would block every probe; use a limit of at least 1"
     )]
     RateZero,
-    /// Longer than an address.
+    /// A prefix length exceeds the length of the address.
     #[error("a prefix length of {0} bits is longer than the address")]
     PrefixLen(u8),
-    /// An empty list of cores.
+    /// The list of cores for pinning is empty.
     #[error("the list of cores for pinning is empty; omit the list to disable pinning")]
     NoCores,
 }
 
-/// Most probe threads. More are refused.
+/// The maximum number of probe threads. Validation rejects a larger number.
 pub const THREADS_MAX: usize = 1_024;
 
 impl Options {
-    /// How many probes per second may go to one destination.
+    /// Returns the per-address and per-prefix rate limits.
+    #[doc(alias = "rate_limits")]
     #[must_use]
     pub const fn limits(&self) -> Limits {
         Limits {
@@ -164,11 +164,11 @@ impl Options {
         }
     }
 
-    /// Whether the options make sense together.
+    /// Checks that every option is within its valid range.
     ///
     /// # Errors
     ///
-    /// The first that does not, with what to do about it.
+    /// Returns an error for the first invalid option.
     pub fn validate(&self) -> Result<(), OptionsError> {
         if !(1..=THREADS_MAX).contains(&self.threads) {
             return Err(OptionsError::Threads(self.threads));

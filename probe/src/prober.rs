@@ -1,8 +1,8 @@
-//! The handle that holds the probe threads: checks go in, reports come out.
+//! The handle to the probe threads, which accepts checks and returns reports.
 //!
-//! Nothing here waits. Commands that find no room stay in the handle, merged
-//! by check, until the next flush; reports that find no room stay with their
-//! thread, merged by check, until they are polled.
+//! Sending commands and polling reports never block. If a command queue is full, the commands stay
+//! in the handle, merged by check, until the next flush. If a report queue is full, the reports
+//! stay in their thread, merged by check, until the queue has been polled.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,54 +20,54 @@ use crate::error::StartError;
 use crate::limits::{ASKS_WAITING, COMMANDS};
 use crate::mailbox::{Mailbox, ThreadCommand};
 use crate::options::{Backend, Options};
-use crate::paces::Paces;
-use crate::start::{self, Started};
+use crate::rate_limiters::RateLimiters;
+use crate::start::{self, StartedThreads};
 use crate::statistics::Statistics;
 use crate::tls_roots::Trust;
 use crate::worker::Waker;
 
-/// The probe threads.
+/// A handle that owns the probe threads, sends checks to them and receives their reports.
 ///
-/// Dropping it ends the threads: what is in flight is reset and measures nothing.
+/// Dropping the handle stops the threads. Probes in flight are reset and produce no result.
 pub struct Prober {
-    lanes: Vec<Lane>,
+    threads: Vec<ThreadHandle>,
     statistics: Statistics,
-    paces: Paces,
+    rate_limiters: RateLimiters,
     backend: Backend,
     fallback: Option<String>,
-    /// Questions that found no room anywhere.
+    /// The replies to one-off probe requests that were rejected because too many were waiting.
     refused: VecDeque<Report>,
     waker: Waker,
-    /// The lane to poll first.
-    turn: usize,
+    /// The index of the thread whose reports are polled first.
+    next_poll_index: usize,
 }
 
 impl std::fmt::Debug for Prober {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Prober")
-            .field("lanes", &self.lanes)
+            .field("lanes", &self.threads)
             .field("backend", &self.backend)
             .finish_non_exhaustive()
     }
 }
 
-/// One thread, and what waits to be told to it.
+/// The handle of one probe thread, with the commands that have not been sent to it yet.
 #[derive(Debug)]
-struct Lane {
+struct ThreadHandle {
     mailbox: Arc<Mailbox>,
     thread: Option<JoinHandle<()>>,
-    pending: HashMap<CheckId, Pending>,
-    /// The checks of `pending`, in the order in which they got there.
+    pending: HashMap<CheckId, PendingCommands>,
+    /// The keys of `pending`, in insertion order.
     order: VecDeque<CheckId>,
-    asks: VecDeque<ThreadCommand>,
-    /// What the thread is to trust by, if it was not told yet.
+    probe_requests: VecDeque<ThreadCommand>,
+    /// A new TLS context that has not been sent to the thread yet.
     trust: Option<Arc<TlsContext>>,
 }
 
-/// What one check's thread is to be told: only the last word counts.
+/// The unsent commands for one check. A later command replaces an earlier one of the same kind.
 #[derive(Debug, Default)]
-struct Pending {
-    /// Stop it; before the start, if there is one.
+struct PendingCommands {
+    /// Whether to stop the check. The stop command is sent before any start command.
     stop: bool,
     start: Option<ThreadCommand>,
     retarget: Option<ThreadCommand>,
@@ -76,72 +76,72 @@ struct Pending {
 }
 
 impl Prober {
-    /// Starts the threads. `waker` is called, mostly on them, whenever there is
-    /// something to [`poll`](Self::poll); it must not block.
+    /// Starts the probe threads. `waker` is called whenever there is a report to
+    /// [`poll`](Self::poll), usually on a probe thread, and must not block.
     ///
     /// # Errors
     ///
-    /// What is wrong with the options or the host, and the way out. Nothing is
-    /// left running.
+    /// Fails if the options are invalid or the host cannot support them. No thread is left running.
     pub fn start(options: Options, waker: Waker) -> Result<Self, StartError> {
-        Self::start_paced(options, waker, Pacing::Scheduled)
+        Self::start_with_pacing(options, waker, Pacing::Scheduled)
     }
 
-    /// Whether the driver that the options insist on works here. Nothing is left
-    /// running.
+    /// Checks that the backend that `options` requires is available on this host, without starting
+    /// the probe threads.
     ///
     /// # Errors
     ///
-    /// Why it does not.
+    /// Returns the reason why the backend is unavailable.
     pub fn try_backend(options: &Options) -> Result<(), StartError> {
-        start::choose(options).map(drop)
+        start::select_backend(options).map(drop)
     }
 
-    pub(crate) fn start_paced(
+    pub(crate) fn start_with_pacing(
         options: Options,
         waker: Waker,
         pacing: Pacing,
     ) -> Result<Self, StartError> {
         options.validate()?;
-        let paces = Paces::new(&options);
-        let Started {
+        let rate_limiters = RateLimiters::new(&options);
+        let StartedThreads {
             threads,
             backend,
             fallback,
-        } = start::start(&options, &waker, pacing)?;
+        } = start::start_threads(&options, &waker, pacing)?;
         let mailboxes = threads.iter().map(|(mailbox, _)| Arc::clone(mailbox));
         let statistics = Statistics::new(mailboxes.collect());
-        let lanes = threads
+        let threads = threads
             .into_iter()
-            .map(|(mailbox, thread)| Lane {
+            .map(|(mailbox, thread)| ThreadHandle {
                 mailbox,
                 thread: Some(thread),
                 pending: HashMap::new(),
                 order: VecDeque::new(),
-                asks: VecDeque::new(),
+                probe_requests: VecDeque::new(),
                 trust: None,
             })
             .collect();
         Ok(Self {
-            lanes,
+            threads,
             statistics,
-            paces,
+            rate_limiters,
             backend,
             fallback,
             refused: VecDeque::new(),
             waker,
-            turn: 0,
+            next_poll_index: 0,
         })
     }
 
-    /// Probes a check of this tenant from now on, who shares places and allowances with
-    /// others. Takes effect with the next [`flush`](Self::flush).
+    /// Starts probing the check `spec` for `tenant`, which shares concurrency slots and rate limits
+    /// with the other tenants. Takes effect with the next [`flush`](Self::flush).
     ///
-    /// A check that is probed already goes on as it is and inherits nothing.
+    /// A check that is already running continues unchanged and ignores the inherited state in
+    /// `start`.
     pub fn start_check(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, start: Start) {
         let id = spec.id();
-        let caps = self.paces.of(spec.target.ip(), tenant);
-        self.lane(id).pending(id).start = Some(ThreadCommand::Start {
+        let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
+        self.thread_for_check(id).pending_commands(id).start = Some(ThreadCommand::Start {
             id,
             spec,
             start,
@@ -149,29 +149,31 @@ impl Prober {
         });
     }
 
-    /// Goes on with a check of this tenant at the address of `spec`, which is another
-    /// one of its name's: see [`Engine::retarget`]. Takes effect with the next flush.
+    /// Moves a running check of `tenant` to the address in `spec`, which is another address of the
+    /// same host name. See [`Engine::retarget`]. Takes effect with the next flush.
     ///
     /// [`Engine::retarget`]: watchfire_probe_core::Engine::retarget
     pub fn retarget(&mut self, tenant: Tenant, spec: Arc<CheckSpec>) {
         let id = spec.id();
-        let caps = self.paces.of(spec.target.ip(), tenant);
-        self.lane(id).pending(id).retarget = Some(ThreadCommand::Retarget { id, spec, caps });
+        let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
+        self.thread_for_check(id).pending_commands(id).retarget =
+            Some(ThreadCommand::Retarget { id, spec, caps });
     }
 
-    /// Probes a check no more. Takes effect with the next flush; a report of it
-    /// that is on its way still comes.
+    /// Stops probing the check `id`. Takes effect with the next flush. A report that is already
+    /// queued is still delivered.
     pub fn stop_check(&mut self, id: CheckId) {
-        *self.lane(id).pending(id) = Pending {
+        *self.thread_for_check(id).pending_commands(id) = PendingCommands {
             stop: true,
-            ..Pending::default()
+            ..PendingCommands::default()
         };
     }
 
-    /// Reports the next measured outcome of a check even if nothing changes.
-    /// Takes effect with the next flush.
+    /// Requests a report of the next measured outcome of the check `id`, even if its verdict does
+    /// not change. Takes effect with the next flush.
+    #[doc(alias = "report_next_outcome")]
     pub fn attend(&mut self, id: CheckId) {
-        self.lane(id).pending(id).attend = true;
+        self.thread_for_check(id).pending_commands(id).attend = true;
     }
 
     /// Brings the next probe of a check forward: see [`Engine::expedite`]. Takes effect with the
@@ -179,39 +181,51 @@ impl Prober {
     ///
     /// [`Engine::expedite`]: watchfire_probe_core::Engine::expedite
     pub fn expedite(&mut self, id: CheckId) {
-        self.lane(id).pending(id).expedite = true;
+        self.thread_for_check(id).pending_commands(id).expedite = true;
     }
 
-    /// Where the POP's checks ask for more than may be sent, each has a longer interval
-    /// from now on, those that are probed already included.
+    /// Applies the minimum probe intervals in `crowds`, which slow down the checks of destinations
+    /// where the POP's total demand exceeds a rate limit. Running checks are also affected.
+    #[doc(alias = "set_destination_demand")]
     pub fn share_out(&mut self, crowds: Arc<Crowds>) {
-        self.paces.share_out(crowds);
+        self.rate_limiters.set_min_intervals(crowds);
     }
 
-    /// Whether what is in doubt is probed at its fast interval, as it is unless
-    /// this says otherwise. Each thread follows with its next turn.
-    pub fn set_hurry(&mut self, hurry: bool) {
-        for lane in &self.lanes {
-            lane.mailbox.hurry.store(hurry, Ordering::Relaxed);
+    /// Sets whether checks whose verdict is in doubt are probed at their `fast_interval`. The
+    /// default is `true`. Each thread applies the setting in its next loop iteration.
+    #[doc(alias = "set_fast_interval_enabled")]
+    pub fn set_hurry(&mut self, use_fast_interval: bool) {
+        for handle in &self.threads {
+            handle
+                .mailbox
+                .use_fast_interval
+                .store(use_fast_interval, Ordering::Relaxed);
         }
     }
 
-    /// This server's wall clock is ahead of the time by so many seconds, or behind: certificates
-    /// are judged by the time. Each thread follows within two seconds.
+    /// Sets the number of seconds by which this host's wall clock is ahead of the true time.
+    /// `ahead_s` is negative if the clock is behind. Certificates are validated against the
+    /// corrected time. Each thread applies the offset within two seconds.
+    #[doc(alias = "set_clock_offset")]
     pub fn correct_clock(&self, ahead_s: i64) {
-        for lane in &self.lanes {
-            lane.mailbox.clock_ahead_s.store(ahead_s, Ordering::Relaxed);
+        for handle in &self.threads {
+            handle
+                .mailbox
+                .clock_ahead_s
+                .store(ahead_s, Ordering::Relaxed);
         }
     }
 
-    /// Probes `spec` once, now, beside any schedule; the answer is a
-    /// [`ReportKind::Opinion`]. Takes effect with the next [`flush`](Self::flush).
+    /// Probes `spec` once, immediately and independently of any schedule. The result is a
+    /// [`ReportKind::Opinion`] that carries the request ID `ask`. Takes effect with the next
+    /// [`flush`](Self::flush).
+    #[doc(alias = "request_second_opinion")]
     pub fn ask(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, ask: u64) {
         let id = spec.id();
-        let caps = self.paces.of(spec.target.ip(), tenant);
-        let lane = self.lane(id);
-        if lane.asks.len() < ASKS_WAITING {
-            lane.asks.push_back(ThreadCommand::Ask {
+        let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
+        let handle = self.thread_for_check(id);
+        if handle.probe_requests.len() < ASKS_WAITING {
+            handle.probe_requests.push_back(ThreadCommand::ProbeOnce {
                 id,
                 spec,
                 ask,
@@ -220,7 +234,7 @@ impl Prober {
             return;
         }
         if self.refused.len() >= ASKS_WAITING {
-            // Silence is an answer too.
+            // Drop the request, because a missing reply is equivalent to a reply without a vote.
             return;
         }
         self.refused.push_back(Report {
@@ -237,126 +251,127 @@ impl Prober {
         (self.waker)();
     }
 
-    /// Records on this what is said and heard from now on, of a prober that was
-    /// just started for one probe.
-    pub(crate) fn record(&self, recorder: &Arc<Recorder>) {
-        for lane in &self.lanes {
-            lane.send(ThreadCommand::Record(Arc::clone(recorder)));
+    /// Records all data that probes send and receive in `recorder`. Call this only on a prober that
+    /// was just started for a single probe.
+    pub(crate) fn start_recording(&self, recorder: &Arc<Recorder>) {
+        for handle in &self.threads {
+            handle.send_command(ThreadCommand::Record(Arc::clone(recorder)));
         }
     }
 
-    /// Sessions that begin from now on trust by this. Takes effect with the next
-    /// flush; connections that are kept open go on.
+    /// Makes new TLS sessions use the CA certificates in `trust`. Takes effect with the next flush.
+    /// Existing keep-alive connections are not affected.
+    #[doc(alias = "set_trusted_roots")]
     pub fn trust(&mut self, trust: &Trust) {
-        for lane in &mut self.lanes {
-            lane.trust = Some(Arc::clone(&trust.context));
+        for handle in &mut self.threads {
+            handle.trust = Some(Arc::clone(&trust.context));
         }
     }
 
-    /// Hands what waits to the threads and wakes them. Returns whether
-    /// everything found room; the rest waits for the next flush, which a
-    /// caller does at the latest when it is woken or after some milliseconds.
+    /// Sends the pending commands to the probe threads and wakes them. Returns `false` if a queue
+    /// was full and commands remain. The caller must then flush again when it is woken, or after a
+    /// few milliseconds at the latest.
     pub fn flush(&mut self) -> bool {
         let mut all = true;
-        for lane in &mut self.lanes {
-            all &= lane.flush();
+        for handle in &mut self.threads {
+            all &= handle.flush();
         }
         all
     }
 
-    /// The next report, if there is one.
+    /// Returns the next report from any probe thread, or `None` if no report is waiting.
     pub fn poll(&mut self) -> Option<Report> {
         if let Some(report) = self.refused.pop_front() {
             return Some(report);
         }
-        for step in 0..self.lanes.len() {
-            let lane = (self.turn + step) % self.lanes.len();
-            if let Some(report) = self.lanes[lane].mailbox.reports.pop() {
-                self.turn = lane;
+        for step in 0..self.threads.len() {
+            let index = (self.next_poll_index + step) % self.threads.len();
+            if let Some(report) = self.threads[index].mailbox.reports.pop() {
+                self.next_poll_index = index;
                 return Some(report);
             }
         }
-        self.turn = (self.turn + 1) % self.lanes.len();
+        self.next_poll_index = (self.next_poll_index + 1) % self.threads.len();
         None
     }
 
     /// Returns `true` if commands or reports are queuing up between this handle and a thread.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        self.lanes.iter().any(|lane| {
-            let reports = &lane.mailbox.reports;
-            lane.order.len() > COMMANDS || 2 * reports.len() > reports.capacity()
+        self.threads.iter().any(|handle| {
+            let reports = &handle.mailbox.reports;
+            handle.order.len() > COMMANDS || 2 * reports.len() > reports.capacity()
         })
     }
 
-    /// What the threads did and whether they can, to be looked at from any thread.
+    /// Returns the statistics and health of the probe threads, which any thread can read.
     #[must_use]
     pub const fn statistics(&self) -> &Statistics {
         &self.statistics
     }
 
-    /// The driver that probes: io_uring or epoll, never auto.
+    /// Returns the I/O driver in use, which is never [`Backend::Auto`].
     #[must_use]
     pub const fn backend(&self) -> Backend {
         self.backend
     }
 
-    /// Why io_uring was not taken though it was allowed, in one line for the
-    /// log.
+    /// Returns a log message that explains why io_uring is not used, if the options allowed it and
+    /// it was unavailable.
     #[must_use]
     pub fn fallback(&self) -> Option<&str> {
         self.fallback.as_deref()
     }
 
-    /// The lane of a check: always the same.
-    fn lane(&mut self, id: CheckId) -> &mut Lane {
-        let lanes = self.lanes.len() as u128;
-        // The upper bits choose the thread, the lower ones the phase.
-        let lane = (u128::from(id.prefix()) * lanes) >> 64;
-        &mut self.lanes[lane as usize]
+    /// Returns the thread that runs the check `id`. A check always maps to the same thread.
+    fn thread_for_check(&mut self, id: CheckId) -> &mut ThreadHandle {
+        let count = self.threads.len() as u128;
+        // The upper bits of the ID select the thread, and the lower bits select the check's phase.
+        let index = (u128::from(id.prefix()) * count) >> 64;
+        &mut self.threads[index as usize]
     }
 }
 
 impl Drop for Prober {
     fn drop(&mut self) {
-        for lane in &self.lanes {
-            lane.mailbox.dismiss();
+        for handle in &self.threads {
+            handle.mailbox.request_shutdown();
         }
-        for lane in &mut self.lanes {
-            if let Some(thread) = lane.thread.take() {
-                // Its panic was printed when it happened.
+        for handle in &mut self.threads {
+            if let Some(thread) = handle.thread.take() {
+                // If the thread panicked, the panic hook has already printed the message.
                 let _ = thread.join();
             }
         }
     }
 }
 
-impl Lane {
-    fn pending(&mut self, id: CheckId) -> &mut Pending {
+impl ThreadHandle {
+    fn pending_commands(&mut self, id: CheckId) -> &mut PendingCommands {
         self.pending.entry(id).or_insert_with(|| {
             self.order.push_back(id);
-            Pending::default()
+            PendingCommands::default()
         })
     }
 
     fn flush(&mut self) -> bool {
         let mut any = false;
         let all = loop {
-            if self.order.is_empty() && self.asks.is_empty() && self.trust.is_none() {
+            if self.order.is_empty() && self.probe_requests.is_empty() && self.trust.is_none() {
                 break true;
             }
-            // A check's words go together, or wait together.
-            if self.mailbox.commands.capacity() - self.mailbox.commands.len() < WORDS_PER_CHECK {
+            // All commands for one check are sent together, so there must be room for all of them.
+            if self.mailbox.commands.capacity() - self.mailbox.commands.len() < COMMANDS_PER_CHECK {
                 break false;
             }
             if let Some(trust) = self.trust.take() {
                 any = true;
-                self.send(ThreadCommand::Trust(trust));
+                self.send_command(ThreadCommand::Trust(trust));
                 continue;
             }
-            if let Some(ask) = self.asks.pop_front() {
+            if let Some(ask) = self.probe_requests.pop_front() {
                 any = true;
-                self.send(ask);
+                self.send_command(ask);
                 continue;
             }
             let Some(id) = self.order.pop_front() else {
@@ -367,33 +382,33 @@ impl Lane {
             };
             any = true;
             if pending.stop {
-                self.send(ThreadCommand::Stop(id));
+                self.send_command(ThreadCommand::Stop(id));
             }
             if let Some(start) = pending.start {
-                self.send(start);
+                self.send_command(start);
             }
             if let Some(retarget) = pending.retarget {
-                self.send(retarget);
+                self.send_command(retarget);
             }
             if pending.attend {
-                self.send(ThreadCommand::Attend(id));
+                self.send_command(ThreadCommand::ReportNextOutcome(id));
             }
             if pending.expedite {
-                self.send(ThreadCommand::Expedite(id));
+                self.send_command(ThreadCommand::Expedite(id));
             }
         };
         if any {
-            self.mailbox.ring();
+            self.mailbox.wake_thread();
         }
         all
     }
 
-    fn send(&self, command: ThreadCommand) {
+    fn send_command(&self, command: ThreadCommand) {
         let sent = self.mailbox.commands.push(command);
-        // This handle is the queue's only producer, and it looked before.
-        debug_assert!(sent.is_ok(), "room was there");
+        // This handle is the queue's only producer, and it has checked that there is room.
+        debug_assert!(sent.is_ok(), "the command queue has room");
     }
 }
 
-/// Most commands that one check's pending words make.
-const WORDS_PER_CHECK: usize = 5;
+/// The maximum number of commands that can be pending for one check.
+const COMMANDS_PER_CHECK: usize = 5;

@@ -1,4 +1,5 @@
-//! Starts the probe threads: chooses the driver, makes room for files, pins.
+//! Starts the probe threads: selects the driver, raises the limit on open files and pins threads to
+//! cores.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -18,7 +19,7 @@ use crate::driver::epoll::EpollDriver;
 use crate::driver::features::{Fallback, Feature, Features};
 use crate::driver::socket::SocketPlans;
 use crate::driver::uring::UringDriver;
-use crate::driver::{trials, uring_setup};
+use crate::driver::{detection, uring_setup};
 use crate::error::{StartError, UringError};
 use crate::limits::{FILES_BESIDE, FILES_PARTS};
 use crate::mailbox::Mailbox;
@@ -26,46 +27,48 @@ use crate::options::{Backend, Options};
 use crate::tls_roots::Trust;
 use crate::worker::{Waker, Worker};
 
-/// The threads that run.
-pub(crate) struct Started {
+/// The running probe threads and the driver that was selected for them.
+pub(crate) struct StartedThreads {
     pub(crate) threads: Vec<(Arc<Mailbox>, JoinHandle<()>)>,
-    /// The driver that they run on.
+    /// The I/O driver that the threads use.
     pub(crate) backend: Backend,
-    /// Why it is not io_uring, if it might have been.
+    /// The reason why io_uring is not used, if the options allowed it and it was unavailable.
     pub(crate) fallback: Option<String>,
 }
 
-/// 32 bytes that nobody else knows: the standard library has the kernel's randomness.
-fn seed() -> [u8; 32] {
+/// Returns 32 unpredictable bytes, derived from the random keys that the standard library obtains
+/// from the kernel.
+fn random_seed() -> [u8; 32] {
     let random = RandomState::new();
     let mut seed = [0; 32];
-    for (place, part) in seed.chunks_exact_mut(8).enumerate() {
-        part.copy_from_slice(&random.hash_one(place).to_ne_bytes());
+    for (index, part) in seed.chunks_exact_mut(8).enumerate() {
+        part.copy_from_slice(&random.hash_one(index).to_ne_bytes());
     }
     seed
 }
 
-/// Starts all threads, or none.
-pub(crate) fn start(
+/// Starts all probe threads. If one fails to start, stops the others and returns the error.
+pub(crate) fn start_threads(
     options: &Options,
     waker: &Waker,
     pacing: Pacing,
-) -> Result<Started, StartError> {
-    let Choice {
+) -> Result<StartedThreads, StartError> {
+    let BackendChoice {
         backend,
         fallback,
         features,
-    } = choose(options)?;
+    } = select_backend(options)?;
     for fallback in features.fallbacks() {
         tracing::info!("{fallback}");
     }
     let now = clock::now();
-    let wall_us = clock::wall_us();
+    let wall_us = clock::wall_clock_us();
     let tls = Trust::read(options)?.context;
-    // No two servers, and no two threads, start what they gathered at one time.
+    // Shift each schedule, so that different servers and threads do not start their batches of
+    // probes at the same instant.
     let own_shift_us = RandomState::new().hash_one(wall_us) % GRIDS_US[0];
     let config = EngineConfig {
-        slots: slots(options, uses_direct_descriptors(options, &features)),
+        slots: slots_per_thread(options, uses_direct_descriptors(options, &features)),
         pacing,
         user_agent: options.user_agent.clone(),
         schedule: Schedule::new(now, wall_us),
@@ -82,7 +85,7 @@ pub(crate) fn start(
         let apart_us = GRIDS_US[0] * index as u64 / options.threads as u64;
         let config = EngineConfig {
             schedule: config.schedule.shifted(own_shift_us + apart_us),
-            seed: seed(),
+            seed: random_seed(),
             ..config.clone()
         };
         let started = start_thread(
@@ -97,7 +100,7 @@ pub(crate) fn start(
             Ok(thread) => threads.push(thread),
             Err(error) => {
                 for (mailbox, _) in &threads {
-                    mailbox.dismiss();
+                    mailbox.request_shutdown();
                 }
                 for (_, thread) in threads {
                     let _ = thread.join();
@@ -106,7 +109,7 @@ pub(crate) fn start(
             }
         }
     }
-    Ok(Started {
+    Ok(StartedThreads {
         threads,
         backend,
         fallback,
@@ -114,9 +117,9 @@ pub(crate) fn start(
 }
 
 /// The driver to run on, and the kernel features that it can use.
-pub(crate) struct Choice {
+pub(crate) struct BackendChoice {
     backend: Backend,
-    /// Why the driver is not io_uring, if the options allow io_uring.
+    /// The reason why io_uring is not used, if the options allowed it and it was unavailable.
     fallback: Option<String>,
     features: Features,
 }
@@ -127,7 +130,7 @@ pub(crate) struct Choice {
 ///
 /// Fails if the backend that `options` requires is unavailable.
 pub fn fallbacks(options: &Options) -> Result<Vec<Fallback>, StartError> {
-    Ok(choose(options)?.features.fallbacks().to_vec())
+    Ok(select_backend(options)?.features.fallbacks().to_vec())
 }
 
 /// Checks that probes can use the local ports in `options.port_range`.
@@ -139,20 +142,20 @@ pub fn try_port_range(options: &Options) -> io::Result<()> {
     if options.port_range.is_none() {
         return Ok(());
     }
-    // `choose` reports an invalid environment.
+    // `select_backend` reports an invalid environment variable.
     let mut features = Features::from_env().unwrap_or_default();
-    trials::test_sockets(&mut features, options.port_range);
+    detection::detect_socket_features(&mut features, options.port_range);
     SocketPlans::new(options, features).try_port_range()
 }
 
 /// Selects the driver and detects its features.
-pub(crate) fn choose(options: &Options) -> Result<Choice, StartError> {
+pub(crate) fn select_backend(options: &Options) -> Result<BackendChoice, StartError> {
     let mut features = Features::from_env().unwrap_or_else(|error| {
         tracing::warn!("{error}; no feature is disabled");
         Features::default()
     });
-    trials::test_sockets(&mut features, options.port_range);
-    let mut choice = Choice {
+    detection::detect_socket_features(&mut features, options.port_range);
+    let mut choice = BackendChoice {
         backend: Backend::Epoll,
         fallback: None,
         features,
@@ -160,14 +163,14 @@ pub(crate) fn choose(options: &Options) -> Result<Choice, StartError> {
     if options.backend == Backend::Epoll {
         return Ok(choice);
     }
-    // Tried on a thread of its own, as a ring belongs to the thread that made
-    // it; the same size as the real ones, so that what fails, fails here.
-    let slots = slots(options, true);
+    // Test on a separate thread, because a ring belongs to the thread that created it. The test
+    // ring has the same size as the real rings, so that any failure appears here.
+    let slots = slots_per_thread(options, true);
     let mut features = choice.features.clone();
     let tried = std::thread::Builder::new()
         .name("probe-try".to_owned())
         .spawn(move || {
-            trials::test_ring(&mut features, uring_setup::ring(slots)?);
+            detection::detect_ring_features(&mut features, uring_setup::create_ring(slots)?);
             Ok(features)
         })
         .map_err(StartError::Thread)?
@@ -197,22 +200,25 @@ fn uses_direct_descriptors(options: &Options, features: &Features) -> bool {
         Feature::RingSocketOptions,
         Feature::RingBind,
     ];
-    options.port_range.is_none() && needed.into_iter().all(|feature| features.has(feature))
+    options.port_range.is_none()
+        && needed
+            .into_iter()
+            .all(|feature| features.is_available(feature))
 }
 
-/// Connections at once per thread: what is wanted, or what the limit on open
-/// files allows. The soft limit is raised as far as the hard one lets it.
-fn slots(options: &Options, is_direct: bool) -> u32 {
+/// Returns the number of concurrent connections per thread: `in_flight_max`, or fewer if the limit
+/// on open files requires it. Raises the soft limit to the hard limit first.
+fn slots_per_thread(options: &Options, is_direct: bool) -> u32 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return options.in_flight_max;
     };
     if soft < hard {
-        // Not needed for correctness: what is missing, waits.
+        // A failure is harmless, because probes wait if there are too few slots.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(soft, |(soft, _)| soft);
     let per_thread = if is_direct {
-        // Each ring has a table of its own, as large as the limit allows.
+        // Each ring has its own file table, which can be as large as the limit.
         limit
     } else {
         let for_probes = limit.saturating_sub(FILES_BESIDE).max(limit / FILES_PARTS);
@@ -233,24 +239,24 @@ fn start_thread(
     waker: &Waker,
 ) -> Result<(Arc<Mailbox>, JoinHandle<()>), StartError> {
     let mailbox = Arc::new(Mailbox::new(threads).map_err(StartError::Wake)?);
-    // The pulse beats from the start: a thread that comes late is not stuck.
+    // Set an initial heartbeat, so that a thread that is slow to start is not reported as stuck.
     mailbox
-        .pulse
-        .beat_us
+        .health
+        .heartbeat_us
         .store(clock::now().0, Ordering::Relaxed);
     let (ready, is_ready) = sync_channel(1);
-    let theirs = Arc::clone(&mailbox);
+    let thread_mailbox = Arc::clone(&mailbox);
     let (plans, waker) = (Arc::clone(plans), Arc::clone(waker));
     let thread = std::thread::Builder::new()
         .name(format!("probe-{index}"))
         .spawn(move || {
-            let ended = EndNotice(Arc::clone(&theirs), Arc::clone(&waker));
-            let result = match pin(core) {
+            let ended = ExitGuard(Arc::clone(&thread_mailbox), Arc::clone(&waker));
+            let result = match pin_to_core(core) {
                 Err(error) => Err(error),
                 Ok(()) => match backend {
-                    Backend::Epoll => run_epoll(config, &plans, &theirs, waker, &ready),
+                    Backend::Epoll => run_epoll(config, &plans, &thread_mailbox, waker, &ready),
                     Backend::IoUring | Backend::Auto => {
-                        run_uring(config, &plans, &theirs, waker, &ready)
+                        run_uring(config, &plans, &thread_mailbox, waker, &ready)
                     }
                 },
             };
@@ -281,7 +287,7 @@ fn run_uring(
     waker: Waker,
     ready: &Ready,
 ) -> Result<(), StartError> {
-    let mut ring = uring_setup::ring(config.slots)?;
+    let mut ring = uring_setup::create_ring(config.slots)?;
     let driver = UringDriver::new(&mut ring, config.slots, plans, &mailbox.wake);
     let worker = Worker::new(driver, config, mailbox, waker);
     let _ = ready.send(Ok(()));
@@ -307,7 +313,7 @@ fn run_epoll(
     worker.run().map_err(StartError::Epoll)
 }
 
-fn pin(core: Option<usize>) -> Result<(), StartError> {
+fn pin_to_core(core: Option<usize>) -> Result<(), StartError> {
     let Some(core) = core else { return Ok(()) };
     let pinned = (|| {
         let mut set = CpuSet::new();
@@ -320,12 +326,13 @@ fn pin(core: Option<usize>) -> Result<(), StartError> {
     })
 }
 
-/// Says that a thread ended, however it did, and wakes whoever should look.
-struct EndNotice(Arc<Mailbox>, Waker);
+/// A guard that marks a probe thread as exited and calls the waker when it is dropped, even during
+/// a panic.
+struct ExitGuard(Arc<Mailbox>, Waker);
 
-impl Drop for EndNotice {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
-        self.0.pulse.ended.store(true, Ordering::Relaxed);
+        self.0.health.ended.store(true, Ordering::Relaxed);
         (self.1)();
     }
 }

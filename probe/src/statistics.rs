@@ -1,5 +1,5 @@
-//! What the probe threads did and whether they can, to be looked at from any
-//! thread: whoever looks costs the threads nothing but a lock once a second.
+//! The statistics and health of the probe threads. Any thread can read them, and the only cost to a
+//! probe thread is one lock per second.
 
 use core::time::Duration;
 use std::fmt;
@@ -12,9 +12,9 @@ use watchfire_wire::CheckId;
 
 use crate::clock;
 use crate::limits::STUCK_AFTER;
-use crate::mailbox::{Mailbox, Pulse};
+use crate::mailbox::{Mailbox, ThreadHealth};
 
-/// What all threads did since their start, and how they are.
+/// A handle for reading the cumulative statistics and the health of all probe threads.
 #[derive(Clone, Debug)]
 pub struct Statistics {
     mailboxes: Vec<Arc<Mailbox>>,
@@ -25,53 +25,53 @@ impl Statistics {
         Self { mailboxes }
     }
 
-    /// The sum over all threads, at most two seconds old.
+    /// Returns the sum of all threads' statistics, which is at most two seconds old.
     #[must_use]
     pub fn sum(&self) -> Stats {
         let mut sum = Stats::new();
         for mailbox in &self.mailboxes {
-            sum.add(&mailbox.published().stats);
+            sum.add(&mailbox.lock_stats().stats);
         }
         sum
     }
 
-    /// What the threads remember of a check; nothing if they never probed it. The
-    /// thread that has it waits for nobody, whoever looks.
+    /// Returns the recent probes of `check`, or `None` if no thread has probed it. Reading the
+    /// trace never blocks a probe thread.
     #[must_use]
     pub fn trace(&self, check: CheckId) -> Option<Traced> {
         let mut each = self.mailboxes.iter();
-        each.find_map(|mailbox| mailbox.trace().of(check))
+        each.find_map(|mailbox| mailbox.lock_trace().of(check))
     }
 
-    /// Memory that is held for that, bytes, and probes that were forgotten because
-    /// somebody looked for too long.
+    /// Returns the memory that the probe traces use, in bytes, and the number of probes that were
+    /// dropped from them because a reader held the lock too long.
     #[must_use]
     pub fn trace_size(&self) -> (usize, u64) {
         let each = self.mailboxes.iter();
         each.fold((0, 0), |(bytes, lost), it| {
-            let bytes = bytes + it.trace().bytes();
+            let bytes = bytes + it.lock_trace().bytes();
             (bytes, lost + it.untraced.load(Ordering::Relaxed))
         })
     }
 
-    /// CPU time that they used, microseconds.
+    /// Returns the total CPU time of the probe threads, in microseconds.
     #[must_use]
     pub fn cpu_us(&self) -> u64 {
         let each = self.mailboxes.iter();
-        each.map(|mailbox| mailbox.published().cpu_us).sum()
+        each.map(|mailbox| mailbox.lock_stats().cpu_us).sum()
     }
 
-    /// What all threads did until now, and the CPU time that they used for it,
-    /// microseconds. Waits for each thread to say so.
-    pub(crate) fn census(&self) -> (Stats, u64) {
+    /// Makes every thread publish its statistics, and blocks until it has done so. Returns the sum
+    /// of the statistics and the total CPU time in microseconds.
+    pub(crate) fn collect_current_stats(&self) -> (Stats, u64) {
         let mut sum = Stats::new();
         let mut cpu_us = 0;
         for mailbox in &self.mailboxes {
             let ticket = mailbox.publish.fetch_add(1, Ordering::AcqRel) + 1;
-            mailbox.ring();
+            mailbox.wake_thread();
             loop {
-                let published = mailbox.published();
-                let gone = mailbox.pulse.ended.load(Ordering::Relaxed);
+                let published = mailbox.lock_stats();
+                let gone = mailbox.health.ended.load(Ordering::Relaxed);
                 if published.ticket >= ticket || gone {
                     sum.add(&published.stats);
                     cpu_us += published.cpu_us;
@@ -84,17 +84,18 @@ impl Statistics {
         (sum, cpu_us)
     }
 
-    /// Why the threads cannot measure, if they cannot.
+    /// Returns the fault that prevents a probe thread from probing, or `None` if all are healthy.
+    #[doc(alias = "fault")]
     #[must_use]
     pub fn ailment(&self) -> Option<Ailment> {
         let now = clock::now();
-        let mut pulses = self.pulses();
-        pulses.find_map(|pulse| {
-            if pulse.ended.load(Ordering::Relaxed) {
+        let mut thread_health = self.thread_health();
+        thread_health.find_map(|health| {
+            if health.ended.load(Ordering::Relaxed) {
                 Some(Ailment::Ended)
-            } else if now.since(pulse.beat()) >= STUCK_AFTER {
+            } else if now.since(health.last_heartbeat()) >= STUCK_AFTER {
                 Some(Ailment::Stuck)
-            } else if pulse.sick.load(Ordering::Relaxed) {
+            } else if health.is_failing.load(Ordering::Relaxed) {
                 Some(Ailment::Failing)
             } else {
                 None
@@ -102,35 +103,37 @@ impl Statistics {
         })
     }
 
-    /// A thread has ended, by a broken driver or a fault of its own. Its checks are
-    /// measured no more.
+    /// Returns whether a probe thread has exited, because its driver failed or it panicked. The
+    /// checks of that thread are no longer probed.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        let mut pulses = self.pulses();
-        pulses.any(|pulse| pulse.ended.load(Ordering::Relaxed))
+        let mut thread_health = self.thread_health();
+        thread_health.any(|health| health.ended.load(Ordering::Relaxed))
     }
 
-    /// How long ago the thread that has turned the least began a turn; a thread
-    /// that has ended turns no more.
+    /// Returns the longest time since any probe thread began a loop iteration, or [`Duration::MAX`]
+    /// if a thread has exited.
+    #[doc(alias = "max_heartbeat_age")]
     #[must_use]
     pub fn oldest_beat(&self) -> Duration {
         let now = clock::now();
-        let ages = self.pulses().map(|pulse| {
-            if pulse.ended.load(Ordering::Relaxed) {
+        let ages = self.thread_health().map(|health| {
+            if health.ended.load(Ordering::Relaxed) {
                 Duration::MAX
             } else {
-                now.since(pulse.beat())
+                now.since(health.last_heartbeat())
             }
         });
         ages.max().unwrap_or_default()
     }
 
-    /// By how much a thread's turn was late at most since anybody asked last.
-    #[must_use = "whoever asks next is not told again"]
+    /// Returns the longest delay of any thread's loop iteration since the previous call, and resets
+    /// it.
+    #[must_use = "this call resets the value"]
     pub fn take_lateness(&self) -> Duration {
         let late = self
-            .pulses()
-            .map(|pulse| pulse.late_us.swap(0, Ordering::Relaxed));
+            .thread_health()
+            .map(|health| health.late_us.swap(0, Ordering::Relaxed));
         Duration::from_micros(late.max().unwrap_or(0))
     }
 
@@ -138,31 +141,33 @@ impl Statistics {
     /// threads. See [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
     #[must_use]
     pub fn schedule_delay(&self) -> Duration {
-        let delays = (self.pulses()).map(|pulse| pulse.schedule_delay_us.load(Ordering::Relaxed));
+        let delays =
+            (self.thread_health()).map(|health| health.schedule_delay_us.load(Ordering::Relaxed));
         Duration::from_micros(delays.sum::<u64>() / self.mailboxes.len().max(1) as u64)
     }
 
-    fn pulses(&self) -> impl Iterator<Item = &Pulse> {
-        self.mailboxes.iter().map(|mailbox| &*mailbox.pulse)
+    fn thread_health(&self) -> impl Iterator<Item = &ThreadHealth> {
+        self.mailboxes.iter().map(|mailbox| &*mailbox.health)
     }
 }
 
-/// Why the probe threads cannot measure.
+/// A fault that prevents the probe threads from probing.
+#[doc(alias = "ThreadFault")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ailment {
-    /// One of them has ended.
+    /// A probe thread has exited.
     Ended,
-    /// One of them has not turned for seconds.
+    /// A probe thread has not completed a loop iteration for several seconds.
     Stuck,
-    /// Most probes of one fail for what this host lacks.
+    /// Most probes of a thread fail because this host is out of a resource.
     Failing,
 }
 
 impl Ailment {
-    /// All of them.
+    /// Every variant of this enum.
     pub const ALL: [Self; 3] = [Self::Ended, Self::Stuck, Self::Failing];
 
-    /// Its stable name, for metrics and JSON.
+    /// Returns the stable name of this fault, for metrics and JSON.
     #[must_use]
     pub const fn key(self) -> &'static str {
         match self {

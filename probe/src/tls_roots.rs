@@ -1,4 +1,4 @@
-//! The certificates that HTTPS checks trust.
+//! Loads the CA certificates that TLS checks trust.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,39 +13,41 @@ use crate::error::StartError;
 use crate::options::Options;
 use crate::{tls_session, tls_verify};
 
-/// Where distributions keep the certificates that they trust.
-const SYSTEM: [&str; 4] = [
+/// The paths at which Linux distributions install the system's CA bundle.
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
 
-/// What checks trust.
-pub(crate) fn roots(options: &Options) -> Result<Vec<CertificateDer<'static>>, StartError> {
+/// Loads the trusted CA certificates from `options.tls_roots`, or from the system's bundle.
+pub(crate) fn load_roots(options: &Options) -> Result<Vec<CertificateDer<'static>>, StartError> {
     trusted(options.tls_roots.as_deref())
 }
 
-/// What is trusted: the file that is named, or the system's; nothing if that
-/// is not there.
+/// Loads the trusted CA certificates from `file`, or from the system's bundle if `file` is `None`.
+/// Returns an empty list if the system has no usable bundle.
 ///
 /// # Errors
 ///
-/// The named file cannot be read or holds no certificate.
+/// Fails if `file` cannot be read or contains no usable certificate.
+#[doc(alias = "load_ca_certificates")]
 pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, StartError> {
     match file {
-        Some(path) => read(path).map_err(|cause| StartError::TlsRoots {
+        Some(path) => read_pem_file(path).map_err(|cause| StartError::TlsRoots {
             path: path.to_owned(),
             cause,
         }),
-        None => Ok(SYSTEM
+        None => Ok(SYSTEM_CA_BUNDLES
             .iter()
-            .find_map(|path| read(Path::new(path)).ok())
+            .find_map(|path| read_pem_file(Path::new(path)).ok())
             .unwrap_or_default()),
     }
 }
 
-/// The certificates that checks trust, read from disk.
+/// The trusted CA certificates, and the TLS context that was built from them.
+#[doc(alias = "TrustStore")]
 #[derive(Clone, Debug)]
 pub struct Trust {
     pub(crate) context: Arc<TlsContext>,
@@ -53,56 +55,64 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Reads the file that the options name, or the system's own. Without any
-    /// trusted certificate, checks that verify measure nothing; a file that was
-    /// named must hold one.
+    /// Loads the CA certificates from `options.tls_roots`, or from the system's bundle. If the
+    /// system has no certificates, checks that verify certificates are not measured.
     ///
     /// # Errors
     ///
-    /// The named file cannot be read or holds no certificate.
+    /// Fails if `options.tls_roots` cannot be read or contains no usable certificate.
     pub fn read(options: &Options) -> Result<Self, StartError> {
-        let certificates: Arc<[_]> = roots(options)?.into();
-        let context = TlsContext::new(Arc::clone(&certificates), clock::wall_us() / 1_000_000)
-            .map_err(|error| StartError::Tls(error.to_string()))?
-            .resuming_by(tls_session::resume)
-            .verifying_by(tls_verify::install);
+        let certificates: Arc<[_]> = load_roots(options)?.into();
+        let context = TlsContext::new(
+            Arc::clone(&certificates),
+            clock::wall_clock_us() / 1_000_000,
+        )
+        .map_err(|error| StartError::Tls(error.to_string()))?
+        .resuming_by(tls_session::resume_session)
+        .verifying_by(tls_verify::install_verify_callback);
         Ok(Self {
             context: Arc::new(context),
             certificates,
         })
     }
 
-    /// How many certificates it holds.
+    /// Returns the number of trusted certificates.
     #[must_use]
     pub fn count(&self) -> usize {
         self.certificates.len()
     }
 
-    /// The certificates, in their form for the wire (DER).
+    /// Returns the trusted certificates in DER encoding.
     pub fn certificates(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(AsRef::as_ref)
     }
 
-    /// Whether both hold the same certificates, in the same order.
+    /// Returns whether `self` and `other` contain the same certificates in the same order.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.certificates == other.certificates
     }
 
-    /// The file that [`read`](Self::read) would read now: to be watched.
+    /// Returns the path that [`read`](Self::read) would currently load, so that the caller can
+    /// watch it for changes.
     #[must_use]
     pub fn file(options: &Options) -> Option<PathBuf> {
-        let system = || SYSTEM.iter().map(PathBuf::from).find(|path| path.exists());
+        let system = || {
+            SYSTEM_CA_BUNDLES
+                .iter()
+                .map(PathBuf::from)
+                .find(|path| path.exists())
+        };
         options.tls_roots.clone().or_else(system)
     }
 }
 
-fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn read_pem_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
     let roots: Vec<_> = found
         .collect::<Result<_, _>>()
         .map_err(|error| error.to_string())?;
-    // One is enough: the rest are read when a certificate is to be judged by them.
+    // One valid certificate is enough. The others are parsed when a verification needs them.
     if !roots.iter().any(|root| X509::from_der(root).is_ok()) {
         return Err("the file contains no usable certificate".to_owned());
     }
@@ -121,9 +131,13 @@ mod tests {
         let path = dir.path().join("roots.pem");
         let junk = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         std::fs::write(&path, junk).unwrap();
-        assert!(read(&path).unwrap_err().contains("no usable certificate"));
+        assert!(
+            read_pem_file(&path)
+                .unwrap_err()
+                .contains("no usable certificate")
+        );
         let good = generate_simple_self_signed(["origin.test".to_owned()]).unwrap();
         std::fs::write(&path, format!("{junk}{}", good.cert.pem())).unwrap();
-        assert_eq!(read(&path).unwrap().len(), 2);
+        assert_eq!(read_pem_file(&path).unwrap().len(), 2);
     }
 }

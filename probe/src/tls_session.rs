@@ -1,16 +1,16 @@
-//! Resumes OpenSSL's sessions, which its wrapper leaves to unsafe code.
+//! Resumes OpenSSL sessions, for which the `openssl` crate offers only an unsafe function.
 
 use openssl::ssl::SslRef;
 use watchfire_probe_core::stream::tls::KeptSession;
 
-/// Puts an earlier session on a new connection; whether it did.
-pub(crate) fn resume(ssl: &mut SslRef, kept: &KeptSession) -> bool {
+/// Sets the cached session `kept` on the new connection `ssl`. Returns `true` on success.
+pub(crate) fn resume_session(ssl: &mut SslRef, kept: &KeptSession) -> bool {
     if !kept.is_of(ssl) {
         return false;
     }
-    // SAFETY: OpenSSL asks that the session came about in the context of the
-    // connection, which `is_of` has seen: a kept session holds its context, so
-    // that no other one can have its address.
+    // SAFETY: `set_session` requires that the session was created in the same SSL context as the
+    // connection, which `is_of` has verified by address. A cached session keeps its context alive,
+    // so no other context can have that address.
     let done = unsafe { ssl.set_session(kept.session()) };
     done.is_ok()
 }

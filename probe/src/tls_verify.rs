@@ -9,7 +9,8 @@ use openssl::stack::StackRef;
 use openssl::x509::{X509, X509Ref, X509StoreContextRef};
 use watchfire_probe_core::stream::tls::verify_chain;
 
-/// The type of OpenSSL's verification callback. See [`verify`] for its safety requirements.
+/// The type of OpenSSL's verification callback. See [`verify_callback`] for its safety
+/// requirements.
 type Callback = unsafe extern "C" fn(context: *mut c_void, argument: *mut c_void) -> c_int;
 
 // SAFETY: These declarations match <openssl/ssl.h> and <openssl/x509_vfy.h>, with `c_void` in
@@ -25,11 +26,15 @@ unsafe extern "C" {
 }
 
 /// Makes all connections of `builder` verify their chains with [`verify_chain`].
-pub(crate) fn install(builder: &mut SslContextBuilder) {
-    // SAFETY: `builder` owns a valid SSL_CTX, and `verify` has the signature that OpenSSL expects
-    // and ignores its argument.
+pub(crate) fn install_verify_callback(builder: &mut SslContextBuilder) {
+    // SAFETY: `builder` owns a valid SSL_CTX, and `verify_callback` has the signature that OpenSSL
+    // expects and ignores its argument.
     unsafe {
-        SSL_CTX_set_cert_verify_callback(builder.as_ptr().cast(), verify, core::ptr::null_mut());
+        SSL_CTX_set_cert_verify_callback(
+            builder.as_ptr().cast(),
+            verify_callback,
+            core::ptr::null_mut(),
+        );
     }
 }
 
@@ -38,7 +43,7 @@ pub(crate) fn install(builder: &mut SslContextBuilder) {
 /// # Safety
 ///
 /// `context` must be an initialized `X509_STORE_CTX` that nothing else uses during the call.
-unsafe extern "C" fn verify(context: *mut c_void, _argument: *mut c_void) -> c_int {
+unsafe extern "C" fn verify_callback(context: *mut c_void, _argument: *mut c_void) -> c_int {
     // SAFETY: The caller guarantees that `context` is valid and exclusive. The connection owns
     // the certificate and the stack for the whole call, and verification does not free them.
     let (context, leaf, untrusted) = unsafe {

@@ -1,32 +1,32 @@
-//! Wakes a probe thread: an eventfd that its driver watches.
+//! Wakes a probe thread through an eventfd that its driver monitors.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-/// One thread's doorbell. Ringing it twice before it is heard is ringing it
-/// once.
+/// The eventfd that wakes one probe thread. Several signals before the thread wakes count as one.
 #[derive(Debug)]
-pub(crate) struct Wake(EventFd);
+pub(crate) struct WakeFd(EventFd);
 
-impl Wake {
+impl WakeFd {
     pub(crate) fn new() -> io::Result<Self> {
-        // Blocking: a ring's read of it is to wait, and nobody else reads it
-        // before it rang.
+        // The eventfd is blocking, because the io_uring driver's read must wait for a signal. The
+        // epoll driver reads it only after it has been signalled.
         Ok(Self(EventFd::from_value_and_flags(
             0,
             EfdFlags::EFD_CLOEXEC,
         )?))
     }
 
-    /// Rings.
-    pub(crate) fn ring(&self) {
+    /// Signals the eventfd, which wakes the probe thread.
+    pub(crate) fn signal(&self) {
         let _ = self.0.write(1);
     }
 
-    /// Takes the ringing back, once a driver that only watches saw it.
-    pub(crate) fn hear(&self) {
+    /// Resets the eventfd. The epoll driver calls this after it has seen the eventfd become
+    /// readable.
+    pub(crate) fn drain(&self) {
         let _ = self.0.read();
     }
 

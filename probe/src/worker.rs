@@ -1,4 +1,4 @@
-//! A probe thread: turns of a driver and an engine, until it is dismissed.
+//! The event loop of a probe thread, which runs a driver and an engine until it is shut down.
 
 use core::mem::ManuallyDrop;
 use core::time::Duration;
@@ -18,33 +18,35 @@ use crate::clock;
 use crate::conntrack::ConntrackMonitor;
 use crate::driver::Driver;
 use crate::limits::{COMMANDS_PER_TURN, END_WITHIN, PUBLISH_EVERY, REPORT_RETRY, WAIT_MAX};
-use crate::links::Links;
+use crate::links::LinkMonitor;
 use crate::mailbox::{Mailbox, ThreadCommand};
 
-/// Called after reports were put into a mailbox.
+/// A callback that a probe thread calls after it has queued reports in its mailbox.
 pub(crate) type Waker = Arc<dyn Fn() + Send + Sync>;
 
-/// One thread's state.
+/// The state of one probe thread's event loop.
 pub(crate) struct Worker<'a, D> {
     driver: D,
-    /// Freed only after an orderly end: a panic that unwinds must not free what the
-    /// kernel may still read.
+    /// The probe engine. It is freed only after an orderly shutdown, because an unwinding panic
+    /// must not free request buffers that the kernel may still read.
     engine: ManuallyDrop<Engine>,
     mailbox: &'a Mailbox,
     waker: Waker,
     actions: Vec<SocketAction>,
-    /// Reports that found no room, or that come before those of the engine.
+    /// Reports to send before the engine's: those that did not fit into the mailbox, and those that
+    /// the worker created itself.
     held: VecDeque<Report>,
-    /// The last ticket for a publication that was served.
+    /// The number of the last request to publish statistics that was served.
     served: u64,
-    /// When the statistics are published next.
+    /// The time at which the statistics are next published.
     publish_at: Time,
     sickness: Sickness,
-    /// Probes that are yet to be remembered.
-    probed: Vec<EndedProbe>,
-    /// Told the wall clock, by which certificates are judged.
+    /// Finished probes that have not been written to the trace yet.
+    finished_probes: Vec<EndedProbe>,
+    /// The TLS context, which needs regular updates of the wall-clock time to validate
+    /// certificates.
     tls: Option<Arc<TlsContext>>,
-    links: Links,
+    links: LinkMonitor,
     conntrack: ConntrackMonitor,
 }
 
@@ -64,71 +66,75 @@ impl<'a, D: Driver> Worker<'a, D> {
             served: 0,
             publish_at: now + PUBLISH_EVERY,
             sickness: Sickness::new(now),
-            probed: Vec::new(),
+            finished_probes: Vec::new(),
             tls,
-            links: Links::default(),
+            links: LinkMonitor::default(),
             conntrack: ConntrackMonitor::default(),
         }
     }
 
-    /// Turns until dismissed.
+    /// Runs the event loop until the thread is asked to shut down.
     ///
     /// # Errors
     ///
-    /// The driver broke.
+    /// Fails if the driver is permanently broken.
     pub(crate) fn run(mut self) -> io::Result<()> {
-        let ended = self.turns();
-        // What the engine holds to be sent may still be read by a kernel that the
-        // driver lost sight of, or that was too slow to end: then it stays, for as
-        // long as the process does. A panic does not come here either.
+        let ended = self.run_event_loop();
+        // If the driver failed or the shutdown timed out, the kernel may still read the engine's
+        // request buffers. The engine is then leaked for the rest of the process. A panic skips
+        // this code, so it leaks the engine too.
         if ended.is_ok() && self.engine.slots_in_use() == 0 {
             drop(ManuallyDrop::into_inner(self.engine));
         }
         ended
     }
 
-    fn turns(&mut self) -> io::Result<()> {
-        let mut looked = clock::now();
+    fn run_event_loop(&mut self) -> io::Result<()> {
+        let mut polled_at = clock::now();
         while !self.mailbox.quit.load(Ordering::Acquire) {
-            self.take_commands(looked);
-            looked = self.turn(looked)?;
+            self.process_commands(polled_at);
+            polled_at = self.run_iteration(polled_at)?;
         }
-        self.end(looked)
+        self.shut_down(polled_at)
     }
 
-    /// One turn; returns the clock at its look.
-    fn turn(&mut self, looked: Time) -> io::Result<Time> {
-        if let Some(until) = self.conntrack.poll(looked) {
+    /// Runs one iteration of the event loop. `polled_at` is the time of the previous poll for I/O
+    /// events, and the return value is the time of this iteration's poll.
+    fn run_iteration(&mut self, polled_at: Time) -> io::Result<Time> {
+        if let Some(until) = self.conntrack.poll(polled_at) {
             self.engine.set_local_loss(until);
         }
-        self.engine.advance_from(looked, clock::now());
+        self.engine.advance_from(polled_at, clock::now());
         let delay_us = u64::try_from(self.engine.schedule_delay().as_micros()).unwrap_or(u64::MAX);
-        (self.mailbox.pulse.schedule_delay_us).store(delay_us, Ordering::Relaxed);
+        (self.mailbox.health.schedule_delay_us).store(delay_us, Ordering::Relaxed);
         self.engine.take_actions(&mut self.actions);
-        self.driver.carry_out(&self.engine, &self.actions);
-        let all_reported = self.hand_over_reports();
-        self.remember();
-        self.publish_if_due(looked);
+        self.driver.perform_actions(&self.engine, &self.actions);
+        let all_reported = self.send_reports();
+        self.record_finished_probes();
+        self.publish_stats_if_due(polled_at);
         let ready = clock::now();
-        let timeout = self.timeout(ready, all_reported);
-        self.driver.wait(timeout)?;
+        let timeout = self.wait_timeout(ready, all_reported);
+        self.driver.wait_for_events(timeout)?;
         let now = clock::now();
-        // Not looking: while busy, and while oversleeping.
+        // The delay is the time spent working since the last poll, plus any oversleep.
         let overslept = now.since(ready).saturating_sub(timeout);
-        let late = ready.since(looked) + overslept;
+        let late = ready.since(polled_at) + overslept;
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         self.mailbox
-            .pulse
+            .health
             .late_us
             .fetch_max(late_us, Ordering::Relaxed);
         self.engine.begin_turn(late_us);
-        self.driver.reap(&mut self.engine, now)?;
-        self.mailbox.pulse.beat_us.store(now.0, Ordering::Relaxed);
+        self.driver.dispatch_events(&mut self.engine, now)?;
+        self.mailbox
+            .health
+            .heartbeat_us
+            .store(now.0, Ordering::Relaxed);
         Ok(now)
     }
 
-    /// How long there is nothing to do.
-    fn timeout(&self, now: Time, all_reported: bool) -> Duration {
+    /// Returns how long the thread may wait for I/O before it has other work to do.
+    fn wait_timeout(&self, now: Time, all_reported: bool) -> Duration {
         if !self.mailbox.commands.is_empty() {
             return Duration::ZERO;
         }
@@ -143,9 +149,9 @@ impl<'a, D: Driver> Worker<'a, D> {
         }
     }
 
-    fn take_commands(&mut self, now: Time) {
-        let hurry = self.mailbox.hurry.load(Ordering::Relaxed);
-        self.engine.set_hurry(hurry);
+    fn process_commands(&mut self, now: Time) {
+        let use_fast_interval = self.mailbox.use_fast_interval.load(Ordering::Relaxed);
+        self.engine.set_hurry(use_fast_interval);
         for _ in 0..COMMANDS_PER_TURN {
             let Some(command) = self.mailbox.commands.pop() else {
                 return;
@@ -159,7 +165,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                 } => {
                     let taken = self.engine.start(id, &spec, start, caps, now);
                     if taken.is_err() {
-                        // Its owner releases it as one that cannot be measured.
+                        // The check's owner then releases it as a check that cannot be measured.
                         self.held.push_back(Report {
                             check: id,
                             generation: start.generation,
@@ -178,9 +184,9 @@ impl<'a, D: Driver> Worker<'a, D> {
                 ThreadCommand::Record(recorder) => self.engine.record(recorder),
                 ThreadCommand::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
                 ThreadCommand::Stop(id) => self.engine.stop(id),
-                ThreadCommand::Attend(id) => self.engine.attend(id),
+                ThreadCommand::ReportNextOutcome(id) => self.engine.attend(id),
                 ThreadCommand::Expedite(id) => self.engine.expedite(id, now),
-                ThreadCommand::Ask {
+                ThreadCommand::ProbeOnce {
                     id,
                     spec,
                     ask,
@@ -190,8 +196,9 @@ impl<'a, D: Driver> Worker<'a, D> {
         }
     }
 
-    /// An origin that is out of reach because this host has no link to it is not Down.
-    fn excuse(&mut self, report: Report) -> Report {
+    /// Replaces a Down report with a not-measured report if the origin did not respond and the
+    /// local interface that leads to it has no link. Returns other reports unchanged.
+    fn suppress_down_if_link_lost(&mut self, report: Report) -> Report {
         let ReportKind::Measured {
             verdict: Verdict::Down,
             reason,
@@ -204,7 +211,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             .engine
             .spec(report.check)
             .filter(|_| !reason.is_answer());
-        if !spec.is_some_and(|spec| self.links.is_cut(clock::now(), spec)) {
+        if !spec.is_some_and(|spec| self.links.is_egress_link_down(clock::now(), spec)) {
             return report;
         }
         Report {
@@ -216,13 +223,12 @@ impl<'a, D: Driver> Worker<'a, D> {
         }
     }
 
-    /// Puts reports into the mailbox while there is room. Returns whether all
-    /// went in.
-    fn hand_over_reports(&mut self) -> bool {
+    /// Moves reports into the mailbox until it is full. Returns `true` if no report is left over.
+    fn send_reports(&mut self) -> bool {
         let mut any = false;
         let all = loop {
             let next = self.held.pop_front().or_else(|| self.engine.poll_report());
-            let Some(report) = next.map(|report| self.excuse(report)) else {
+            let Some(report) = next.map(|report| self.suppress_down_if_link_lost(report)) else {
                 break true;
             };
             match self.mailbox.reports.push(report) {
@@ -239,56 +245,60 @@ impl<'a, D: Driver> Worker<'a, D> {
         all
     }
 
-    /// Remembers the probes that have ended. Whoever looks at them is not waited
-    /// for.
-    fn remember(&mut self) {
-        self.engine.take_probed(&mut self.probed);
-        if self.probed.is_empty() {
+    /// Writes the finished probes to the trace. If a reader holds the lock, buffers them instead of
+    /// blocking.
+    fn record_finished_probes(&mut self) {
+        self.engine.take_probed(&mut self.finished_probes);
+        if self.finished_probes.is_empty() {
             return;
         }
-        if let Some(mut trace) = self.mailbox.try_trace() {
-            trace.record_all(&mut self.probed);
-        } else if self.probed.len() > TRACE_WAITING {
-            let over = (self.probed.len() - TRACE_WAITING) as u64;
+        if let Some(mut trace) = self.mailbox.try_lock_trace() {
+            trace.record_all(&mut self.finished_probes);
+        } else if self.finished_probes.len() > TRACE_WAITING {
+            let over = (self.finished_probes.len() - TRACE_WAITING) as u64;
             self.mailbox.untraced.fetch_add(over, Ordering::Relaxed);
-            self.probed.truncate(TRACE_WAITING);
+            self.finished_probes.truncate(TRACE_WAITING);
         }
     }
 
-    fn publish_if_due(&mut self, now: Time) {
+    fn publish_stats_if_due(&mut self, now: Time) {
         let ticket = self.mailbox.publish.load(Ordering::Acquire);
         if now >= self.publish_at || ticket != self.served {
             self.publish_at = now + PUBLISH_EVERY;
-            self.publish(ticket, now);
+            self.publish_stats(ticket, now);
             if let Some(tls) = &self.tls {
                 let ahead_s = self.mailbox.clock_ahead_s.load(Ordering::Relaxed);
-                let wall_s = clock::wall_us() / 1_000_000;
+                let wall_s = clock::wall_clock_us() / 1_000_000;
                 tls.set_wall_s(wall_s.saturating_add_signed(ahead_s.saturating_neg()));
             }
         }
     }
 
-    fn publish(&mut self, ticket: u64, now: Time) {
+    fn publish_stats(&mut self, ticket: u64, now: Time) {
         self.served = ticket;
-        let (ours, outcomes) = self.engine.take_trouble();
+        let (local_failures, outcomes) = self.engine.take_trouble();
         let stats = self.engine.stats();
-        let sick = self.sickness.observe(now, ours, outcomes);
-        self.mailbox.pulse.sick.store(sick, Ordering::Relaxed);
-        let mut published = self.mailbox.published();
+        let is_failing = self.sickness.observe(now, local_failures, outcomes);
+        self.mailbox
+            .health
+            .is_failing
+            .store(is_failing, Ordering::Relaxed);
+        let mut published = self.mailbox.lock_stats();
         stats.move_into(&mut published.stats);
         published.cpu_us = clock::thread_cpu_us();
         published.ticket = ticket;
     }
 
-    /// Resets what is in flight and waits for it to be closed, within bounds.
-    fn end(&mut self, mut looked: Time) -> io::Result<()> {
-        let until = looked + END_WITHIN;
+    /// Resets all connections, waits up to [`END_WITHIN`] for them to close, and publishes the
+    /// final statistics.
+    fn shut_down(&mut self, mut polled_at: Time) -> io::Result<()> {
+        let until = polled_at + END_WITHIN;
         self.engine.stop_all();
-        while self.engine.slots_in_use() > 0 && looked < until {
-            looked = self.turn(looked)?;
+        while self.engine.slots_in_use() > 0 && polled_at < until {
+            polled_at = self.run_iteration(polled_at)?;
         }
         let ticket = self.mailbox.publish.load(Ordering::Acquire);
-        self.publish(ticket, looked);
+        self.publish_stats(ticket, polled_at);
         Ok(())
     }
 }
@@ -302,63 +312,63 @@ mod tests {
 
     use super::*;
 
-    /// A driver that panics, breaks or is dismissed at its first wait.
-    struct Ends<'a>(&'a Mailbox, Manner);
+    /// A driver that panics, fails or requests a shutdown in its first wait.
+    struct ExitingDriver<'a>(&'a Mailbox, ExitMode);
 
     #[derive(Clone, Copy, Debug, PartialEq)]
-    enum Manner {
+    enum ExitMode {
         Panics,
-        Breaks,
-        IsDismissed,
+        Fails,
+        ShutsDown,
     }
 
-    impl Driver for Ends<'_> {
-        fn carry_out(&mut self, _: &Engine, _: &[SocketAction]) {}
+    impl Driver for ExitingDriver<'_> {
+        fn perform_actions(&mut self, _: &Engine, _: &[SocketAction]) {}
 
-        fn wait(&mut self, _: Duration) -> io::Result<()> {
+        fn wait_for_events(&mut self, _: Duration) -> io::Result<()> {
             match self.1 {
-                Manner::Panics => panic!("a fault of this test's own"),
-                Manner::Breaks => Err(io::ErrorKind::BrokenPipe.into()),
-                Manner::IsDismissed => {
+                ExitMode::Panics => panic!("deliberate panic in the test driver"),
+                ExitMode::Fails => Err(io::ErrorKind::BrokenPipe.into()),
+                ExitMode::ShutsDown => {
                     self.0.quit.store(true, Ordering::Release);
                     Ok(())
                 }
             }
         }
 
-        fn reap(&mut self, _: &mut Engine, _: Time) -> io::Result<bool> {
+        fn dispatch_events(&mut self, _: &mut Engine, _: Time) -> io::Result<bool> {
             Ok(false)
         }
     }
 
     #[test]
-    fn what_the_kernel_may_still_read_is_freed_only_after_an_orderly_end() {
-        for manner in [Manner::Panics, Manner::Breaks, Manner::IsDismissed] {
+    fn the_engine_is_freed_only_after_an_orderly_shutdown() {
+        for exit_mode in [ExitMode::Panics, ExitMode::Fails, ExitMode::ShutsDown] {
             let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000).unwrap());
             let mailbox = Mailbox::new(1).unwrap();
             let config = EngineConfig {
                 slots: 4,
                 pacing: Pacing::Scheduled,
                 user_agent: "test".to_owned(),
-                schedule: Schedule::new(clock::now(), clock::wall_us()),
+                schedule: Schedule::new(clock::now(), clock::wall_clock_us()),
                 tls: Some(Arc::clone(&tls)),
                 seed: [0; 32],
             };
-            let driver = Ends(&mailbox, manner);
+            let driver = ExitingDriver(&mailbox, exit_mode);
             let worker = Worker::new(driver, config, &mailbox, Arc::new(|| {}));
-            // The worker's own is dropped in any case; the engine's shows whether
-            // that was.
+            // The worker's reference to `tls` is always dropped, so the reference count shows
+            // whether the engine was freed.
             let ended = catch_unwind(AssertUnwindSafe(|| worker.run().is_ok()));
             assert_eq!(
                 ended.ok(),
-                match manner {
-                    Manner::Panics => None,
-                    Manner::Breaks => Some(false),
-                    Manner::IsDismissed => Some(true),
+                match exit_mode {
+                    ExitMode::Panics => None,
+                    ExitMode::Fails => Some(false),
+                    ExitMode::ShutsDown => Some(true),
                 }
             );
             let freed = Arc::strong_count(&tls) == 1;
-            assert_eq!(freed, manner == Manner::IsDismissed, "{manner:?}");
+            assert_eq!(freed, exit_mode == ExitMode::ShutsDown, "{exit_mode:?}");
         }
     }
 }

@@ -11,17 +11,17 @@ use crate::limits::{GATHER_FOR, GATHERED_MAX};
 /// Minimum number of events per [`GATHER_FOR`] at which a pause saves more wake-ups than it adds.
 const DENSE_EVENTS: u32 = 2;
 
-/// The recent activity of one driver.
+/// Tracks the recent activity of one driver, to decide whether to batch its I/O events.
 pub(super) struct Batching {
-    /// Operations that were started in this iteration and wait for an origin.
+    /// The number of operations that were started in this loop iteration and wait for an origin.
     started: usize,
-    /// Operations from earlier iterations that still wait for an origin.
+    /// The number of operations from earlier loop iterations that still wait for an origin.
     earlier: usize,
     /// Whether each slot holds an idle keep-alive connection.
     is_idle: Vec<bool>,
     idle: usize,
     reaped_at: Time,
-    /// The last batch was small, although events arrive at a high rate.
+    /// Whether the last batch was small although events are arriving at a high rate.
     is_dense: bool,
 }
 
@@ -37,7 +37,7 @@ impl Batching {
         }
     }
 
-    /// Records the actions of this iteration.
+    /// Updates the counts of outstanding operations from the `actions` of this loop iteration.
     pub(super) fn on_actions(&mut self, actions: &[SocketAction], slots_in_use: usize) {
         self.started = 0;
         let mut closing = 0;
@@ -64,18 +64,23 @@ impl Batching {
     }
 
     /// Records that the driver handled `events` events at `now`.
-    pub(super) fn on_reaped(&mut self, events: usize, now: Time) {
+    pub(super) fn on_events_dispatched(&mut self, events: usize, now: Time) {
         let gap = now.since(self.reaped_at);
         self.reaped_at = now;
         self.is_dense =
             (1..GATHERED_MAX).contains(&events) && gap * DENSE_EVENTS <= GATHER_FOR * events as u32;
     }
 
-    /// Returns how long to sleep before looking for events, at most `timeout`.
+    /// Returns how long to sleep before polling for events, at most `timeout`, or `None` if the
+    /// driver should poll immediately.
     ///
     /// The responses of distant origins arrive one at a time. If many are outstanding, the thread
     /// collects them once per [`GATHER_FOR`].
-    pub(super) fn pause(&self, now: impl FnOnce() -> Time, timeout: Duration) -> Option<Duration> {
+    pub(super) fn pause_before_poll(
+        &self,
+        now: impl FnOnce() -> Time,
+        timeout: Duration,
+    ) -> Option<Duration> {
         if !self.is_dense || self.earlier < GATHERED_MAX {
             return None;
         }
@@ -83,7 +88,8 @@ impl Batching {
         Some(pause.min(timeout)).filter(|pause| !pause.is_zero())
     }
 
-    /// Returns how many events are worth a wait of [`GATHER_FOR`], if more than one.
+    /// Returns the number of events to wait for, for up to [`GATHER_FOR`]. Returns `None` if at
+    /// most one operation was started or `timeout` is too short for batching.
     pub(super) fn batch_size(&self, timeout: Duration) -> Option<usize> {
         (self.started > 1 && timeout > GATHER_FOR).then(|| self.started.min(GATHERED_MAX))
     }
@@ -94,20 +100,31 @@ mod tests {
     use super::*;
 
     /// Returns the pause 100 µs after a batch of `events` that took `gap_us` to arrive.
-    fn pause(events: usize, gap_us: u64, in_use: usize, idle: u32) -> Option<Duration> {
+    fn pause_after_batch(events: usize, gap_us: u64, in_use: usize, idle: u32) -> Option<Duration> {
         let mut batching = Batching::new(1_000);
         let watches: Vec<_> = (0..idle).map(SocketAction::Watch).collect();
-        batching.on_reaped(events, Time(gap_us));
+        batching.on_events_dispatched(events, Time(gap_us));
         batching.on_actions(&watches, in_use);
-        batching.pause(|| Time(gap_us + 100), Duration::from_secs(1))
+        batching.pause_before_poll(|| Time(gap_us + 100), Duration::from_secs(1))
     }
 
     #[test]
     fn only_frequent_responses_of_many_probes_are_delayed() {
-        assert_eq!(pause(1, 60, 500, 0), Some(Duration::from_micros(400)));
-        assert_eq!(pause(1, 5_000, 500, 0), None, "rare events");
-        assert_eq!(pause(200, 600, 500, 0), None, "the batch is large already");
-        assert_eq!(pause(1, 60, 3, 0), None, "few probes");
-        assert_eq!(pause(1, 60, 500, 497), None, "idle keep-alive connections");
+        assert_eq!(
+            pause_after_batch(1, 60, 500, 0),
+            Some(Duration::from_micros(400))
+        );
+        assert_eq!(pause_after_batch(1, 5_000, 500, 0), None, "rare events");
+        assert_eq!(
+            pause_after_batch(200, 600, 500, 0),
+            None,
+            "the batch is large already"
+        );
+        assert_eq!(pause_after_batch(1, 60, 3, 0), None, "few probes");
+        assert_eq!(
+            pause_after_batch(1, 60, 500, 497),
+            None,
+            "idle keep-alive connections"
+        );
     }
 }

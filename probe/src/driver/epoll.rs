@@ -1,4 +1,4 @@
-//! The epoll driver, on mio: for hosts where io_uring does not work.
+//! The epoll driver, built on mio, for hosts where io_uring is unavailable.
 //!
 //! Sockets are reused through the [pool](super::pool) and stay registered with epoll, so a
 //! half-open probe takes two system calls (connect and disconnect) and an HTTP probe takes four.
@@ -22,90 +22,92 @@ use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_wire::Time;
 
 use super::batching::Batching;
+use super::plan_cache::PlanCache;
 use super::pool::SocketPool;
 use super::ports::PortLease;
 use super::socket::{
-    self, Sockaddr, SocketOption, SocketPlan, SocketPlans, can_be_used_again, is_icmp_advice,
+    self, Sockaddr, SocketOption, SocketPlan, SocketPlans, allows_socket_reuse, is_icmp_advice,
     is_v6, local_addr,
 };
-use super::ways::Ways;
-use super::{Driver, RECEIVE_BYTES, errno, route};
+use super::{Driver, RECEIVE_BYTES, errno_of, route};
 use crate::clock;
 use crate::limits::GATHER_FOR;
-use crate::wake::Wake;
+use crate::wake::WakeFd;
 
-/// Readiness taken from the kernel at once. More is taken until none is left.
+/// The maximum number of events that one poll returns. The driver polls again if there are more.
 const EVENTS: usize = 1_024;
 
 /// The token of the wake-up eventfd.
 const WAKE: Token = Token(usize::MAX);
 
-/// Low bits of a socket's token, which hold its descriptor. The high bits hold a serial number.
+/// The number of low bits in a socket's token that hold its file descriptor. The high bits hold a
+/// serial number.
 const FD_BITS: u32 = 24;
 
-/// The driver.
+/// A [`Driver`] that uses non-blocking sockets and edge-triggered epoll.
 pub(crate) struct EpollDriver<'a> {
     poll: Poll,
     events: Events,
     slots: Vec<SlotState>,
     buffer: Box<[u8]>,
     plans: &'a SocketPlans,
-    ways: Ways,
-    wake: &'a Wake,
-    /// What is known already: told with the next reaping.
-    pending: Vec<(Slot, Known)>,
-    /// Slots to be tried in the next reaping.
+    plan_cache: PlanCache,
+    wake: &'a WakeFd,
+    /// Events that were known without polling. The next call of `dispatch_events` reports them.
+    pending: Vec<(Slot, PendingEvent)>,
+    /// The slots whose operations the next call of `dispatch_events` tries to advance.
     ready: Vec<Slot>,
-    /// Turns through the source addresses.
-    turn: usize,
+    /// The round-robin counter that selects the source address.
+    source_counter: usize,
     batching: Batching,
-    pool: SocketPool<Registered>,
+    pool: SocketPool<RegisteredSocket>,
     /// The slot that last used each descriptor, indexed by the low bits of the token.
     slot_of_fd: Vec<Slot>,
     /// The serial number of the next socket.
     serial: usize,
-    /// Another thread has asked for attention.
+    /// Whether another thread has signalled the wake-up eventfd.
     woken: bool,
-    /// The last poll filled `events`, so the kernel may have more.
+    /// Whether the last poll filled `events`, in which case the kernel may have more events.
     is_truncated: bool,
 }
 
 /// A socket that is registered with epoll.
-struct Registered {
+struct RegisteredSocket {
     socket: Socket,
     /// The token is unique because a closed socket can still deliver events while another process
     /// holds a copy of its descriptor, as a child does between `fork` and `exec`.
     token: Token,
 }
 
-/// A slot's socket and what is being done with it.
+/// The socket and the current operation of one connection slot.
 #[derive(Default)]
 struct SlotState {
-    registered: Option<Registered>,
+    registered: Option<RegisteredSocket>,
     /// The local port, if the driver selected it.
     lease: Option<PortLease>,
-    doing: Doing,
+    operation: Operation,
     socket_mode: SocketMode,
-    /// There may be something to read.
+    /// Whether the socket may have data to read.
     readable: bool,
-    /// The socket has been writable, which ends a connect.
+    /// Whether the socket has become writable, which indicates that its connect has finished.
     writable: bool,
-    /// An event has reported an error or a hang-up.
+    /// Whether epoll has reported an error or a hang-up.
     is_broken: bool,
-    /// A short read does not imply that the next read would block, because an error, the end of the
-    /// stream or urgent data has arrived.
+    /// Whether reads must continue until `EWOULDBLOCK`. After an error, the end of the stream or
+    /// urgent data, a short read does not imply that the next read would block.
     reads_until_blocked: bool,
-    /// The socket may return to the pool.
-    can_be_kept: bool,
+    /// Whether the socket may return to the pool after the probe.
+    can_reuse: bool,
     addr: Option<SocketAddr>,
-    /// Which of the plan's sources it was bound to; none if past their end.
+    /// The index of the socket's source address in its plan. It is out of bounds if the socket is
+    /// not bound to a source address.
     source: usize,
-    /// The plan of its check's own way, if that has one.
-    way: Option<Arc<SocketPlan>>,
+    /// The socket plan for the check's own egress settings, if it has any.
+    custom_plan: Option<Arc<SocketPlan>>,
 }
 
 impl SlotState {
-    fn record(&mut self, event: &Event) {
+    fn record_readiness(&mut self, event: &Event) {
         let is_exceptional = event.is_error() || event.is_read_closed() || event.is_priority();
         self.readable |= event.is_readable() || is_exceptional;
         self.writable |= event.is_writable();
@@ -113,31 +115,32 @@ impl SlotState {
         self.reads_until_blocked |= is_exceptional;
     }
 
-    fn plan<'a>(&'a self, plans: &'a SocketPlans, v6: bool) -> &'a SocketPlan {
-        (self.way.as_deref()).unwrap_or(plans.of(self.socket_mode, v6))
+    fn socket_plan<'a>(&'a self, plans: &'a SocketPlans, v6: bool) -> &'a SocketPlan {
+        (self.custom_plan.as_deref()).unwrap_or(plans.default_plan(self.socket_mode, v6))
     }
 }
 
+/// The operation that is in progress on a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Doing {
+enum Operation {
     #[default]
-    Nothing,
+    Idle,
     Connecting,
-    /// Sending, with so many bytes sent.
+    /// A request is being sent. The value is the number of bytes sent so far.
     Sending(usize),
     Receiving,
 }
 
-/// An event that is known before reaping.
+/// An event that the driver detected without polling and has not reported to the engine yet.
 #[derive(Clone, Copy)]
-enum Known {
+enum PendingEvent {
     Failed(During, i32),
     Closed,
 }
 
 impl<'a> EpollDriver<'a> {
-    /// A driver for `slots` connections.
-    pub(crate) fn new(slots: u32, plans: &'a SocketPlans, wake: &'a Wake) -> io::Result<Self> {
+    /// Creates a driver for up to `slots` concurrent connections.
+    pub(crate) fn new(slots: u32, plans: &'a SocketPlans, wake: &'a WakeFd) -> io::Result<Self> {
         let poll = Poll::new()?;
         let fd: RawFd = wake.as_fd().as_raw_fd();
         poll.registry()
@@ -148,11 +151,11 @@ impl<'a> EpollDriver<'a> {
             slots: (0..slots).map(|_| SlotState::default()).collect(),
             buffer: vec![0; RECEIVE_BYTES].into_boxed_slice(),
             plans,
-            ways: Ways::default(),
+            plan_cache: PlanCache::default(),
             wake,
             pending: Vec::new(),
             ready: Vec::new(),
-            turn: 0,
+            source_counter: 0,
             batching: Batching::new(slots),
             pool: SocketPool::new(slots),
             slot_of_fd: Vec::new(),
@@ -162,40 +165,48 @@ impl<'a> EpollDriver<'a> {
         })
     }
 
-    fn open(&mut self, engine: &Engine, slot: Slot) {
-        if let Err((during, error)) = self.try_open(engine, slot) {
-            self.fail_later(slot, during, errno(&error));
+    fn open_connection(&mut self, engine: &Engine, slot: Slot) {
+        if let Err((during, error)) = self.try_open_connection(engine, slot) {
+            self.queue_failure(slot, during, errno_of(&error));
         }
     }
 
-    fn try_open(&mut self, engine: &Engine, slot: Slot) -> Result<(), (During, io::Error)> {
+    fn try_open_connection(
+        &mut self,
+        engine: &Engine,
+        slot: Slot,
+    ) -> Result<(), (During, io::Error)> {
         let target = engine.target(slot);
         let v6 = is_v6(&target.addr);
         let socket_mode = target.socket_mode;
         let plans = self.plans;
-        let way = (engine.egress(slot))
-            .map(|egress| self.ways.plan(plans, Some(egress), (socket_mode, v6, None)));
-        let plan = way.as_deref().unwrap_or(plans.of(socket_mode, v6));
-        let source = plan.next_source(&mut self.turn);
-        let can_be_kept = plan.is_reusable && can_be_used_again(&target.addr);
+        let custom_plan = (engine.egress(slot)).map(|egress| {
+            self.plan_cache
+                .get_or_build(plans, Some(egress), (socket_mode, v6, None))
+        });
+        let plan = custom_plan
+            .as_deref()
+            .unwrap_or(plans.default_plan(socket_mode, v6));
+        let source = plan.next_source_index(&mut self.source_counter);
+        let can_reuse = plan.is_reusable && allows_socket_reuse(&target.addr);
         self.slots[slot as usize] = SlotState {
             socket_mode,
-            can_be_kept,
+            can_reuse,
             addr: Some(target.addr),
             source,
-            way: way.clone(),
+            custom_plan: custom_plan.clone(),
             ..SlotState::default()
         };
-        let reused = can_be_kept.then(|| self.pool.take((plan.id, source)));
+        let reused = can_reuse.then(|| self.pool.take((plan.id, source)));
         let (registered, lease) = if let Some(registered) = reused.flatten() {
             (registered, None)
         } else {
-            drop(self.pool.evict(engine.slots_in_use() as usize));
-            (plans.open(plan, &target, source, true))
-                .and_then(|(socket, lease)| Ok((self.register(socket)?, lease)))
+            drop(self.pool.evict_if_full(engine.slots_in_use() as usize));
+            (plans.open_socket(plan, &target, source, true))
+                .and_then(|(socket, lease)| Ok((self.register_socket(socket)?, lease)))
                 .map_err(|error| (During::Open, error))?
         };
-        self.slot_of_fd[fd_of(registered.token)] = slot;
+        self.slot_of_fd[fd_from_token(registered.token)] = slot;
         // epoll evaluates readiness when it delivers an event, so the hang-up of the unconnected
         // socket is not reported after this call.
         let connected = socket::connect(&registered.socket, &Sockaddr::new(target.addr), v6);
@@ -210,11 +221,11 @@ impl<'a> EpollDriver<'a> {
             Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
             Err(error) => return Err((During::Connect, error)),
         }
-        state.doing = Doing::Connecting;
+        state.operation = Operation::Connecting;
         Ok(())
     }
 
-    fn register(&mut self, socket: Socket) -> io::Result<Registered> {
+    fn register_socket(&mut self, socket: Socket) -> io::Result<RegisteredSocket> {
         let fd = socket.as_raw_fd();
         if fd >> FD_BITS != 0 {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
@@ -226,120 +237,122 @@ impl<'a> EpollDriver<'a> {
         if self.slot_of_fd.len() <= fd as usize {
             self.slot_of_fd.resize(fd as usize + 1, 0);
         }
-        Ok(Registered { socket, token })
+        Ok(RegisteredSocket { socket, token })
     }
 
-    /// Ends the operation on `slot`, and reports the failure with the next reaping.
-    fn fail_later(&mut self, slot: Slot, during: During, errno: i32) {
-        let (during, errno) = self.blame(slot, during, errno);
+    /// Ends the operation on `slot`, and queues its failure for the next call of `dispatch_events`.
+    fn queue_failure(&mut self, slot: Slot, during: During, errno: i32) {
+        let (during, errno) = self.classify_failure(slot, during, errno);
         let state = &mut self.slots[slot as usize];
-        state.doing = Doing::Nothing;
-        state.can_be_kept = false;
-        self.pending.push((slot, Known::Failed(during, errno)));
+        state.operation = Operation::Idle;
+        state.can_reuse = false;
+        self.pending
+            .push((slot, PendingEvent::Failed(during, errno)));
         if state.socket_mode.is_half_open() {
-            self.pending.push((slot, Known::Closed));
+            self.pending.push((slot, PendingEvent::Closed));
         }
     }
 
-    /// Whether the network or this host's own routing is a failure's cause.
-    fn blame(&self, slot: Slot, during: During, errno: i32) -> (During, i32) {
+    /// Returns the phase and error number to report for a failure on `slot`. The phase is
+    /// [`During::Route`] if local routing caused the failure.
+    fn classify_failure(&self, slot: Slot, during: During, errno: i32) -> (During, i32) {
         let state = &self.slots[slot as usize];
         let Some(addr) = state.addr else {
             return (during, errno);
         };
         let v6 = is_v6(&addr);
-        let plan = state.plan(self.plans, v6);
+        let plan = state.socket_plan(self.plans, v6);
         let source = plan.sources.get(state.source);
-        route::judge(during, errno, &Sockaddr::new(addr), v6, plan, source)
+        route::classify_failure(during, errno, &Sockaddr::new(addr), v6, plan, source)
     }
 
-    fn act(&mut self, engine: &Engine, action: SocketAction) {
+    fn perform_action(&mut self, engine: &Engine, action: SocketAction) {
         match action {
-            SocketAction::Open(slot) => self.open(engine, slot),
+            SocketAction::Open(slot) => self.open_connection(engine, slot),
             SocketAction::Exchange(slot) => {
-                self.slots[slot as usize].doing = Doing::Sending(0);
-                match self.send(engine, slot, 0) {
-                    Err(errno) => self.fail_later(slot, During::Send, errno),
+                self.slots[slot as usize].operation = Operation::Sending(0);
+                match self.send_request(engine, slot, 0) {
+                    Err(errno) => self.queue_failure(slot, During::Send, errno),
                     Ok(()) if self.slots[slot as usize].readable => self.ready.push(slot),
                     Ok(()) => {}
                 }
             }
             SocketAction::Receive(slot) | SocketAction::Watch(slot) => {
                 let state = &mut self.slots[slot as usize];
-                state.doing = Doing::Receiving;
+                state.operation = Operation::Receiving;
                 if state.readable {
                     self.ready.push(slot);
                 }
             }
             SocketAction::Cancel(slot) => {
-                let during = match self.slots[slot as usize].doing {
-                    Doing::Nothing => return,
-                    Doing::Connecting => During::Connect,
-                    Doing::Sending(_) => During::Send,
-                    Doing::Receiving => During::Receive,
+                let during = match self.slots[slot as usize].operation {
+                    Operation::Idle => return,
+                    Operation::Connecting => During::Connect,
+                    Operation::Sending(_) => During::Send,
+                    Operation::Receiving => During::Receive,
                 };
-                self.fail_later(slot, during, libc::ECANCELED);
+                self.queue_failure(slot, during, libc::ECANCELED);
             }
             SocketAction::Close { slot, reset } => {
                 if reset
-                    && !self.recycle(slot)
+                    && !self.recycle_socket(slot)
                     && let Some(registered) = &self.slots[slot as usize].registered
                 {
-                    // A socket that takes no option is closed all the same.
+                    // The socket is closed even if the option cannot be set.
                     let _ = SocketOption::reset_on_close().set(&registered.socket);
                 }
                 self.slots[slot as usize] = SlotState::default();
-                self.pending.push((slot, Known::Closed));
+                self.pending.push((slot, PendingEvent::Closed));
             }
         }
     }
 
     /// Resets the connection of `slot` and moves its socket to the pool. Returns `false` if the
     /// socket must be closed instead.
-    fn recycle(&mut self, slot: Slot) -> bool {
+    fn recycle_socket(&mut self, slot: Slot) -> bool {
         let state = &mut self.slots[slot as usize];
-        if !state.can_be_kept || !self.pool.has_room() {
+        if !state.can_reuse || !self.pool.has_room() {
             return false;
         }
-        let disconnects = |it: &mut Registered| socket::disconnect(&it.socket).is_ok();
+        let disconnects = |it: &mut RegisteredSocket| socket::disconnect(&it.socket).is_ok();
         let Some(registered) = state.registered.take_if(disconnects) else {
             return false;
         };
         let v6 = state.addr.as_ref().is_some_and(is_v6);
-        let class = (state.plan(self.plans, v6).id, state.source);
-        self.pool.put(class, registered);
+        let class = (state.socket_plan(self.plans, v6).id, state.source);
+        self.pool.insert(class, registered);
         true
     }
 
-    /// Sends as much of the request as fits, from offset `sent`.
-    fn send(&mut self, engine: &Engine, slot: Slot, sent: usize) -> Result<(), i32> {
+    /// Sends as much of the request of `slot` as the socket accepts, starting at offset `sent`.
+    fn send_request(&mut self, engine: &Engine, slot: Slot, sent: usize) -> Result<(), i32> {
         let state = &mut self.slots[slot as usize];
         let socket = &state.registered.as_ref().ok_or(libc::EBADF)?.socket;
         let bytes = engine.outgoing(slot);
         let sent = sent + send(socket, &bytes[sent.min(bytes.len())..])?;
-        state.doing = if sent >= bytes.len() {
-            Doing::Receiving
+        state.operation = if sent >= bytes.len() {
+            Operation::Receiving
         } else {
-            Doing::Sending(sent)
+            Operation::Sending(sent)
         };
         Ok(())
     }
 
-    /// Goes on with a slot as far as it goes without waiting.
-    fn go_on(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
-        match self.slots[slot as usize].doing {
-            Doing::Nothing => return,
-            Doing::Connecting => return self.finish_connect(engine, slot, now),
-            Doing::Sending(sent) => {
-                if let Err(errno) = self.send(engine, slot, sent) {
-                    return self.tell_failed(engine, now, slot, (During::Send, errno));
+    /// Advances the operation on `slot` as far as possible without blocking.
+    fn advance_operation(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
+        match self.slots[slot as usize].operation {
+            Operation::Idle => return,
+            Operation::Connecting => return self.finish_connect(engine, slot, now),
+            Operation::Sending(sent) => {
+                if let Err(errno) = self.send_request(engine, slot, sent) {
+                    return self.report_failure(engine, now, slot, (During::Send, errno));
                 }
             }
-            Doing::Receiving => {}
+            Operation::Receiving => {}
         }
         let state = &mut self.slots[slot as usize];
-        let (Doing::Receiving, true, Some(registered)) =
-            (state.doing, state.readable, &state.registered)
+        let (Operation::Receiving, true, Some(registered)) =
+            (state.operation, state.readable, &state.registered)
         else {
             return;
         };
@@ -356,17 +369,18 @@ impl<'a> EpollDriver<'a> {
                 return;
             }
             Err(error) => {
-                return self.tell_failed(engine, now, slot, (During::Receive, errno(&error)));
+                return self.report_failure(engine, now, slot, (During::Receive, errno_of(&error)));
             }
         };
-        state.doing = Doing::Nothing;
+        state.operation = Operation::Idle;
         engine.on_event(now, slot, event);
     }
 
-    /// Reports the result of the connect on `slot`, if it has one.
+    /// Reports the result of the connect on `slot` to `engine`, if the connect has finished.
     fn finish_connect(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
         let state = &mut self.slots[slot as usize];
-        let (Some(Registered { socket, .. }), Some(peer)) = (&state.registered, state.addr) else {
+        let (Some(RegisteredSocket { socket, .. }), Some(peer)) = (&state.registered, state.addr)
+        else {
             return;
         };
         let mut failure = None;
@@ -374,7 +388,7 @@ impl<'a> EpollDriver<'a> {
             match socket.take_error() {
                 Ok(None) if socket.peer_addr().is_err() => return,
                 Ok(None) => {}
-                Ok(Some(error)) | Err(error) => failure = Some((During::Connect, errno(&error))),
+                Ok(Some(error)) | Err(error) => failure = Some((During::Connect, errno_of(&error))),
             }
         } else if !state.writable {
             return;
@@ -395,40 +409,40 @@ impl<'a> EpollDriver<'a> {
                 engine.set_addresses(slot, local, peer);
             }
         }
-        state.doing = Doing::Nothing;
+        state.operation = Operation::Idle;
         let is_half_open = state.socket_mode.is_half_open();
         match failure {
             None => engine.on_event(now, slot, Completion::Connected),
-            Some(failure) => self.tell_failed(engine, now, slot, failure),
+            Some(failure) => self.report_failure(engine, now, slot, failure),
         }
         if is_half_open {
-            self.recycle(slot);
-            self.tell_closed(engine, slot, now);
+            self.recycle_socket(slot);
+            self.release_slot(engine, slot, now);
         }
     }
 
-    fn tell_failed(
+    fn report_failure(
         &mut self,
         engine: &mut Engine,
         now: Time,
         slot: Slot,
         (during, errno): (During, i32),
     ) {
-        let (during, errno) = self.blame(slot, during, errno);
+        let (during, errno) = self.classify_failure(slot, during, errno);
         let state = &mut self.slots[slot as usize];
-        state.doing = Doing::Nothing;
-        state.can_be_kept = false;
+        state.operation = Operation::Idle;
+        state.can_reuse = false;
         engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
-    fn tell_closed(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
-        // Dropping the socket closes it and ends its readiness.
+    fn release_slot(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
+        // Dropping the socket closes it and removes it from the epoll set.
         self.slots[slot as usize] = SlotState::default();
         engine.on_event(now, slot, Completion::Closed);
     }
 
     /// Waits up to `timeout` for events, and records them in their slots.
-    fn poll(&mut self, timeout: Duration) -> io::Result<()> {
+    fn poll_events(&mut self, timeout: Duration) -> io::Result<()> {
         match self.poll.poll(&mut self.events, Some(timeout)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
@@ -441,11 +455,11 @@ impl<'a> EpollDriver<'a> {
                 self.woken = true;
                 continue;
             }
-            let slot = self.slot_of_fd[fd_of(token)];
+            let slot = self.slot_of_fd[fd_from_token(token)];
             let state = &mut self.slots[slot as usize];
-            // A socket in the pool reports its own disconnect.
+            // Ignore events of pooled sockets, which become ready when they are disconnected.
             if (state.registered.as_ref()).is_some_and(|it| it.token == token) {
-                state.record(event);
+                state.record_readiness(event);
                 self.ready.push(slot);
             }
         }
@@ -459,21 +473,21 @@ impl<'a> EpollDriver<'a> {
 }
 
 impl Driver for EpollDriver<'_> {
-    fn carry_out(&mut self, engine: &Engine, actions: &[SocketAction]) {
+    fn perform_actions(&mut self, engine: &Engine, actions: &[SocketAction]) {
         for &action in actions {
-            self.act(engine, action);
+            self.perform_action(engine, action);
         }
         (self.batching).on_actions(actions, engine.slots_in_use() as usize);
     }
 
-    fn wait(&mut self, timeout: Duration) -> io::Result<()> {
+    fn wait_for_events(&mut self, timeout: Duration) -> io::Result<()> {
         let deadline = clock::now() + timeout;
-        if let Some(pause) = self.batching.pause(clock::now, timeout) {
+        if let Some(pause) = self.batching.pause_before_poll(clock::now, timeout) {
             std::thread::sleep(pause);
         } else if let Some(want) = self.batching.batch_size(timeout)
             && !self.has_work()
         {
-            self.poll(Duration::ZERO)?;
+            self.poll_events(Duration::ZERO)?;
             if self.ready.len() >= want {
                 return Ok(());
             }
@@ -486,74 +500,76 @@ impl Driver for EpollDriver<'_> {
                 true => Duration::ZERO,
                 false => deadline.since(clock::now()),
             };
-            self.poll(left)?;
+            self.poll_events(left)?;
             if self.has_work() || self.events.is_empty() || left.is_zero() {
                 return Ok(());
             }
         }
     }
 
-    fn reap(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
+    fn dispatch_events(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
         let mut pending = core::mem::take(&mut self.pending);
-        for (slot, known) in pending.drain(..) {
-            match known {
-                Known::Failed(during, errno) => {
+        for (slot, event) in pending.drain(..) {
+            match event {
+                PendingEvent::Failed(during, errno) => {
                     engine.on_event(now, slot, Completion::Failed { during, errno });
                 }
-                Known::Closed => self.tell_closed(engine, slot, now),
+                PendingEvent::Closed => self.release_slot(engine, slot, now),
             }
         }
         self.pending = pending;
         while self.is_truncated && self.ready.len() < EVENTS + 2 * self.slots.len() {
-            self.poll(Duration::ZERO)?;
+            self.poll_events(Duration::ZERO)?;
         }
         let mut ready = core::mem::take(&mut self.ready);
-        self.batching.on_reaped(ready.len(), now);
+        self.batching.on_events_dispatched(ready.len(), now);
         for slot in ready.drain(..) {
-            self.go_on(engine, slot, now);
+            self.advance_operation(engine, slot, now);
         }
         self.ready = ready;
         if self.woken {
-            self.wake.hear();
+            self.wake.drain();
         }
         Ok(core::mem::take(&mut self.woken))
     }
 }
 
-const fn fd_of(token: Token) -> usize {
+const fn fd_from_token(token: Token) -> usize {
     token.0 & ((1 << FD_BITS) - 1)
 }
 
-/// Reads what came. A ping socket hears replies from everywhere: of those that are not the
-/// origin's nothing is read.
+/// Reads from `socket` into `buffer` and returns the length. A ping socket receives replies from
+/// any sender, so a reply that is not from the origin is returned with length 0.
 fn receive(socket: &Socket, state: &SlotState, buffer: &mut [u8]) -> io::Result<usize> {
     let mut reader = socket;
     if state.socket_mode != SocketMode::Echo {
         return reader.read(buffer);
     }
-    // SAFETY: bytes that were written are as good as any that might not have been, and
-    // the call writes no others.
+    // SAFETY: `MaybeUninit<u8>` has the same layout as `u8`, and `recv_from` never writes
+    // uninitialized bytes, so `buffer` stays initialized.
     let buffer = unsafe { &mut *(ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
-    let (length, from) = retry_after_advice(|| socket.recv_from(buffer))?;
+    let (length, from) = retry_on_icmp_advice(|| socket.recv_from(buffer))?;
     let is_origin = from.as_socket().map(|from| from.ip()) == state.addr.map(|addr| addr.ip());
     Ok(if is_origin { length } else { 0 })
 }
 
-/// Sends what fits; nothing if there is no room now.
+/// Sends as much of `bytes` as the socket accepts and returns the count, which is 0 if the send
+/// buffer is full.
 fn send(socket: &Socket, bytes: &[u8]) -> Result<usize, i32> {
-    match retry_after_advice(|| socket.send_with_flags(bytes, libc::MSG_NOSIGNAL)) {
+    match retry_on_icmp_advice(|| socket.send_with_flags(bytes, libc::MSG_NOSIGNAL)) {
         Ok(count) => Ok(count),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
-        Err(error) => Err(errno(&error)),
+        Err(error) => Err(errno_of(&error)),
     }
 }
 
-/// Repeats `call` while it reports ICMP advice, up to [`DATAGRAMS`] times. Each report clears the
-/// socket's pending error, so only a flood reaches the limit; that probe is not measured.
-fn retry_after_advice<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+/// Repeats `call` while it fails because of an ICMP redirect or source quench, up to [`DATAGRAMS`]
+/// times. Each failure clears the socket's pending error, so only a flood of such messages reaches
+/// the limit. The probe is then not measured.
+fn retry_on_icmp_advice<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for _ in 0..DATAGRAMS {
         match call() {
-            Err(error) if is_icmp_advice(errno(&error)) => {}
+            Err(error) if is_icmp_advice(errno_of(&error)) => {}
             result => return result,
         }
     }

@@ -11,7 +11,8 @@ const DISABLE_VARIABLE: &str = "WATCHFIRE_DISABLE_FEATURES";
 /// An optional kernel feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
-    /// The ring creates sockets as direct descriptors, and releases them as soon as they are closed.
+    /// The ring creates sockets as direct descriptors, and releases them as soon as they are
+    /// closed.
     DirectDescriptors,
     /// The ring sets options on TCP and UDP sockets.
     RingSocketOptions,
@@ -51,7 +52,7 @@ impl Feature {
     }
 
     /// Describes what the drivers do without this feature.
-    const fn effect(self) -> &'static str {
+    const fn fallback_description(self) -> &'static str {
         match self {
             Self::DirectDescriptors => "sockets use regular file descriptors",
             Self::RingSocketOptions => "sockets are created and configured by system calls",
@@ -72,9 +73,9 @@ impl Feature {
 pub struct Fallback {
     /// The name of the feature, such as `ring-bind`.
     pub feature: &'static str,
-    /// Why the feature is unavailable.
+    /// The reason why the feature is unavailable.
     pub cause: String,
-    /// A description of the fallback.
+    /// A description of the method that the probe threads use instead of the feature.
     pub effect: &'static str,
 }
 
@@ -98,17 +99,17 @@ pub(crate) struct Features {
 }
 
 impl Features {
-    /// Creates an empty set that honours [`DISABLE_VARIABLE`].
+    /// Creates a set of untested features, and disables those that [`DISABLE_VARIABLE`] lists.
     ///
     /// # Errors
     ///
     /// Returns a message if the variable names an unknown feature.
     pub(crate) fn from_env() -> Result<Self, String> {
         let list = std::env::var_os(DISABLE_VARIABLE).unwrap_or_default();
-        Self::disabling(&list.to_string_lossy())
+        Self::with_disabled(&list.to_string_lossy())
     }
 
-    fn disabling(list: &str) -> Result<Self, String> {
+    fn with_disabled(list: &str) -> Result<Self, String> {
         let mut features = Self::default();
         let names = Feature::ALL.map(Feature::name);
         for name in list.split(',').map(str::trim) {
@@ -129,7 +130,7 @@ impl Features {
     }
 
     /// Runs `trial` unless `feature` is disabled, and records the result.
-    pub(crate) fn test(&mut self, feature: Feature, trial: impl FnOnce() -> Result<(), String>) {
+    pub(crate) fn detect(&mut self, feature: Feature, trial: impl FnOnce() -> Result<(), String>) {
         let result = if self.disabled[feature as usize] {
             Err(format!("{DISABLE_VARIABLE} disables it"))
         } else {
@@ -140,12 +141,12 @@ impl Features {
             Err(cause) => self.fallbacks.push(Fallback {
                 feature: feature.name(),
                 cause,
-                effect: feature.effect(),
+                effect: feature.fallback_description(),
             }),
         }
     }
 
-    pub(crate) const fn has(&self, feature: Feature) -> bool {
+    pub(crate) const fn is_available(&self, feature: Feature) -> bool {
         self.available[feature as usize]
     }
 
@@ -161,11 +162,13 @@ mod tests {
 
     #[test]
     fn a_fallback_names_its_cause() {
-        let mut features = Features::disabling("ring-bind, port-range").unwrap();
-        features.test(Feature::RingBind, || Ok(()));
-        features.test(Feature::BatchWait, || Err("too old".to_owned()));
-        features.test(Feature::SocketReuse, || Ok(()));
-        let available = Feature::ALL.into_iter().filter(|&it| features.has(it));
+        let mut features = Features::with_disabled("ring-bind, port-range").unwrap();
+        features.detect(Feature::RingBind, || Ok(()));
+        features.detect(Feature::BatchWait, || Err("too old".to_owned()));
+        features.detect(Feature::SocketReuse, || Ok(()));
+        let available = Feature::ALL
+            .into_iter()
+            .filter(|&it| features.is_available(it));
         assert_eq!(available.collect::<Vec<_>>(), [Feature::SocketReuse]);
         let [disabled, failed] = features.fallbacks() else {
             panic!("{features:?}")
@@ -176,7 +179,7 @@ mod tests {
 
     #[test]
     fn an_unknown_name_is_an_error() {
-        let error = Features::disabling("all,bind").unwrap_err();
+        let error = Features::with_disabled("all,bind").unwrap_err();
         assert!(error.contains("\"bind\"") && error.contains("ring-bind"));
     }
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use crate::limits::SOCKETS_KEPT;
 
-/// Identifies interchangeable sockets: the ID of their plan, and the index of their source address.
+/// Identifies interchangeable sockets by the ID of their `SocketPlan` and the index of their source
+/// address.
 pub(super) type SocketClass = (u64, usize);
 
 /// The idle sockets of one probe thread.
@@ -18,12 +19,12 @@ pub(super) struct SocketPool<S> {
     len: usize,
     /// Maximum number of sockets, idle or in use.
     capacity: usize,
-    /// The class that lost a socket last. Classes are evicted in rotation.
+    /// The class from which a socket was evicted most recently. Classes are evicted in rotation.
     last_evicted: SocketClass,
 }
 
 impl<S> SocketPool<S> {
-    /// Creates a pool for a thread that may have `slots` sockets.
+    /// Creates a pool for a thread that may have up to `slots` sockets open.
     pub(super) const fn new(slots: u32) -> Self {
         Self {
             idle: BTreeMap::new(),
@@ -38,7 +39,7 @@ impl<S> SocketPool<S> {
     }
 
     /// Adds a disconnected socket. The caller has checked [`has_room`](Self::has_room).
-    pub(super) fn put(&mut self, class: SocketClass, socket: S) {
+    pub(super) fn insert(&mut self, class: SocketClass, socket: S) {
         if self.idle.len() > 2 * SOCKETS_KEPT {
             self.idle.retain(|_, sockets| !sockets.is_empty());
         }
@@ -55,7 +56,7 @@ impl<S> SocketPool<S> {
 
     /// Removes and returns a socket that must be closed before a new one is created, if any.
     /// `slots_in_use` includes the slot of the new socket.
-    pub(super) fn evict(&mut self, slots_in_use: usize) -> Option<S> {
+    pub(super) fn evict_if_full(&mut self, slots_in_use: usize) -> Option<S> {
         if self.has_room() && self.len + slots_in_use <= self.capacity || self.len == 0 {
             return None;
         }
@@ -73,20 +74,26 @@ mod tests {
     #[test]
     fn idle_sockets_make_room_for_sockets_in_use() {
         let mut pool = SocketPool::new(3);
-        pool.put((1, 0), 'a');
-        pool.put((2, 0), 'b');
-        assert_eq!((pool.take((1, 1)), pool.evict(1)), (None, None));
-        assert_eq!((pool.evict(2), pool.evict(2)), (Some('a'), None));
-        assert_eq!((pool.evict(3), pool.evict(3)), (Some('b'), None));
+        pool.insert((1, 0), 'a');
+        pool.insert((2, 0), 'b');
+        assert_eq!((pool.take((1, 1)), pool.evict_if_full(1)), (None, None));
+        assert_eq!(
+            (pool.evict_if_full(2), pool.evict_if_full(2)),
+            (Some('a'), None)
+        );
+        assert_eq!(
+            (pool.evict_if_full(3), pool.evict_if_full(3)),
+            (Some('b'), None)
+        );
     }
 
     #[test]
     fn an_unused_class_cannot_keep_the_pool_full() {
         let mut pool = SocketPool::new(u32::MAX);
         while pool.has_room() {
-            pool.put((1, 0), "unused");
+            pool.insert((1, 0), "unused");
         }
-        assert_eq!(pool.evict(1), Some("unused"));
+        assert_eq!(pool.evict_if_full(1), Some("unused"));
         assert!(pool.has_room());
     }
 }

@@ -17,14 +17,15 @@ use crate::limits::PORT_ATTEMPTS;
 pub(crate) type Ports = (u16, u16);
 
 /// Returns whether two ranges have a port in common.
-pub(super) const fn overlap(a: Ports, b: Ports) -> bool {
+pub(super) const fn ranges_overlap(a: Ports, b: Ports) -> bool {
     a.0 <= b.1 && b.0 <= a.1
 }
 
 /// The index of the source address, the local port and the destination of a connection.
 type Connection = (usize, u16, SocketAddr);
 
-/// The ports that the probe threads of one prober have selected.
+/// Tracks the local ports that the probe threads have selected, so that no two connections use the
+/// same address and port pair.
 #[derive(Debug)]
 pub(super) struct PortAllocator {
     leased: Mutex<HashSet<Connection>>,
@@ -43,13 +44,14 @@ impl PortAllocator {
         })
     }
 
-    /// Calls `bind` with ports of the range, from a random one onward, until it succeeds.
+    /// Leases a local port from `low` to `high` for a connection to `target`. Calls `bind` with
+    /// successive ports, starting at a random one, until it succeeds.
     ///
     /// # Errors
     ///
     /// Returns `EADDRINUSE` if [`PORT_ATTEMPTS`] ports were unavailable, or the error of `bind` if
     /// another port would not help.
-    pub(super) fn lease(
+    pub(super) fn lease_port(
         self: &Arc<Self>,
         (low, high): Ports,
         (source, target): (usize, SocketAddr),
@@ -63,7 +65,7 @@ impl PortAllocator {
             .filter(|&port| port != target.port() && !self.is_reserved(port));
         for port in candidates.take(PORT_ATTEMPTS) {
             let connection = (source, port, target);
-            if !self.leased().insert(connection) {
+            if !self.lock_leases().insert(connection) {
                 continue;
             }
             let lease = PortLease(Arc::clone(self), connection);
@@ -80,14 +82,14 @@ impl PortAllocator {
         (self.reserved.iter()).any(|&(low, high)| (low..=high).contains(&port))
     }
 
-    fn leased(&self) -> MutexGuard<'_, HashSet<Connection>> {
+    fn lock_leases(&self) -> MutexGuard<'_, HashSet<Connection>> {
         self.leased.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for PortLease {
     fn drop(&mut self) {
-        self.0.leased().remove(&self.1);
+        self.0.lock_leases().remove(&self.1);
     }
 }
 
@@ -104,7 +106,7 @@ mod tests {
         // Port 5000 is the destination's, and another process holds port 5003.
         let lease = |host: u8| {
             let target = ([192, 0, 2, host], 5_000).into();
-            allocator.lease((5_000, 5_004), (0, target), |port| match port {
+            allocator.lease_port((5_000, 5_004), (0, target), |port| match port {
                 5_003 => Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
                 _ => Ok(()),
             })

@@ -1,15 +1,14 @@
-//! Whether an error is this host's own routing or a message from the network.
+//! Determines whether a socket error was caused by this host's routing or by the network.
 //!
-//! `EHOSTUNREACH` and its like come from a route of this host that leads
-//! nowhere, and from an ICMP message of a router, a firewall or the origin.
-//! The first measured nothing, the second is the origin's failure, and the
-//! number is the same. A UDP connect takes the same way through this host's
-//! routing (source, mark, device, type of service) and sends nothing: if that
-//! fails too, the fault is ours.
+//! `EHOSTUNREACH` and similar errors have two possible causes: a local route that rejects the
+//! destination, or an ICMP message from a router, a firewall or the origin. In the first case the
+//! probe is not measured, and in the second case the origin has failed, but the error number is
+//! identical. A UDP `connect` performs the same route lookup (source address, mark, interface and
+//! type of service) without sending a packet. If that call also fails, the cause is local.
 //!
-//! It is asked on the failing path only, once per failed probe. No error queue
-//! (`IP_RECVERR`) is used: it would make one stray ICMP message end a
-//! connection that stands.
+//! The test runs only after a failure, once per failed probe. The socket error queue (`IP_RECVERR`)
+//! is not used for this purpose, because one stray ICMP message would then abort an established
+//! connection.
 
 use std::io;
 
@@ -17,8 +16,10 @@ use watchfire_probe_core::engine::{During, SocketMode};
 
 use super::socket::{self, Sockaddr, SocketPlan};
 
-/// Who a failure speaks of: `during` and `errno` as they are to be told.
-pub(crate) fn judge(
+/// Returns the phase and error number to report for a failed operation on a socket to `addr`. The
+/// phase is [`During::Route`] if local routing caused the failure. Otherwise, `during` and `errno`
+/// are returned unchanged.
+pub(crate) fn classify_failure(
     during: During,
     errno: i32,
     addr: &Sockaddr,
@@ -26,23 +27,23 @@ pub(crate) fn judge(
     plan: &SocketPlan,
     source: Option<&Sockaddr>,
 ) -> (During, i32) {
-    // What a socket refuses before it connects speaks of no route.
-    if during == During::Open || !is_ambiguous(errno) {
+    // An error that occurs before the socket connects is unrelated to routing.
+    if during == During::Open || !may_be_routing_error(errno) {
         return (during, errno);
     }
-    // No ICMP message of IPv4 becomes EACCES: a prohibiting route, or a
-    // security module that knows TCP alone.
+    // No IPv4 ICMP message maps to EACCES. The cause is a `prohibit` route, or a security module
+    // that filters only TCP and would therefore allow the UDP test.
     if errno == libc::EACCES && !v6 {
         return (During::Route, errno);
     }
-    match refusal(addr, v6, plan, source) {
-        Some(refusal) => (During::Route, refusal),
+    match local_route_error(addr, v6, plan, source) {
+        Some(route_errno) => (During::Route, route_errno),
         None => (during, errno),
     }
 }
 
-/// The numbers that this host's routing can cause, and something else too.
-const fn is_ambiguous(errno: i32) -> bool {
+/// Returns whether `errno` can come from local routing as well as from another cause.
+const fn may_be_routing_error(errno: i32) -> bool {
     matches!(
         errno,
         libc::ENETUNREACH
@@ -60,12 +61,21 @@ const fn is_ambiguous(errno: i32) -> bool {
     )
 }
 
-/// The error with which this host refuses to send to `addr` at all; nothing if
-/// it would.
-fn refusal(addr: &Sockaddr, v6: bool, plan: &SocketPlan, source: Option<&Sockaddr>) -> Option<i32> {
-    let asked = || -> io::Result<()> {
-        let udp = socket::create(SocketMode::Udp, v6, false)?;
-        for option in plan.options.iter().filter(|option| option.steers_route()) {
+/// Tests the local route to `addr` with a UDP `connect`. Returns the error number if this host
+/// cannot send to `addr`, and `None` if it can.
+fn local_route_error(
+    addr: &Sockaddr,
+    v6: bool,
+    plan: &SocketPlan,
+    source: Option<&Sockaddr>,
+) -> Option<i32> {
+    let connect_udp = || -> io::Result<()> {
+        let udp = socket::create_socket(SocketMode::Udp, v6, false)?;
+        for option in plan
+            .options
+            .iter()
+            .filter(|option| option.affects_routing())
+        {
             option.set(&udp)?;
         }
         if let Some(source) = source {
@@ -73,9 +83,10 @@ fn refusal(addr: &Sockaddr, v6: bool, plan: &SocketPlan, source: Option<&Sockadd
         }
         socket::connect(&udp, addr, v6)
     };
-    match asked().err()?.raw_os_error() {
-        // A route that is a black hole; no address to come from, as where IPv6 is
-        // switched off: that is no want of ports, for UDP has its own.
+    match connect_udp().err()?.raw_os_error() {
+        // EINVAL indicates a blackhole route. EADDRNOTAVAIL indicates that there is no source
+        // address, for example because IPv6 is disabled. It cannot indicate that the TCP ports are
+        // exhausted, because UDP has a separate port space.
         Some(libc::EINVAL | libc::EADDRNOTAVAIL) | None => Some(libc::ENETUNREACH),
         errno => errno,
     }
@@ -86,28 +97,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_loopback_reaches_is_not_refused_and_other_numbers_are_not_asked_about() {
+    fn errors_on_a_valid_route_are_unchanged_except_eacces() {
         let here = Sockaddr::new(([127, 0, 0, 1], 9).into());
         let plan = SocketPlan::default();
-        let judged = |errno| judge(During::Connect, errno, &here, false, &plan, None);
+        let classified =
+            |errno| classify_failure(During::Connect, errno, &here, false, &plan, None);
         assert_eq!(
-            judged(libc::EHOSTUNREACH),
+            classified(libc::EHOSTUNREACH),
             (During::Connect, libc::EHOSTUNREACH)
         );
         assert_eq!(
-            judged(libc::ECONNREFUSED),
+            classified(libc::ECONNREFUSED),
             (During::Connect, libc::ECONNREFUSED)
         );
-        assert_eq!(judged(libc::EACCES), (During::Route, libc::EACCES));
+        assert_eq!(classified(libc::EACCES), (During::Route, libc::EACCES));
     }
 
     #[test]
-    fn what_no_route_reaches_is_refused() {
-        // A source that this host does not have is a way that it does not have.
+    fn a_missing_local_route_is_a_routing_error() {
+        // Routing fails if the source address does not belong to this host.
         let here = Sockaddr::new(([127, 0, 0, 1], 9).into());
         let source = Sockaddr::new(([192, 0, 2, 77], 0).into());
         let plan = SocketPlan::default();
-        let judged = judge(
+        let classified = classify_failure(
             During::Connect,
             libc::EHOSTUNREACH,
             &here,
@@ -115,6 +127,6 @@ mod tests {
             &plan,
             Some(&source),
         );
-        assert_eq!(judged, (During::Route, libc::ENETUNREACH));
+        assert_eq!(classified, (During::Route, libc::ENETUNREACH));
     }
 }

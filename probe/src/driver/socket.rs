@@ -1,4 +1,5 @@
-//! What every probe's socket is given before it connects, worked out once.
+//! Creates and configures probe sockets. The options and source addresses for each kind of socket
+//! are computed once, as a [`SocketPlan`].
 
 use core::ffi::c_int;
 use core::net::{IpAddr, SocketAddr};
@@ -14,11 +15,11 @@ use watchfire_probe_core::engine::{Endpoint, SocketMode};
 use watchfire_probe_core::limits::INTERFACE_BYTES;
 
 use super::features::{Feature, Features};
-use super::ports::{PortAllocator, PortLease, Ports, overlap};
+use super::ports::{PortAllocator, PortLease, Ports, ranges_overlap};
 use crate::host;
 use crate::options::Options;
 
-/// One socket option with its value.
+/// A socket option and its value, in the form that `setsockopt` takes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SocketOption {
     pub(crate) level: c_int,
@@ -28,7 +29,7 @@ pub(crate) struct SocketOption {
 }
 
 impl SocketOption {
-    const fn word(level: c_int, name: c_int, value: u32) -> Self {
+    const fn from_u32(level: c_int, name: c_int, value: u32) -> Self {
         Self {
             level,
             name,
@@ -37,8 +38,9 @@ impl SocketOption {
         }
     }
 
-    /// Leave by this interface, whose name is short enough: it was validated.
-    fn by_interface(name: &str) -> Self {
+    /// Returns the option that binds a socket to the interface `name`. Check validation guarantees
+    /// that the name fits.
+    fn bind_to_device(name: &str) -> Self {
         let mut bytes = [0; 16];
         let length = name.len().min(INTERFACE_BYTES);
         bytes[..length].copy_from_slice(&name.as_bytes()[..length]);
@@ -54,9 +56,9 @@ impl SocketOption {
         }
     }
 
-    /// Close with a reset.
+    /// Returns the option that makes `close` send a TCP reset.
     pub(crate) const fn reset_on_close() -> Self {
-        // A `struct linger`: on, for no time.
+        // The value is a `struct linger` with `l_onoff = 1` and `l_linger = 0`.
         Self {
             level: libc::SOL_SOCKET,
             name: libc::SO_LINGER,
@@ -65,35 +67,37 @@ impl SocketOption {
         }
     }
 
-    /// Delays the last ACK of the handshake on a connecting socket.
+    /// Returns the option that delays the final ACK of the handshake on a connecting socket.
     pub(crate) const fn defer_ack() -> Self {
-        Self::word(libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
+        Self::from_u32(libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, 1)
     }
 
-    /// Reports every ICMP error to a datagram socket.
-    pub(crate) const fn receive_errors(v6: bool) -> Self {
+    /// Returns the option that makes the kernel report every ICMP error to a datagram socket.
+    pub(crate) const fn report_icmp_errors(v6: bool) -> Self {
         if v6 {
-            Self::word(libc::IPPROTO_IPV6, libc::IPV6_RECVERR, 1)
+            Self::from_u32(libc::IPPROTO_IPV6, libc::IPV6_RECVERR, 1)
         } else {
-            Self::word(libc::IPPROTO_IP, libc::IP_RECVERR, 1)
+            Self::from_u32(libc::IPPROTO_IP, libc::IP_RECVERR, 1)
         }
     }
 
-    /// Restricts the local ports that the kernel selects.
+    /// Returns the option that restricts the local ports that the kernel selects.
     pub(crate) const fn port_range((low, high): Ports) -> Self {
         let range = low as u32 | (high as u32) << 16;
-        Self::word(libc::IPPROTO_IP, IP_LOCAL_PORT_RANGE, range)
+        Self::from_u32(libc::IPPROTO_IP, IP_LOCAL_PORT_RANGE, range)
     }
 
     /// Sets this option on `socket` with a system call.
     pub(crate) fn set(&self, socket: &Socket) -> io::Result<()> {
-        let (value, length) = self.value();
-        // SAFETY: the value holds `length` bytes and lives through the call.
-        check(unsafe { libc::setsockopt(socket.as_raw_fd(), self.level, self.name, value, length) })
+        let (value, length) = self.raw_value();
+        // SAFETY: `value` points to `length` bytes in `self`, which outlives the call.
+        check_syscall(unsafe {
+            libc::setsockopt(socket.as_raw_fd(), self.level, self.name, value, length)
+        })
     }
 
-    /// Whether it has a say in which route is taken.
-    pub(crate) const fn steers_route(&self) -> bool {
+    /// Returns whether this option influences the kernel's route lookup.
+    pub(crate) const fn affects_routing(&self) -> bool {
         matches!(
             (self.level, self.name),
             (
@@ -104,14 +108,14 @@ impl SocketOption {
         )
     }
 
-    /// The value's bytes.
-    pub(crate) fn value(&self) -> (*const libc::c_void, u32) {
+    /// Returns a pointer to the option's value, and the value's length in bytes.
+    pub(crate) fn raw_value(&self) -> (*const libc::c_void, u32) {
         (self.value.as_ptr().cast(), self.length)
     }
 }
 
-/// The type and the protocol of a manner's sockets.
-pub(crate) const fn kind_of(socket_mode: SocketMode, v6: bool) -> (c_int, c_int) {
+/// Returns the `type` and `protocol` arguments of `socket(2)` for `socket_mode`.
+pub(crate) const fn socket_type_and_protocol(socket_mode: SocketMode, v6: bool) -> (c_int, c_int) {
     match socket_mode {
         SocketMode::HalfOpen | SocketMode::Full | SocketMode::OriginFirst => (libc::SOCK_STREAM, 0),
         SocketMode::Udp => (libc::SOCK_DGRAM, 0),
@@ -121,9 +125,13 @@ pub(crate) const fn kind_of(socket_mode: SocketMode, v6: bool) -> (c_int, c_int)
 }
 
 /// Creates a socket without options.
-pub(crate) fn create(socket_mode: SocketMode, v6: bool, nonblocking: bool) -> io::Result<Socket> {
+pub(crate) fn create_socket(
+    socket_mode: SocketMode,
+    v6: bool,
+    nonblocking: bool,
+) -> io::Result<Socket> {
     let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-    let (kind, protocol) = kind_of(socket_mode, v6);
+    let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
     let kind = Type::from(kind);
     let kind = if nonblocking {
         kind.nonblocking()
@@ -134,31 +142,31 @@ pub(crate) fn create(socket_mode: SocketMode, v6: bool, nonblocking: bool) -> io
 }
 
 pub(crate) fn bind(socket: &Socket, addr: &Sockaddr, v6: bool) -> io::Result<()> {
-    let (addr, length) = addr.raw(v6);
-    // SAFETY: the address holds `length` bytes and lives through the call.
-    check(unsafe { libc::bind(socket.as_raw_fd(), addr, length) })
+    let (addr, length) = addr.as_raw(v6);
+    // SAFETY: `addr` points to at least `length` bytes that outlive the call.
+    check_syscall(unsafe { libc::bind(socket.as_raw_fd(), addr, length) })
 }
 
 pub(crate) fn connect(socket: &Socket, addr: &Sockaddr, v6: bool) -> io::Result<()> {
-    let (addr, length) = addr.raw(v6);
-    // SAFETY: the address holds `length` bytes and lives through the call.
-    check(unsafe { libc::connect(socket.as_raw_fd(), addr, length) })
+    let (addr, length) = addr.as_raw(v6);
+    // SAFETY: `addr` points to at least `length` bytes that outlive the call.
+    check_syscall(unsafe { libc::connect(socket.as_raw_fd(), addr, length) })
 }
 
 /// Resets the connection of `socket`, which keeps its options and can connect again.
 pub(crate) fn disconnect(socket: &Socket) -> io::Result<()> {
-    connect(socket, &Sockaddr::nowhere(), false)
+    connect(socket, &Sockaddr::af_unspec(), false)
 }
 
-fn check(result: c_int) -> io::Result<()> {
+fn check_syscall(result: c_int) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(())
 }
 
-/// The options of sockets of one family and kind, in order, and the addresses
-/// that they are bound to by turns.
+/// The setup for sockets of one mode and address family: the options to set, in order, and the
+/// source addresses to bind to, in rotation.
 #[derive(Debug, Default)]
 pub(crate) struct SocketPlan {
     pub(crate) options: Vec<SocketOption>,
@@ -172,51 +180,51 @@ pub(crate) struct SocketPlan {
 }
 
 impl SocketPlan {
-    /// Advances `turn` and returns the index of the next source address. If the plan has no source
-    /// addresses, the index is out of bounds.
-    pub(crate) const fn next_source(&self, turn: &mut usize) -> usize {
+    /// Advances the round-robin counter `source_counter` and returns the index of the next source
+    /// address. If the plan has no source addresses, the index is out of bounds.
+    pub(crate) const fn next_source_index(&self, source_counter: &mut usize) -> usize {
         if self.sources.is_empty() {
             return usize::MAX;
         }
-        *turn = turn.wrapping_add(1);
-        *turn % self.sources.len()
+        *source_counter = source_counter.wrapping_add(1);
+        *source_counter % self.sources.len()
     }
 }
 
-/// The plans of a prober, by manner and family.
+/// The default socket plans of a prober, one for each socket mode and address family.
 #[derive(Debug)]
 pub(crate) struct SocketPlans {
     options: Options,
     plans: [[SocketPlan; 2]; SocketMode::ALL.len()],
-    /// Local ports that probes may use.
+    /// The range of local ports that probes may use.
     ports: Ports,
     /// The host's ephemeral port range.
     host_ports: Ports,
-    /// Addresses that this host had at the start.
-    own: Vec<IpAddr>,
+    /// The IP addresses that this host had when the prober started.
+    local_ips: Vec<IpAddr>,
     features: Features,
     allocator: Arc<PortAllocator>,
 }
 
 impl SocketPlans {
     pub(crate) fn new(options: &Options, features: Features) -> Self {
-        let host_ports = host::local_ports();
+        let host_ports = host::ephemeral_port_range();
         let mut plans = Self {
             options: options.clone(),
             plans: Default::default(),
             ports: options.port_range.unwrap_or(host_ports),
             host_ports,
-            own: own_addresses(),
+            local_ips: local_ip_addresses(),
             features,
             allocator: PortAllocator::new(),
         };
         plans.plans = SocketMode::ALL.map(|socket_mode| {
-            [false, true].map(|v6| plans.plan_of(options, None, socket_mode, v6))
+            [false, true].map(|v6| plans.build_plan(options, None, socket_mode, v6))
         });
         plans
     }
 
-    pub(crate) const fn of(&self, socket_mode: SocketMode, v6: bool) -> &SocketPlan {
+    pub(crate) const fn default_plan(&self, socket_mode: SocketMode, v6: bool) -> &SocketPlan {
         &self.plans[socket_mode as usize][v6 as usize]
     }
 
@@ -231,7 +239,7 @@ impl SocketPlans {
 
     /// Sets up a socket of `plan` with system calls, so that it is ready to connect to `target`.
     /// `source` is an index into the plan's source addresses.
-    pub(super) fn open(
+    pub(super) fn open_socket(
         &self,
         plan: &SocketPlan,
         target: &Endpoint,
@@ -239,7 +247,7 @@ impl SocketPlans {
         nonblocking: bool,
     ) -> io::Result<(Socket, Option<PortLease>)> {
         let v6 = is_v6(&target.addr);
-        let socket = create(target.socket_mode, v6, nonblocking)?;
+        let socket = create_socket(target.socket_mode, v6, nonblocking)?;
         for option in &plan.options {
             option.set(&socket)?;
         }
@@ -254,38 +262,45 @@ impl SocketPlans {
         }
         let local = local.copied().unwrap_or(Sockaddr::unspecified(v6));
         let bind_port = |port| bind(&socket, &local.with_port(port), v6);
-        let lease = (self.allocator).lease(ports, (source, target.addr), bind_port)?;
+        let lease = (self.allocator).lease_port(ports, (source, target.addr), bind_port)?;
         Ok((socket, Some(lease)))
     }
 
-    /// Checks that this process may bind the lowest port of a range that the drivers emulate.
+    /// Checks that this process may bind the lowest port of the range, if the drivers select local
+    /// ports themselves.
     pub(crate) fn try_port_range(&self) -> io::Result<()> {
-        let Some((low, _)) = self.of(SocketMode::Full, false).emulated_ports else {
+        let Some((low, _)) = self.default_plan(SocketMode::Full, false).emulated_ports else {
             return Ok(());
         };
-        let socket = create(SocketMode::Full, false, false)?;
+        let socket = create_socket(SocketMode::Full, false, false)?;
         match bind(&socket, &Sockaddr::unspecified(false).with_port(low), false) {
             Err(error) if error.raw_os_error() == Some(libc::EADDRINUSE) => Ok(()),
             result => result,
         }
     }
 
-    /// The local ports for a socket to `target`, if the usual ones do not suit: where nobody
-    /// listens at an address of this host, one of the target's own port would connect to
-    /// itself, and pass.
-    pub(crate) fn ports_to(&self, target: &SocketAddr, egress: Option<&Egress>) -> Option<Ports> {
+    /// Returns a narrower local port range for a socket to `target`, or `None` if the default range
+    /// is safe.
+    ///
+    /// If `target` is an address of this host and nothing listens on it, a socket whose local port
+    /// equals the target's port would connect to itself, and the probe would pass.
+    pub(crate) fn ports_avoiding_self_connect(
+        &self,
+        target: &SocketAddr,
+        egress: Option<&Egress>,
+    ) -> Option<Ports> {
         let (ip, port) = (target.ip(), target.port());
         let is_own = || {
-            self.own.contains(&ip)
+            self.local_ips.contains(&ip)
                 || self.options.source_addrs.contains(&ip)
                 || egress.is_some_and(|egress| egress.source == Some(ip))
         };
-        (self.is_local_port(port) && is_own()).then(|| half_beside(self.ports, port))
+        (self.is_local_port(port) && is_own()).then(|| half_range_without(self.ports, port))
     }
 
-    /// A plan for checks that say something of their way themselves, or whose sockets
-    /// are to come from these ports.
-    pub(crate) fn make(
+    /// Builds a plan in which `egress` and the local port range `ports` override the prober's
+    /// options.
+    pub(crate) fn build_egress_plan(
         &self,
         egress: &Egress,
         ports: Option<Ports>,
@@ -299,10 +314,10 @@ impl SocketPlans {
         }
         options.mark = egress.mark.or(options.mark);
         options.dscp = egress.dscp.or(options.dscp);
-        self.plan_of(&options, egress.interface.as_deref(), socket_mode, v6)
+        self.build_plan(&options, egress.interface.as_deref(), socket_mode, v6)
     }
 
-    fn plan_of(
+    fn build_plan(
         &self,
         options: &Options,
         interface: Option<&str>,
@@ -314,12 +329,14 @@ impl SocketPlans {
             .filter(|addr| addr.is_ipv6() == v6)
             .map(|&addr| Sockaddr::new(SocketAddr::new(addr, 0)))
             .collect();
-        let mut list = options_of(options, interface, socket_mode, v6);
+        let mut list = build_socket_options(options, interface, socket_mode, v6);
         let mut emulated_ports = None;
         if let Some((low, high)) = options.port_range
             && socket_mode != SocketMode::Echo
         {
-            if self.features.has(Feature::PortRange) && overlap((low, high), self.host_ports) {
+            if self.features.is_available(Feature::PortRange)
+                && ranges_overlap((low, high), self.host_ports)
+            {
                 list.push(SocketOption::port_range((low, high)));
             } else {
                 // Like the kernel, skip privileged ports, unless the range has no others.
@@ -330,7 +347,7 @@ impl SocketPlans {
         // A reused socket would receive the late datagrams of an earlier probe. It would also stay
         // bound to its selected port, to an interface that was replaced, or to an IPv6 address that
         // was removed. Only IPv4 validates the source address at each connect.
-        let is_reusable = self.features.has(Feature::SocketReuse)
+        let is_reusable = self.features.is_available(Feature::SocketReuse)
             && !socket_mode.is_datagram()
             && emulated_ports.is_none()
             && interface.is_none()
@@ -345,9 +362,12 @@ impl SocketPlans {
     }
 }
 
-/// The half of a range that lacks one of its ports; a range of that port alone stays. There
-/// are two halves, and so few plans, whatever ports checks go to.
-const fn half_beside((low, high): Ports, port: u16) -> Ports {
+/// Returns the half of the range that does not contain `port`. A range of one port is returned
+/// unchanged.
+///
+/// There are only two possible halves, so the number of plans stays small no matter which ports the
+/// checks use.
+const fn half_range_without((low, high): Ports, port: u16) -> Ports {
     let middle = low + (high - low) / 2;
     if high == low {
         (low, high)
@@ -358,8 +378,8 @@ const fn half_beside((low, high): Ports, port: u16) -> Ports {
     }
 }
 
-/// The addresses of this host's interfaces; none if they cannot be had.
-fn own_addresses() -> Vec<IpAddr> {
+/// Returns the IP addresses of this host's interfaces, or an empty list if they cannot be listed.
+fn local_ip_addresses() -> Vec<IpAddr> {
     let interfaces = host::interface_addresses().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| interface.address);
     let ip = |address: SockaddrStorage| match address.as_sockaddr_in() {
@@ -369,19 +389,19 @@ fn own_addresses() -> Vec<IpAddr> {
     addresses.filter_map(ip).collect()
 }
 
-/// `IP_LOCAL_PORT_RANGE`, which the C library's headers do not name yet.
+/// The number of the `IP_LOCAL_PORT_RANGE` socket option, which the C library does not define yet.
 const IP_LOCAL_PORT_RANGE: c_int = 51;
 
 /// The lowest port that a process can bind without `CAP_NET_BIND_SERVICE` by default.
 const UNPRIVILEGED_PORT: u16 = 1_024;
 
-/// SYNs that the kernel sends at most, where backstops are wanted.
+/// The value of `TCP_SYNCNT`, which limits SYN retransmissions, if [`Options::backstops`] is set.
 const BACKSTOP_SYNS: u32 = 3;
 
-/// For how long the kernel keeps trying, where backstops are wanted.
+/// The value of `TCP_USER_TIMEOUT`, in milliseconds, if [`Options::backstops`] is set.
 const BACKSTOP_MS: u32 = 30_000;
 
-fn options_of(
+fn build_socket_options(
     options: &Options,
     interface: Option<&str>,
     socket_mode: SocketMode,
@@ -389,47 +409,51 @@ fn options_of(
 ) -> Vec<SocketOption> {
     let mut list = Vec::new();
     if socket_mode.is_datagram() {
-        // Told of every ICMP message, and of what this host's own queues drop: without it
-        // the kernel tells a datagram's sender of closed ports alone.
-        list.push(SocketOption::receive_errors(v6));
+        // This option reports every ICMP error, and packets that local queues drop. Without it, the
+        // kernel reports only closed ports to a datagram socket.
+        list.push(SocketOption::report_icmp_errors(v6));
     } else if socket_mode != SocketMode::OriginFirst {
-        // On the side that connects it lets the handshake's last segment wait: half
-        // open, the reset comes before it, and otherwise the request carries it. An
-        // origin that is to speak first must not wait for it.
+        // The final ACK of the handshake is delayed. A half-open probe sends its reset first, and
+        // other probes send the ACK together with the request. If the origin sends the first bytes,
+        // the ACK must not be delayed, because the origin waits for it.
         list.push(SocketOption::defer_ack());
     }
     if socket_mode.is_half_open() {
         list.push(SocketOption::reset_on_close());
     }
     if let Some(name) = interface {
-        list.push(SocketOption::by_interface(name));
+        list.push(SocketOption::bind_to_device(name));
     }
     if let Some(mark) = options.mark {
-        list.push(SocketOption::word(libc::SOL_SOCKET, libc::SO_MARK, mark));
+        list.push(SocketOption::from_u32(
+            libc::SOL_SOCKET,
+            libc::SO_MARK,
+            mark,
+        ));
     }
     if let Some(dscp) = options.dscp {
         let tos = u32::from(dscp) << 2;
         list.push(if v6 {
-            SocketOption::word(libc::IPPROTO_IPV6, libc::IPV6_TCLASS, tos)
+            SocketOption::from_u32(libc::IPPROTO_IPV6, libc::IPV6_TCLASS, tos)
         } else {
-            SocketOption::word(libc::IPPROTO_IP, libc::IP_TOS, tos)
+            SocketOption::from_u32(libc::IPPROTO_IP, libc::IP_TOS, tos)
         });
     }
     if options.source_addrs.iter().any(|addr| addr.is_ipv6() == v6) {
-        // The port is chosen at the connect, when the whole pair is known.
-        list.push(SocketOption::word(
+        // The kernel then selects the port in `connect`, when it knows both addresses.
+        list.push(SocketOption::from_u32(
             libc::IPPROTO_IP,
             libc::IP_BIND_ADDRESS_NO_PORT,
             1,
         ));
     }
     if options.backstops && !socket_mode.is_datagram() {
-        list.push(SocketOption::word(
+        list.push(SocketOption::from_u32(
             libc::IPPROTO_TCP,
             libc::TCP_SYNCNT,
             BACKSTOP_SYNS,
         ));
-        list.push(SocketOption::word(
+        list.push(SocketOption::from_u32(
             libc::IPPROTO_TCP,
             libc::TCP_USER_TIMEOUT,
             BACKSTOP_MS,
@@ -438,7 +462,7 @@ fn options_of(
     list
 }
 
-/// A socket address as the kernel reads it.
+/// An IPv4 or IPv6 socket address in the kernel's C representation.
 #[derive(Clone, Copy)]
 pub(crate) union Sockaddr {
     v4: libc::sockaddr_in,
@@ -487,16 +511,18 @@ impl Sockaddr {
         self
     }
 
-    /// What a socket is connected to in order to disconnect it.
-    pub(crate) fn nowhere() -> Self {
-        let mut nowhere = Self::new(([0, 0, 0, 0], 0).into());
-        nowhere.v4.sin_family = libc::AF_UNSPEC as libc::sa_family_t;
-        nowhere
+    /// Returns an `AF_UNSPEC` address. Connecting a socket to this address disconnects it.
+    pub(crate) fn af_unspec() -> Self {
+        let mut af_unspec = Self::new(([0, 0, 0, 0], 0).into());
+        af_unspec.v4.sin_family = libc::AF_UNSPEC as libc::sa_family_t;
+        af_unspec
     }
 
-    /// Whether this is the host of `other`, for a family that the caller knows.
-    pub(crate) fn is_host(&self, other: &Self, v6: bool) -> bool {
-        // SAFETY: every field of both forms is plain numbers, and both were written whole.
+    /// Returns whether `self` and `other` have the same IP address. `v6` must match the family of
+    /// both.
+    pub(crate) fn has_same_ip(&self, other: &Self, v6: bool) -> bool {
+        // SAFETY: Both variants contain only integers. The variant that `v6` selects is fully
+        // initialized in both values, because callers pass the family that they were built with.
         unsafe {
             if v6 {
                 self.v6.sin6_addr.s6_addr == other.v6.sin6_addr.s6_addr
@@ -506,8 +532,8 @@ impl Sockaddr {
         }
     }
 
-    /// The address and its length, for a family that the caller knows.
-    pub(crate) fn raw(&self, v6: bool) -> (*const libc::sockaddr, libc::socklen_t) {
+    /// Returns the pointer and length to pass to a system call. `v6` must match the address family.
+    pub(crate) fn as_raw(&self, v6: bool) -> (*const libc::sockaddr, libc::socklen_t) {
         let length = if v6 {
             size_of::<libc::sockaddr_in6>()
         } else {
@@ -535,15 +561,15 @@ pub(crate) fn local_addr(socket: &Socket) -> Option<SocketAddr> {
     socket.local_addr().ok()?.as_socket()
 }
 
-/// Whether a target is of IPv6.
+/// Returns whether `addr` is an IPv6 address.
 pub(crate) const fn is_v6(addr: &SocketAddr) -> bool {
     matches!(addr.ip(), IpAddr::V6(_))
 }
 
-/// Whether a socket that was connected to this address is as new once it is
-/// disconnected. A link-local one stays bound to its interface, and an IPv4
-/// address in IPv6's form leaves the socket speaking IPv4.
-pub(crate) const fn can_be_used_again(addr: &SocketAddr) -> bool {
+/// Returns whether a socket that was connected to `addr` can be reused after a disconnect. A
+/// link-local address leaves the socket bound to its interface, and an IPv4-mapped address leaves
+/// it in IPv4 mode.
+pub(crate) const fn allows_socket_reuse(addr: &SocketAddr) -> bool {
     match addr {
         SocketAddr::V4(_) => true,
         SocketAddr::V6(addr) => {

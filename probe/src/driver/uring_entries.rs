@@ -1,5 +1,5 @@
-//! Entries of the ring as this driver writes them: one function for each operation,
-//! and what each of its completions is called.
+//! Builds the submission queue entries of the io_uring driver. Each operation has one function,
+//! which also sets the `user_data` that identifies its completion.
 
 use core::ffi::c_void;
 use std::os::fd::AsRawFd;
@@ -8,16 +8,17 @@ use io_uring::squeue::{Entry, Flags};
 use io_uring::{opcode, types};
 use watchfire_probe_core::engine::{Slot, SocketMode};
 
-use super::socket::{Sockaddr, SocketOption, kind_of};
-use super::uring_slots::{Descriptor, RingOp, tag};
+use super::socket::{Sockaddr, SocketOption, socket_type_and_protocol};
+use super::uring_slots::{Descriptor, RingOp, encode_user_data};
 
-/// `IORING_RECVSEND_POLL_FIRST`: nothing can have come before it was asked
-/// for, so do not look before it has.
+/// `IORING_RECVSEND_POLL_FIRST`, which makes the kernel wait for readiness before it tries to
+/// receive. A response cannot arrive before its request, so an immediate attempt would be wasted.
 const POLL_FIRST: u16 = 1;
 
-/// A slot in one of its lives.
+/// Builds submission queue entries for one slot, using the slot's current generation and
+/// descriptor.
 #[derive(Clone, Copy)]
-pub(super) struct SlotGeneration {
+pub(super) struct EntryBuilder {
     slot: Slot,
     generation: u32,
     /// The number of the slot's descriptor, or -1 if it has none.
@@ -25,7 +26,7 @@ pub(super) struct SlotGeneration {
     is_direct: bool,
 }
 
-impl SlotGeneration {
+impl EntryBuilder {
     pub(super) fn new(slot: Slot, generation: u32, descriptor: Option<&Descriptor>) -> Self {
         let (number, is_direct) = match descriptor {
             Some(Descriptor::Direct(index)) => (*index as i32, true),
@@ -53,61 +54,63 @@ impl SlotGeneration {
         }
     }
 
-    const fn tag(self, op: RingOp) -> u64 {
-        tag(op, self.generation, self.slot)
+    const fn user_data_for(self, op: RingOp) -> u64 {
+        encode_user_data(op, self.generation, self.slot)
     }
 
-    pub(super) fn socket(self, socket_mode: SocketMode, v6: bool, flags: Flags) -> Entry {
-        let (kind, protocol) = kind_of(socket_mode, v6);
+    pub(super) fn create_socket(self, socket_mode: SocketMode, v6: bool, flags: Flags) -> Entry {
+        let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
         let family = if v6 { libc::AF_INET6 } else { libc::AF_INET };
-        let place = types::DestinationSlot::try_from_slot_target(self.number as u32).ok();
+        let destination = types::DestinationSlot::try_from_slot_target(self.number as u32).ok();
         opcode::Socket::new(family, kind, protocol)
-            .file_index(place)
+            .file_index(destination)
             .build()
             .flags(flags)
-            .user_data(self.tag(RingOp::Socket))
+            .user_data(self.user_data_for(RingOp::Socket))
     }
 
-    /// `op` is for what its completion means: part of an open, or of an end.
-    pub(super) fn option(self, option: &SocketOption, op: RingOp, flags: Flags) -> Entry {
+    /// Builds an entry that sets `option`. `op` labels the completion as part of opening or of
+    /// closing the connection.
+    pub(super) fn set_option(self, option: &SocketOption, op: RingOp, flags: Flags) -> Entry {
         let (level, name) = (option.level as u32, option.name as u32);
-        let (value, length) = option.value();
+        let (value, length) = option.raw_value();
         opcode::SetSockOpt::new(self.fd(), level, name, value, length)
             .build()
             .flags(self.fd_flags())
             .flags(flags)
-            .user_data(self.tag(op))
+            .user_data(self.user_data_for(op))
     }
 
     pub(super) fn bind(self, source: &Sockaddr, v6: bool, flags: Flags) -> Entry {
-        let (addr, length) = source.raw(v6);
+        let (addr, length) = source.as_raw(v6);
         opcode::Bind::new(self.fd(), addr, length)
             .build()
             .flags(self.fd_flags())
             .flags(flags)
-            .user_data(self.tag(RingOp::Option))
+            .user_data(self.user_data_for(RingOp::Option))
     }
 
     pub(super) fn connect(self, addr: &Sockaddr, v6: bool, flags: Flags) -> Entry {
-        let (addr, length) = addr.raw(v6);
+        let (addr, length) = addr.as_raw(v6);
         opcode::Connect::new(self.fd(), addr, length)
             .build()
             .flags(self.fd_flags())
             .flags(flags)
-            .user_data(self.tag(RingOp::Connect))
+            .user_data(self.user_data_for(RingOp::Connect))
     }
 
-    /// Asks whether the connection really stands. The kernel completes a
-    /// connect without an error although it was refused, if an ICMP message
-    /// came while the connect itself still held the socket. Sending nothing
-    /// succeeds on a connection that stands, and on no other.
-    pub(super) fn look(self, flags: Flags) -> Entry {
+    /// Builds a zero-length send that verifies that the connection is established.
+    ///
+    /// If an ICMP error arrives while the connect operation holds the socket lock, the kernel
+    /// completes the connect without an error although it was rejected. A zero-length send succeeds
+    /// only on an established connection.
+    pub(super) fn confirm_connect(self, flags: Flags) -> Entry {
         opcode::Send::new(self.fd(), core::ptr::null(), 0)
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
             .flags(self.fd_flags())
             .flags(flags)
-            .user_data(self.tag(RingOp::Look))
+            .user_data(self.user_data_for(RingOp::ConfirmConnect))
     }
 
     pub(super) fn send(self, bytes: &[u8], flags: Flags) -> Entry {
@@ -116,7 +119,7 @@ impl SlotGeneration {
             .build()
             .flags(self.fd_flags())
             .flags(flags)
-            .user_data(self.tag(RingOp::Send))
+            .user_data(self.user_data_for(RingOp::Send))
     }
 
     pub(super) fn receive(self, buffer: &mut [u8]) -> Entry {
@@ -124,31 +127,32 @@ impl SlotGeneration {
             .ioprio(POLL_FIRST)
             .build()
             .flags(self.fd_flags())
-            .user_data(self.tag(RingOp::Receive))
+            .user_data(self.user_data_for(RingOp::Receive))
     }
 
-    /// Receives a datagram together with its sender.
-    pub(super) fn receive_from(self, envelope: *mut libc::msghdr) -> Entry {
-        opcode::RecvMsg::new(self.fd(), envelope)
+    /// Builds an entry that receives a datagram and its sender's address through `header`.
+    pub(super) fn receive_from(self, header: *mut libc::msghdr) -> Entry {
+        opcode::RecvMsg::new(self.fd(), header)
             .ioprio(POLL_FIRST)
             .build()
             .flags(self.fd_flags())
-            .user_data(self.tag(RingOp::Receive))
+            .user_data(self.user_data_for(RingOp::Receive))
     }
 
-    /// Discards the oldest message in the socket's error queue. A socket with a message in
-    /// that queue always polls as ready, so a receive on it would spin.
+    /// Builds an entry that discards the oldest message in the socket's error queue. A socket with
+    /// a message in that queue always polls as ready, so a receive on it would spin.
     pub(super) fn discard_error(self) -> Entry {
         opcode::Recv::new(self.fd(), core::ptr::null_mut(), 0)
             .flags(libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT)
             .build()
             .flags(self.fd_flags())
             .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
-            .user_data(self.tag(RingOp::Reset))
+            .user_data(self.user_data_for(RingOp::Reset))
     }
 
-    /// Cancels what is in progress on the descriptor. Not all of its operations, which
-    /// are one at a time anyway: that would call it a success to find none.
+    /// Builds an entry that cancels the operation in progress on the descriptor. The entry does not
+    /// use `IORING_ASYNC_CANCEL_ALL`, which reports success even if it finds nothing. A slot runs
+    /// one operation at a time, so that flag is not needed.
     pub(super) fn cancel(self) -> Entry {
         let target = if self.is_direct {
             types::CancelBuilder::fd(types::Fixed(self.number as u32))
@@ -158,49 +162,52 @@ impl SlotGeneration {
         opcode::AsyncCancel2::new(target)
             .build()
             .flags(Flags::SKIP_SUCCESS)
-            .user_data(self.tag(RingOp::Cancel))
+            .user_data(self.user_data_for(RingOp::Cancel))
     }
 
-    /// Cancels a send beside a receive.
+    /// Builds an entry that cancels a send that runs concurrently with a receive.
     pub(super) fn cancel_send(self, flags: Flags) -> Entry {
-        opcode::AsyncCancel::new(self.tag(RingOp::Send))
+        opcode::AsyncCancel::new(self.user_data_for(RingOp::Send))
             .build()
             .flags(flags)
-            .user_data(self.tag(RingOp::Reset))
+            .user_data(self.user_data_for(RingOp::Reset))
     }
 
-    /// Closes a direct descriptor. The driver closes a regular descriptor when this completes.
+    /// Builds an entry that closes a direct descriptor. For a regular descriptor, the entry is a
+    /// no-op, and the driver closes the socket when the entry completes.
     pub(super) fn close(self) -> Entry {
         let entry = if self.is_direct {
             opcode::Close::new(types::Fixed(self.number as u32)).build()
         } else {
             opcode::Nop::new().build()
         };
-        entry.user_data(self.tag(RingOp::Close))
+        entry.user_data(self.user_data_for(RingOp::Close))
     }
 
-    /// Closes the idle socket at `index`. The kernel does so before it reads the next entry.
+    /// Builds an entry that closes the pooled socket at `index` of the file table. The kernel
+    /// closes it before it reads the next entry.
     pub(super) fn close_evicted(self, index: u32) -> Entry {
         opcode::Close::new(types::Fixed(index))
             .build()
             .flags(Flags::SKIP_SUCCESS)
-            .user_data(self.tag(RingOp::Reset))
+            .user_data(self.user_data_for(RingOp::Reset))
     }
 
-    /// Connects to nowhere: a reset, after which the socket is as new.
-    pub(super) fn disconnect(self, nowhere: &Sockaddr) -> Entry {
-        let (nowhere, length) = nowhere.raw(false);
-        opcode::Connect::new(self.fd(), nowhere, length)
+    /// Builds an entry that connects to the `AF_UNSPEC` address `af_unspec`. This resets the
+    /// connection and leaves the socket ready for reuse.
+    pub(super) fn disconnect(self, af_unspec: &Sockaddr) -> Entry {
+        let (af_unspec, length) = af_unspec.as_raw(false);
+        opcode::Connect::new(self.fd(), af_unspec, length)
             .build()
             .flags(self.fd_flags())
-            .user_data(self.tag(RingOp::Disconnect))
+            .user_data(self.user_data_for(RingOp::Disconnect))
     }
 }
 
-/// Reads the doorbell of other threads.
-pub(super) fn wake(fd: std::os::fd::RawFd, word: &mut u64) -> Entry {
-    let word: *mut c_void = core::ptr::from_mut(word).cast();
-    opcode::Read::new(types::Fd(fd), word.cast(), 8)
+/// Builds an entry that reads the wake-up eventfd `fd` into `counter`.
+pub(super) fn read_eventfd(fd: std::os::fd::RawFd, counter: &mut u64) -> Entry {
+    let counter: *mut c_void = core::ptr::from_mut(counter).cast();
+    opcode::Read::new(types::Fd(fd), counter.cast(), 8)
         .build()
-        .user_data(tag(RingOp::Wake, 0, 0))
+        .user_data(encode_user_data(RingOp::Wake, 0, 0))
 }

@@ -1,11 +1,11 @@
-//! The submission side of a ring: room for links, and the way into the kernel.
+//! The submission side of a ring: reserves queue space for chains and calls `io_uring_enter`.
 
 use core::time::Duration;
 use std::io;
 
 use io_uring::{SubmissionQueue, Submitter, squeue, types};
 
-/// Where operations are handed to the kernel.
+/// The submission queue of a ring, together with the handle that submits it to the kernel.
 pub(super) struct Submissions<'a> {
     submitter: Submitter<'a>,
     queue: SubmissionQueue<'a>,
@@ -13,39 +13,41 @@ pub(super) struct Submissions<'a> {
 
 impl<'a> Submissions<'a> {
     pub(super) fn new(mut submitter: Submitter<'a>, queue: SubmissionQueue<'a>) -> Self {
-        // Only a saving: without it each entry looks the ring up.
+        // Registering is only an optimization, which saves a descriptor lookup per
+        // `io_uring_enter`.
         let _ = submitter.register_ring_fd();
         Self { submitter, queue }
     }
 
-    /// Whether the queue has, or can be made to have, room for `entries` more
-    /// and `spare` others. A link must not be torn by a submission.
+    /// Makes room for `entries` entries plus `spare` unused ones, by submitting the queue if
+    /// necessary. Returns `false` if there is still no room. Callers reserve a whole chain at once,
+    /// because a submission must not split a chain.
     pub(super) fn reserve(&mut self, entries: usize, spare: usize) -> bool {
         let room = |queue: &SubmissionQueue<'_>| queue.capacity() - queue.len() >= entries + spare;
         if room(&self.queue) {
             return true;
         }
         self.queue.sync();
-        // A failure leaves the entries where they are, and no room.
+        // If the call fails, the entries stay queued and the check below finds no room.
         let _ = self.submitter.submit();
         self.queue.sync();
         room(&self.queue)
     }
 
-    /// Queues an entry, for which room was [reserved](Self::reserve).
+    /// Queues `entry`. The caller must have [reserved](Self::reserve) room for it.
     ///
     /// # Safety
     ///
-    /// What it points to stays where it is until the operation has ended.
+    /// All memory that `entry` points to must stay valid and unmoved until the operation completes.
     pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) {
-        // SAFETY: the caller's promise is the one that is asked for here.
+        // SAFETY: The caller guarantees that the memory of `entry` outlives the operation.
         let pushed = unsafe { self.queue.push(entry) };
         debug_assert!(pushed.is_ok(), "room was reserved");
     }
 
-    /// Submits what is queued, and waits for so many completions; after `gather` one
-    /// is enough. `gather` needs `IORING_FEAT_MIN_TIMEOUT`.
-    pub(super) fn enter(
+    /// Submits the queued entries and waits up to `timeout` for `want` completions. After `gather`
+    /// has elapsed, one completion is enough. `gather` requires `IORING_FEAT_MIN_TIMEOUT`.
+    pub(super) fn submit_and_wait(
         &mut self,
         want: usize,
         timeout: Duration,
@@ -68,22 +70,24 @@ impl<'a> Submissions<'a> {
         match entered {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
-                // The time is up; or a signal, or a full completion queue or
-                // no memory for more: reaping makes room.
+                // The timeout expired, a signal arrived, the completion queue is full, or the
+                // kernel is short of memory. Reaping completions resolves the last two.
                 Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),
                 _ => Err(error),
             },
         }
     }
 
-    /// Whether the kernel says that it has more to complete. Its word may be stale,
-    /// for it is written beside the list and not with it.
-    pub(super) fn more_may_come(&mut self) -> bool {
+    /// Returns whether the kernel's flags indicate pending task work or overflowed completions. The
+    /// result can be stale, because the kernel does not update the flag atomically with its work
+    /// list.
+    pub(super) fn has_pending_completions(&mut self) -> bool {
         self.queue.sync();
         self.queue.taskrun() || self.queue.cq_overflow()
     }
 
-    /// Cancels everything and waits for its end; whether it came in time.
+    /// Cancels all operations and waits for them to end. Returns `true` if they ended `within` the
+    /// given time.
     pub(super) fn cancel_all(&mut self, within: Duration) -> bool {
         let within = types::Timespec::from(within);
         let all = types::CancelBuilder::any();

@@ -1,44 +1,43 @@
-//! Makes a ring that the io_uring driver can run on, or says in words why this
-//! host has none.
+//! Creates the ring for the io_uring driver, or returns an error that explains why this host cannot
+//! provide one.
 
 use std::io;
 
 use io_uring::{IoUring, Probe, opcode};
 
-use super::trials::TRIAL_DESCRIPTORS;
+use super::detection::TRIAL_DESCRIPTORS;
 use crate::error::UringError;
 
-/// Entries of the submission queue. A batch that is larger is submitted in
-/// parts.
+/// The size of the submission queue, in entries. A larger batch is submitted in parts.
 pub(crate) const SUBMISSIONS: u32 = 4_096;
 
-/// Completions that one slot can have outstanding at once: of a failed connect
-/// and the look at it (or of one other operation), of its close, and of a
-/// cancel that came too late. With [`COMPLETIONS_MAX`] not all slots can have
-/// all of them at once; the kernel keeps what finds no room (`FEAT_NODROP`).
+/// The number of completion queue entries that are allocated per slot. A slot can have completions
+/// outstanding for a failed connect and its confirmation (or for one other operation), for its
+/// close, and for a late cancel. [`COMPLETIONS_MAX`] does not allow every slot to have all of these
+/// at once, but the kernel buffers any overflow (`IORING_FEAT_NODROP`).
 const COMPLETIONS_PER_SLOT: u32 = 3;
 
-/// Completions beside those of the slots: the wake-up's.
-const COMPLETIONS_BESIDE: u32 = 64;
+/// Additional completion queue entries for operations that belong to no slot, such as the read of
+/// the wake-up eventfd.
+const COMPLETIONS_EXTRA: u32 = 64;
 
-/// A ring for fewer is not worth having.
-const COMPLETIONS_LEAST: u32 = 1_024;
+/// The smallest completion queue to try if memory is short, in entries.
+const COMPLETIONS_MIN: u32 = 1_024;
 
-/// Completions that the kernel holds at most.
+/// The largest completion queue that the kernel supports, in entries.
 const COMPLETIONS_MAX: u32 = 65_536;
 
 const _: () = assert!(
-    watchfire_probe_core::limits::SLOTS * COMPLETIONS_PER_SLOT + COMPLETIONS_BESIDE
+    watchfire_probe_core::limits::SLOTS * COMPLETIONS_PER_SLOT + COMPLETIONS_EXTRA
         <= COMPLETIONS_MAX
 );
 
-/// A ring for `slots` connections, made on the calling thread, which alone may
-/// use it.
-pub(crate) fn ring(slots: u32) -> Result<IoUring, UringError> {
-    let completions = (slots * COMPLETIONS_PER_SLOT + COMPLETIONS_BESIDE)
+/// Creates a ring for `slots` concurrent connections. Only the calling thread may use the ring.
+pub(crate) fn create_ring(slots: u32) -> Result<IoUring, UringError> {
+    let completions = (slots * COMPLETIONS_PER_SLOT + COMPLETIONS_EXTRA)
         .max(2 * SUBMISSIONS)
         .next_power_of_two();
-    let ring = with_less(completions, |completions| {
+    let ring = build_shrinking_on_enomem(completions, |completions| {
         IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -49,7 +48,7 @@ pub(crate) fn ring(slots: u32) -> Result<IoUring, UringError> {
     })
     .map_err(|(cause, completions)| {
         let sysctl = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
-        refused(cause, completions, sysctl.unwrap_or_default().trim())
+        classify_setup_error(cause, completions, sysctl.unwrap_or_default().trim())
     })?;
     for (present, name) in [
         (ring.params().is_feature_nodrop(), "IORING_FEAT_NODROP"),
@@ -103,19 +102,19 @@ pub(crate) fn ring(slots: u32) -> Result<IoUring, UringError> {
     Ok(ring)
 }
 
-/// Makes something with so many completions, or with half as many again and again
-/// while the kernel has no memory for more: a busy machine's is in pieces, and what
-/// finds no room in a small ring only costs a call more. If all fails, the error and
-/// how many were tried last.
-fn with_less<T>(
+/// Calls `make` with a queue size of `completions`, and halves the size each time that it fails
+/// with `ENOMEM`. On failure, returns the last error and the last size that was tried.
+///
+/// Kernel memory is fragmented on a busy machine, and an overflow of a small ring costs only an
+/// extra system call.
+fn build_shrinking_on_enomem<T>(
     mut completions: u32,
     make: impl Fn(u32) -> io::Result<T>,
 ) -> Result<T, (io::Error, u32)> {
     loop {
         match make(completions) {
             Err(error)
-                if error.raw_os_error() == Some(libc::ENOMEM)
-                    && completions > COMPLETIONS_LEAST =>
+                if error.raw_os_error() == Some(libc::ENOMEM) && completions > COMPLETIONS_MIN =>
             {
                 completions /= 2;
             }
@@ -124,9 +123,9 @@ fn with_less<T>(
     }
 }
 
-/// Why `io_uring_setup` was refused, in words, where the sysctl
-/// `kernel.io_uring_disabled` reads so.
-fn refused(cause: io::Error, entries: u32, sysctl: &str) -> UringError {
+/// Converts the error `cause` of `io_uring_setup` into an error that names a remedy. `sysctl` is
+/// the value of `kernel.io_uring_disabled`.
+fn classify_setup_error(cause: io::Error, entries: u32, sysctl: &str) -> UringError {
     match cause.raw_os_error() {
         Some(libc::ENOSYS) => UringError::Missing,
         Some(libc::EINVAL) => UringError::TooOld("DEFER_TASKRUN"),
@@ -148,22 +147,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_memory_is_short_a_smaller_ring_does() {
+    fn the_ring_shrinks_when_memory_is_short() {
         let errno = io::Error::from_raw_os_error;
         let short = |most| move |size| (size <= most).then_some(size).ok_or(errno(libc::ENOMEM));
-        assert_eq!(with_less(32_768, short(65_536)).unwrap(), 32_768);
-        assert_eq!(with_less(32_768, short(5_000)).unwrap(), 4_096);
-        let (error, last) = with_less(32_768, short(100)).unwrap_err();
+        assert_eq!(
+            build_shrinking_on_enomem(32_768, short(65_536)).unwrap(),
+            32_768
+        );
+        assert_eq!(
+            build_shrinking_on_enomem(32_768, short(5_000)).unwrap(),
+            4_096
+        );
+        let (error, last) = build_shrinking_on_enomem(32_768, short(100)).unwrap_err();
         assert_eq!((error.raw_os_error(), last), (Some(libc::ENOMEM), 1_024));
-        let (_, last) = with_less(32_768, |_| Err::<(), _>(errno(libc::EPERM))).unwrap_err();
-        assert_eq!(last, 32_768, "what is refused is not asked for again");
+        let (_, last) =
+            build_shrinking_on_enomem(32_768, |_| Err::<(), _>(errno(libc::EPERM))).unwrap_err();
+        assert_eq!(last, 32_768, "only ENOMEM is retried");
     }
 
     #[test]
-    fn each_refusal_names_its_cause_and_the_way_out() {
-        let words =
-            |errno, sysctl| refused(io::Error::from_raw_os_error(errno), 64, sysctl).to_string();
-        for (errno, sysctl, cause, way_out) in [
+    fn each_setup_error_names_its_cause_and_remedy() {
+        let message = |errno, sysctl| {
+            classify_setup_error(io::Error::from_raw_os_error(errno), 64, sysctl).to_string()
+        };
+        for (errno, sysctl, cause, remedy) in [
             (
                 libc::EPERM,
                 "2",
@@ -198,8 +205,11 @@ mod tests {
                 "Too many open files",
             ),
         ] {
-            let words = words(errno, sysctl);
-            assert!(words.contains(cause) && words.contains(way_out), "{words}");
+            let message = message(errno, sysctl);
+            assert!(
+                message.contains(cause) && message.contains(remedy),
+                "{message}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the io_uring driver knows of its slots, and how it names completions.
+//! The per-slot state of the io_uring driver, and the encoding of `user_data` in completions.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use socket2::Socket;
 use watchfire_probe_core::engine::{During, Endpoint, Engine, Slot, SocketMode};
 
-use super::envelope::Envelope;
 use super::ports::PortLease;
+use super::recv_header::RecvMsgHeader;
 use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6, local_addr};
 
-/// What the kernel reads and writes while operations are in progress. It
-/// outlives them: see the driver's `drop`.
+/// The memory that the kernel reads and writes while operations are in progress. The driver's
+/// `Drop` implementation ensures that this memory outlives the operations.
 pub(super) struct SlotMemory {
     pub(super) slots: Vec<SlotState>,
     pub(super) buffers: Vec<u8>,
     pub(super) reset: Box<SocketOption>,
-    pub(super) nowhere: Box<Sockaddr>,
+    pub(super) af_unspec: Box<Sockaddr>,
     pub(super) wake: Box<u64>,
 }
 
@@ -27,13 +27,13 @@ impl SlotMemory {
             slots: (0..slots).map(|_| SlotState::new()).collect(),
             buffers: vec![0; slots as usize * buffer_bytes],
             reset: Box::new(SocketOption::reset_on_close()),
-            nowhere: Box::new(Sockaddr::nowhere()),
+            af_unspec: Box::new(Sockaddr::af_unspec()),
             wake: Box::new(0),
         }
     }
 }
 
-/// How the ring refers to a socket.
+/// The descriptor by which the ring refers to a socket.
 pub(super) enum Descriptor {
     /// An index into the ring's file table.
     Direct(u32),
@@ -42,44 +42,47 @@ pub(super) enum Descriptor {
     Regular(Socket),
 }
 
-/// What the driver knows of a slot.
+/// The state of one connection slot in the io_uring driver.
 pub(super) struct SlotState {
     pub(super) addr: Sockaddr,
     pub(super) generation: u32,
     pub(super) socket_mode: SocketMode,
-    /// There is a descriptor to close.
+    /// Whether the slot has a descriptor that must be closed.
     pub(super) open: bool,
-    /// Something has failed; the end of an open link, if any, still comes.
+    /// Whether an operation has failed. If the opening chain ends in a close or disconnect, that
+    /// completion still arrives.
     pub(super) failed: bool,
-    /// Its socket is as new once it is disconnected.
-    pub(super) can_be_kept: bool,
-    /// An operation is in progress.
+    /// Whether the socket can be reused after it is disconnected.
+    pub(super) can_reuse: bool,
+    /// Whether an operation is in progress.
     pub(super) busy: bool,
     pub(super) descriptor: Option<Descriptor>,
     /// The local port, if the driver selected it.
     pub(super) lease: Option<PortLease>,
     pub(super) v6: bool,
-    /// The plan of its check's own way, if that has one. It stays until the
-    /// slot is opened anew: the kernel reads options out of it.
-    pub(super) way: Option<Arc<SocketPlan>>,
-    /// Which of the plan's sources it was bound to; none if past their end.
+    /// The socket plan that replaces the default plan for this check, if any. It is held until the
+    /// slot is opened again, because the kernel reads option values from it.
+    pub(super) custom_plan: Option<Arc<SocketPlan>>,
+    /// The index of the socket's source address in its plan. It is out of bounds if the socket is
+    /// not bound to a source address.
     pub(super) source: usize,
-    /// The receive in progress began before there was a request.
+    /// Whether the receive in progress was started before the current request was sent.
     pub(super) watching: bool,
-    /// Sending failed while such a receive was in progress, with this error
-    /// number; it is told when the receive ends.
+    /// The error number of a send that failed while a concurrent receive was in progress, or 0. The
+    /// error is reported when that receive completes.
     pub(super) send_errno: i32,
-    /// Where the sender of a datagram is written, once it had to be known.
-    pub(super) envelope: Option<Box<Envelope>>,
-    /// A request was sent beside such a receive: it may be on its way still
-    /// when the connection goes.
-    pub(super) sends_apart: bool,
+    /// The `recvmsg` header that captures the sender of an echo reply. It is allocated on first
+    /// use.
+    pub(super) recv_header: Option<Box<RecvMsgHeader>>,
+    /// Whether a request was sent concurrently with a receive. Such a send may still be in progress
+    /// when the connection is closed.
+    pub(super) has_concurrent_send: bool,
     /// The destination, if the probe needs the addresses of its connection for a PROXY v1 line.
     pub(super) peer: Option<SocketAddr>,
 }
 
 impl SlotState {
-    /// A slot that holds nothing yet.
+    /// Creates the state of an unused slot.
     pub(super) fn new() -> Self {
         Self {
             addr: Sockaddr::new(([0, 0, 0, 0], 0).into()),
@@ -87,30 +90,31 @@ impl SlotState {
             socket_mode: SocketMode::Full,
             open: false,
             failed: false,
-            can_be_kept: false,
+            can_reuse: false,
             busy: false,
             descriptor: None,
             lease: None,
             v6: false,
-            way: None,
+            custom_plan: None,
             source: usize::MAX,
             watching: false,
             send_errno: 0,
-            envelope: None,
-            sends_apart: false,
+            recv_header: None,
+            has_concurrent_send: false,
             peer: None,
         }
     }
 
-    /// Begins a connection to this target, with a socket of this way or of none of its own.
-    pub(super) fn begin(
+    /// Resets the state for a new connection to `target`. `custom_plan` is the check's own socket
+    /// plan, or `None` for the default plan.
+    pub(super) fn begin_connection(
         &mut self,
         target: &Endpoint,
-        way: &Option<Arc<SocketPlan>>,
+        custom_plan: &Option<Arc<SocketPlan>>,
         source: usize,
-        can_be_kept: bool,
+        can_reuse: bool,
     ) {
-        self.way.clone_from(way);
+        self.custom_plan.clone_from(custom_plan);
         self.addr = Sockaddr::new(target.addr);
         self.socket_mode = target.socket_mode;
         self.open = true;
@@ -118,10 +122,10 @@ impl SlotState {
         self.busy = true;
         self.v6 = is_v6(&target.addr);
         self.source = source;
-        self.can_be_kept = can_be_kept;
+        self.can_reuse = can_reuse;
         self.watching = false;
         self.send_errno = 0;
-        self.sends_apart = false;
+        self.has_concurrent_send = false;
     }
 
     /// Passes the addresses of the established connection to `engine`, if the probe needs them.
@@ -133,23 +137,23 @@ impl SlotState {
         }
     }
 
-    /// How its socket was made.
-    pub(super) fn plan<'a>(&'a self, plans: &'a SocketPlans) -> &'a SocketPlan {
-        match &self.way {
-            Some(way) => way,
-            None => plans.of(self.socket_mode, self.v6),
+    /// Returns the plan with which the slot's socket was configured.
+    pub(super) fn socket_plan<'a>(&'a self, plans: &'a SocketPlans) -> &'a SocketPlan {
+        match &self.custom_plan {
+            Some(custom_plan) => custom_plan,
+            None => plans.default_plan(self.socket_mode, self.v6),
         }
     }
 }
 
-/// An event that needed no completion.
+/// An event that the driver detected without a completion from the kernel.
 #[derive(Clone, Copy)]
-pub(super) enum Immediate {
+pub(super) enum PendingEvent {
     Failed(During, i32),
     Closed,
 }
 
-/// The operation that a completion speaks of.
+/// The operation that a completion belongs to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RingOp {
@@ -163,18 +167,18 @@ pub(super) enum RingOp {
     Wake,
     Reset,
     Disconnect,
-    Look,
+    ConfirmConnect,
 }
 
-/// Bits of a slot's generation in a completion's name.
+/// The mask for the 24 bits of a slot's generation that fit into `user_data`.
 pub(super) const GENERATION_MASK: u32 = (1 << 24) - 1;
 
-/// Names a completion: the operation, the slot's life, the slot.
-pub(super) const fn tag(op: RingOp, generation: u32, slot: Slot) -> u64 {
+/// Packs an operation, a slot's generation and the slot into the `user_data` of an entry.
+pub(super) const fn encode_user_data(op: RingOp, generation: u32, slot: Slot) -> u64 {
     (op as u64) << 56 | (generation as u64) << 32 | slot as u64
 }
 
-pub(super) const fn untag(user_data: u64) -> (RingOp, u32, Slot) {
+pub(super) const fn decode_user_data(user_data: u64) -> (RingOp, u32, Slot) {
     let op = match user_data >> 56 {
         0 => RingOp::Socket,
         1 => RingOp::Option,
@@ -186,7 +190,7 @@ pub(super) const fn untag(user_data: u64) -> (RingOp, u32, Slot) {
         7 => RingOp::Wake,
         8 => RingOp::Reset,
         9 => RingOp::Disconnect,
-        _ => RingOp::Look,
+        _ => RingOp::ConfirmConnect,
     };
     let generation = (user_data >> 32) as u32 & GENERATION_MASK;
     (op, generation, user_data as u32)

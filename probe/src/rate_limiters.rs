@@ -1,4 +1,4 @@
-//! Which destinations share which cap.
+//! Maps destinations to the rate limiters that their checks share.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,17 +12,17 @@ use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
 use crate::limits::PACES_BEFORE_SWEEP;
 use crate::options::Options;
 
-/// The caps of all destinations that any check has. Those that no check has
-/// any more are forgotten.
+/// The rate limiters of all probed addresses and prefixes. Limiters that no check uses any longer
+/// are eventually removed.
 #[derive(Debug)]
-pub(crate) struct Paces {
+pub(crate) struct RateLimiters {
     limits: Limits,
     crowds: Arc<Crowds>,
     addresses: Registry,
     prefixes: Registry,
 }
 
-impl Paces {
+impl RateLimiters {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             limits: options.limits(),
@@ -32,37 +32,37 @@ impl Paces {
         }
     }
 
-    /// The caps that a tenant's probes to `addr` are subject to. An address of
-    /// IPv4 in IPv6's form is the same address.
-    pub(crate) fn of(&mut self, addr: IpAddr, tenant: Tenant) -> Caps {
+    /// Returns the rate limits that apply to the probes of `tenant` to `addr`. An IPv4-mapped IPv6
+    /// address counts as its IPv4 address.
+    pub(crate) fn caps_for(&mut self, addr: IpAddr, tenant: Tenant) -> Caps {
         let addr = addr.to_canonical();
         let prefix = self.limits.prefix(addr);
         let crowds = &self.crowds;
         Caps {
             address: self.limits.per_address.map(|rate| {
                 let gap = crowds.at_address(addr, tenant);
-                self.addresses.of(addr, tenant, rate, gap)
+                self.addresses.get_or_create_cap(addr, tenant, rate, gap)
             }),
             prefix: self.limits.per_prefix.map(|rate| {
                 let gap = crowds.in_prefix(prefix, tenant);
-                self.prefixes.of(prefix, tenant, rate, gap)
+                self.prefixes.get_or_create_cap(prefix, tenant, rate, gap)
             }),
             tenant,
         }
     }
 
-    /// Checks that are probed already follow, too.
-    pub(crate) fn share_out(&mut self, crowds: Arc<Crowds>) {
+    /// Applies the minimum probe intervals in `crowds` to both existing and future checks.
+    pub(crate) fn set_min_intervals(&mut self, crowds: Arc<Crowds>) {
         self.addresses
-            .share_out(|addr, tenant| crowds.at_address(addr, tenant));
+            .set_min_intervals(|addr, tenant| crowds.at_address(addr, tenant));
         self.prefixes
-            .share_out(|addr, tenant| crowds.in_prefix(addr, tenant));
+            .set_min_intervals(|addr, tenant| crowds.in_prefix(addr, tenant));
         self.crowds = crowds;
     }
 }
 
-/// Caps by destination, and tenants' parts of them, kept alive by the checks
-/// that share them.
+/// The rate limiter of each destination, and each tenant's share of it. The registry holds weak
+/// references, so an entry lives only as long as a check uses it.
 #[derive(Debug)]
 struct Registry {
     paces: HashMap<IpAddr, Weak<Pace>>,
@@ -81,7 +81,7 @@ impl Default for Registry {
 }
 
 impl Registry {
-    fn share_out(&self, gap: impl Fn(IpAddr, Tenant) -> Duration) {
+    fn set_min_intervals(&self, gap: impl Fn(IpAddr, Tenant) -> Duration) {
         for (&(key, tenant), share) in &self.shares {
             if let Some(share) = share.upgrade() {
                 share.set_gap(gap(key, tenant));
@@ -89,7 +89,7 @@ impl Registry {
         }
     }
 
-    fn of(&mut self, key: IpAddr, tenant: Tenant, rate: u32, gap: Duration) -> Cap {
+    fn get_or_create_cap(&mut self, key: IpAddr, tenant: Tenant, rate: u32, gap: Duration) -> Cap {
         if self.shares.len() >= self.sweep_at {
             self.shares.retain(|_, share| share.strong_count() > 0);
             self.paces.retain(|_, pace| pace.strong_count() > 0);
@@ -116,44 +116,49 @@ impl Registry {
 mod tests {
     use super::*;
 
-    fn same(a: &Option<Cap>, b: &Option<Cap>) -> bool {
+    fn is_same_limiter(a: &Option<Cap>, b: &Option<Cap>) -> bool {
         let [a, b] = [a, b].map(|cap| cap.as_ref().unwrap().share().pace());
         Arc::ptr_eq(a, b)
     }
 
     #[test]
-    fn neighbours_share_a_prefix_and_strangers_nothing() {
-        let mut paces = Paces::new(&Options::default());
-        let a = paces.of("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
-        let b = paces.of("192.0.2.200".parse().unwrap(), Tenant::NOBODY);
-        let c = paces.of("192.0.3.1".parse().unwrap(), Tenant::NOBODY);
-        let again = paces.of("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
-        assert!(same(&a.address, &again.address) && same(&a.prefix, &b.prefix));
-        let mapped = paces.of("::ffff:192.0.2.1".parse().unwrap(), Tenant::of("other"));
-        assert!(same(&a.address, &mapped.address) && same(&a.prefix, &mapped.prefix));
-        assert!(!same(&a.address, &b.address) && !same(&a.prefix, &c.prefix));
-        let d = paces.of("2001:db8::1".parse().unwrap(), Tenant::NOBODY);
-        let e = paces.of("2001:db8:0:ffff::1".parse().unwrap(), Tenant::NOBODY);
-        let f = paces.of("2001:db8:1::1".parse().unwrap(), Tenant::NOBODY);
-        assert!(same(&d.prefix, &e.prefix) && !same(&d.prefix, &f.prefix));
+    fn only_addresses_in_one_prefix_share_its_limiter() {
+        let mut paces = RateLimiters::new(&Options::default());
+        let a = paces.caps_for("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
+        let b = paces.caps_for("192.0.2.200".parse().unwrap(), Tenant::NOBODY);
+        let c = paces.caps_for("192.0.3.1".parse().unwrap(), Tenant::NOBODY);
+        let again = paces.caps_for("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
+        assert!(
+            is_same_limiter(&a.address, &again.address) && is_same_limiter(&a.prefix, &b.prefix)
+        );
+        let mapped = paces.caps_for("::ffff:192.0.2.1".parse().unwrap(), Tenant::of("other"));
+        assert!(
+            is_same_limiter(&a.address, &mapped.address)
+                && is_same_limiter(&a.prefix, &mapped.prefix)
+        );
+        assert!(!is_same_limiter(&a.address, &b.address) && !is_same_limiter(&a.prefix, &c.prefix));
+        let d = paces.caps_for("2001:db8::1".parse().unwrap(), Tenant::NOBODY);
+        let e = paces.caps_for("2001:db8:0:ffff::1".parse().unwrap(), Tenant::NOBODY);
+        let f = paces.caps_for("2001:db8:1::1".parse().unwrap(), Tenant::NOBODY);
+        assert!(is_same_limiter(&d.prefix, &e.prefix) && !is_same_limiter(&d.prefix, &f.prefix));
     }
 
     #[test]
-    fn a_prefix_of_no_bits_is_everybody() {
-        let mut paces = Paces::new(&Options {
+    fn a_zero_length_prefix_covers_all_addresses() {
+        let mut paces = RateLimiters::new(&Options {
             prefix_len_v4: 0,
             ..Options::default()
         });
-        let a = paces.of("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
-        let b = paces.of("203.0.113.9".parse().unwrap(), Tenant::NOBODY);
-        assert!(same(&a.prefix, &b.prefix));
+        let a = paces.caps_for("192.0.2.1".parse().unwrap(), Tenant::NOBODY);
+        let b = paces.caps_for("203.0.113.9".parse().unwrap(), Tenant::NOBODY);
+        assert!(is_same_limiter(&a.prefix, &b.prefix));
     }
 
     #[test]
-    fn what_no_check_has_is_forgotten() {
-        let mut paces = Paces::new(&Options::default());
+    fn unused_limiters_are_removed() {
+        let mut paces = RateLimiters::new(&Options::default());
         for n in 0..20 * PACES_BEFORE_SWEEP as u32 {
-            let _ = paces.of(IpAddr::V4(n.into()), Tenant::NOBODY);
+            let _ = paces.caps_for(IpAddr::V4(n.into()), Tenant::NOBODY);
         }
         assert!(paces.addresses.paces.len() <= PACES_BEFORE_SWEEP);
         assert!(paces.prefixes.paces.len() <= PACES_BEFORE_SWEEP);
