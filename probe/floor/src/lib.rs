@@ -30,7 +30,7 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
-// The ring shares addresses and buffers with the kernel; the block names its invariant.
+// The ring shares addresses and buffers with the kernel. The unsafe block states its invariant.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -42,56 +42,57 @@ use io_uring::types::{DestinationSlot, Fixed};
 use io_uring::{CompletionQueue, IoUring, SubmissionQueue, Submitter, opcode};
 use nix::time::{ClockId, clock_gettime};
 
-/// The most chains in flight; more is cut down to it.
+/// The maximum number of chains in flight. A larger request is clamped to this value.
 pub const IN_FLIGHT_MAX: usize = 4_096;
 
-/// What a chain does.
+/// The kind of probe that each chain of linked operations imitates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FloorKind {
-    /// SYN, SYN-ACK, RST: socket, no quick-ack, linger 0, connect, close.
+    /// A half-open TCP probe (SYN, SYN-ACK, RST). The chain creates a socket, disables quick ACKs,
+    /// sets a linger time of 0, connects and closes.
     TcpHalfOpen,
-    /// Socket, connect, send, receive once, close.
+    /// An HTTP probe. The chain creates a socket, connects, sends, receives once and closes.
     Http,
 }
 
-/// What to run.
+/// The settings of a baseline run.
 #[derive(Clone, Copy, Debug)]
 pub struct FloorOptions<'a> {
-    /// What each chain does.
+    /// The kind of probe that each chain imitates.
     pub kind: FloorKind,
-    /// Where to, in turn. Not empty.
+    /// The addresses to connect to, in round-robin order. The list must not be empty.
     pub targets: &'a [SocketAddrV4],
-    /// Chains in flight, at most [`IN_FLIGHT_MAX`].
+    /// The number of concurrent chains, at most [`IN_FLIGHT_MAX`].
     pub in_flight: usize,
-    /// For how long new chains are begun.
+    /// The time during which new chains are started.
     pub duration: Duration,
-    /// The whole request of [`FloorKind::Http`].
+    /// The complete request that a [`FloorKind::Http`] chain sends.
     pub request: &'a [u8],
 }
 
-/// What was run.
+/// The results of a baseline run.
 #[derive(Clone, Copy, Debug)]
 pub struct FloorReport {
-    /// Chains that ended.
+    /// The number of chains that finished.
     pub probes: u64,
-    /// Steps of chains that failed; a floor with failures measures nothing.
+    /// The number of operations that failed. A run with failures is not a valid baseline.
     pub failed: u64,
-    /// CPU time of the calling thread, user and system, microseconds.
+    /// The user and system CPU time of the calling thread, in microseconds.
     pub cpu_us: u64,
-    /// Wall time, microseconds.
+    /// The elapsed time of the run, in microseconds.
     pub wall_us: u64,
 }
 
-/// Runs chains on the calling thread until the duration is over and all of
-/// them have ended.
+/// Runs chains on the calling thread until `options.duration` has elapsed and all chains have
+/// finished.
 ///
 /// # Errors
 ///
-/// If the kernel lacks io_uring or one of the operations.
+/// Fails if the kernel lacks io_uring or one of the required operations.
 ///
 /// # Panics
 ///
-/// If there is no target.
+/// Panics if `options.targets` is empty.
 pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
     assert!(!options.targets.is_empty(), "a floor needs targets");
     let in_flight = options.in_flight.clamp(1, IN_FLIGHT_MAX);
@@ -105,27 +106,26 @@ pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
         .build(entries)?;
     ring.submitter().register_files_sparse(in_flight as u32)?;
 
-    let mut memory = Memory::new(options, in_flight);
-    let mut handle = Handle::new(&mut ring)?;
-    let result = drive(&mut handle, options, &mut memory);
+    let mut memory = KernelBuffers::new(options, in_flight);
+    let mut handle = RingParts::new(&mut ring)?;
+    let result = run_chains(&mut handle, options, &mut memory);
     if result.is_err() {
-        // Chains may be in flight still, and the kernel may write for them.
+        // Chains may still be in flight, so the kernel may still write to their buffers.
         core::mem::forget(memory);
     }
-    // A thread has room for 16 registered rings, and a ring that is only
-    // dropped keeps its place.
+    // A thread can register only 16 rings, and dropping a ring does not release its registration.
     handle.submitter.unregister_ring_fd()?;
     result
 }
 
-/// A ring's parts, entered by its registered descriptor as the engine's is.
-struct Handle<'a> {
+/// The parts of a ring. As in the probe engine, system calls use the ring's registered descriptor.
+struct RingParts<'a> {
     submitter: Submitter<'a>,
     queue: SubmissionQueue<'a>,
     completions: CompletionQueue<'a>,
 }
 
-impl<'a> Handle<'a> {
+impl<'a> RingParts<'a> {
     fn new(ring: &'a mut IoUring) -> io::Result<Self> {
         let (mut submitter, queue, completions) = ring.split();
         submitter.register_ring_fd()?;
@@ -137,10 +137,10 @@ impl<'a> Handle<'a> {
     }
 }
 
-fn drive(
-    ring: &mut Handle<'_>,
+fn run_chains(
+    ring: &mut RingParts<'_>,
     options: &FloorOptions<'_>,
-    memory: &mut Memory,
+    memory: &mut KernelBuffers,
 ) -> io::Result<FloorReport> {
     let cpu_before = thread_cpu_us();
     let began = Instant::now();
@@ -162,10 +162,10 @@ fn drive(
             let target = next_target;
             next_target = (next_target + 1) % memory.addresses.len();
             let chain = match options.kind {
-                FloorKind::TcpHalfOpen => memory.tcp_chain(slot, target),
-                FloorKind::Http => memory.http_chain(slot, target),
+                FloorKind::TcpHalfOpen => memory.build_tcp_chain(slot, target),
+                FloorKind::Http => memory.build_http_chain(slot, target),
             };
-            let pushed = push(&mut ring.queue, &chain);
+            let pushed = push_chain(&mut ring.queue, &chain);
             if !pushed {
                 free.push(slot);
                 break;
@@ -192,25 +192,25 @@ fn drive(
     Ok(report)
 }
 
-/// CPU time of the calling thread so far, user and system, microseconds.
+/// Returns the user and system CPU time of the calling thread, in microseconds.
 #[must_use]
 pub fn thread_cpu_us() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux keeps CPU time");
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }
 
-/// Operations of a chain of either kind.
+/// The number of operations in a chain of either kind.
 const LINKS: usize = 5;
 const RECEIVE_BYTES: usize = 4_096;
-/// `IORING_RECVSEND_POLL_FIRST`: an answer cannot be there before the request
-/// has left.
+/// `IORING_RECVSEND_POLL_FIRST`, which makes the kernel wait for readiness before it tries to
+/// receive. A response cannot arrive before its request has been sent.
 const POLL_FIRST: u16 = 1;
-/// Marks the last operation of a chain in its user data.
+/// The bit in `user_data` that marks the last operation of a chain.
 const LAST_LINK: u64 = 1 << 32;
 
-/// What the kernel reads and writes while chains are in flight: allocated once
-/// and never moved before the last of them has ended.
-struct Memory {
+/// The memory that the kernel reads and writes while chains are in flight. It is allocated once and
+/// does not move until the last chain has finished.
+struct KernelBuffers {
     addresses: Vec<libc::sockaddr_in>,
     request: Vec<u8>,
     received: Vec<[u8; RECEIVE_BYTES]>,
@@ -218,7 +218,7 @@ struct Memory {
     linger: Box<libc::linger>,
 }
 
-impl Memory {
+impl KernelBuffers {
     fn new(options: &FloorOptions<'_>, in_flight: usize) -> Self {
         let addresses = options.targets.iter().map(|target| libc::sockaddr_in {
             sin_family: libc::AF_INET as libc::sa_family_t,
@@ -240,7 +240,7 @@ impl Memory {
         }
     }
 
-    fn tcp_chain(&self, slot: u32, target: usize) -> [Entry; LINKS] {
+    fn build_tcp_chain(&self, slot: u32, target: usize) -> [Entry; LINKS] {
         let quick_ack = opcode::SetSockOpt::new(
             Fixed(slot),
             libc::IPPROTO_TCP as u32,
@@ -256,15 +256,15 @@ impl Memory {
             size_of::<libc::linger>() as u32,
         );
         [
-            linked(slot, socket(slot)),
-            linked(slot, quick_ack.build()),
-            linked(slot, linger.build()),
-            linked(slot, self.connect(slot, target)),
-            last(slot),
+            link_to_next(slot, socket_entry(slot)),
+            link_to_next(slot, quick_ack.build()),
+            link_to_next(slot, linger.build()),
+            link_to_next(slot, self.connect_entry(slot, target)),
+            close_entry(slot),
         ]
     }
 
-    fn http_chain(&mut self, slot: u32, target: usize) -> [Entry; LINKS] {
+    fn build_http_chain(&mut self, slot: u32, target: usize) -> [Entry; LINKS] {
         let send = opcode::Send::new(
             Fixed(slot),
             self.request.as_ptr(),
@@ -274,46 +274,47 @@ impl Memory {
         let receive =
             opcode::Recv::new(Fixed(slot), received, RECEIVE_BYTES as u32).ioprio(POLL_FIRST);
         [
-            linked(slot, socket(slot)),
-            linked(slot, self.connect(slot, target)),
-            linked(slot, send.build()),
-            linked(slot, receive.build()),
-            last(slot),
+            link_to_next(slot, socket_entry(slot)),
+            link_to_next(slot, self.connect_entry(slot, target)),
+            link_to_next(slot, send.build()),
+            link_to_next(slot, receive.build()),
+            close_entry(slot),
         ]
     }
 
-    fn connect(&self, slot: u32, target: usize) -> Entry {
+    fn connect_entry(&self, slot: u32, target: usize) -> Entry {
         let address = (&raw const self.addresses[target]).cast();
         let length = size_of::<libc::sockaddr_in>() as libc::socklen_t;
         opcode::Connect::new(Fixed(slot), address, length).build()
     }
 }
 
-fn socket(slot: u32) -> Entry {
-    let into = DestinationSlot::try_from_slot_target(slot).expect("slots are few");
+fn socket_entry(slot: u32) -> Entry {
+    let into =
+        DestinationSlot::try_from_slot_target(slot).expect("the slot is below IN_FLIGHT_MAX");
     opcode::Socket::new(libc::AF_INET, libc::SOCK_STREAM, 0)
         .file_index(Some(into))
         .build()
 }
 
-/// A link that the next one follows whatever comes of it, so that the close
-/// always runs; silent when it succeeds.
-fn linked(slot: u32, entry: Entry) -> Entry {
+/// Hard-links `entry` to the next entry, so that the final close runs even if `entry` fails. The
+/// entry posts no completion if it succeeds.
+fn link_to_next(slot: u32, entry: Entry) -> Entry {
     entry
         .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
         .user_data(u64::from(slot))
 }
 
-fn last(slot: u32) -> Entry {
+fn close_entry(slot: u32) -> Entry {
     opcode::Close::new(Fixed(slot))
         .build()
         .user_data(u64::from(slot) | LAST_LINK)
 }
 
-fn push(queue: &mut SubmissionQueue<'_>, chain: &[Entry]) -> bool {
-    // SAFETY: the entries point into `Memory`, and what the kernel writes there
-    // belongs to a slot that no other chain uses. `run` keeps all of it unmoved
-    // until every chain has posted its last completion, or for ever.
+fn push_chain(queue: &mut SubmissionQueue<'_>, chain: &[Entry]) -> bool {
+    // SAFETY: The entries point into `KernelBuffers`, and the kernel writes only to the buffer of a
+    // slot that no other chain uses. `run` keeps that memory in place until every chain has posted
+    // its last completion, or else leaks it.
     unsafe { queue.push_multiple(chain) }.is_ok()
 }
 
@@ -325,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_floors_touch_a_real_listener() {
+    fn both_baselines_probe_a_real_listener() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let target = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
@@ -347,7 +348,7 @@ mod tests {
             };
             let report = match run(&options) {
                 Ok(report) => report,
-                // A sandbox without io_uring has no floor to measure.
+                // The baseline cannot run in a sandbox that blocks io_uring.
                 Err(error) if error.raw_os_error() == Some(libc::EPERM) => return,
                 Err(error) => panic!("{error}"),
             };
