@@ -12,10 +12,10 @@ use std::time::Duration;
 use watchfire_table::agentcheck::{self, AgentCheckRequest, LINE_BYTES, SentStates};
 use watchfire_table::{Reader, WhenStale, monotonic_ns};
 
-/// A client that says nothing for so long is given up.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The time after which a client that sends nothing is disconnected.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[allow(dead_code)] // The test beside this example calls `serve` alone.
+#[allow(dead_code)] // The HAProxy test includes this file and calls only `serve`.
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let (table, address, when_stale) = match &args[..] {
@@ -28,22 +28,22 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Answers one client after the other, for ever.
+/// Serves agent-check clients from `listener` one at a time, forever.
 pub(crate) fn serve(listener: &TcpListener, table: &Reader, when_stale: WhenStale) {
-    let mut told = SentStates::default();
+    let mut sent = SentStates::default();
     for client in listener.incoming() {
-        // A client that fails is HAProxy's to notice: it asks again.
-        let _ = client.and_then(|client| converse(client, table, when_stale, &mut told));
+        // Ignore a failed connection, because HAProxy detects the failure and retries.
+        let _ = client.and_then(|client| handle_client(client, table, when_stale, &mut sent));
     }
 }
 
-fn converse(
+fn handle_client(
     mut client: TcpStream,
     table: &Reader,
     when_stale: WhenStale,
-    told: &mut SentStates,
+    sent: &mut SentStates,
 ) -> std::io::Result<()> {
-    client.set_read_timeout(Some(PATIENCE))?;
+    client.set_read_timeout(Some(READ_TIMEOUT))?;
     let mut received = [0; LINE_BYTES];
     let mut length = 0;
     loop {
@@ -52,7 +52,7 @@ fn converse(
             AgentCheckRequest::Bad => return client.write_all(agentcheck::BAD_ANSWER.as_bytes()),
             AgentCheckRequest::Name(name) => {
                 let found = table.get(name, monotonic_ns());
-                return client.write_all(told.answer(name, &found, when_stale).as_bytes());
+                return client.write_all(sent.answer(name, &found, when_stale).as_bytes());
             }
         }
         match client.read(&mut received[length..])? {

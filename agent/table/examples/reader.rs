@@ -11,11 +11,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
     let path = args.next().ok_or("usage: reader TABLE NAME...")?;
     let names: Vec<_> = args.collect();
-    // One handle for the whole process: share it by reference between threads.
-    // A proxy that may start before its agent uses every origin until the table
-    // opens, and tries again once a second.
+    // Open one handle for the whole process, and share it between threads by reference. A proxy
+    // that can start before its agent should use every origin until the table opens, and retry once
+    // per second.
     let table = Reader::open(Path::new(&path))?;
-    // A proxy reads the clock once per request or per turn of its loop.
+    // A proxy reads the clock once per request or once per iteration of its event loop.
     let now_ns = monotonic_ns();
     for name in &names {
         let usage = table.usage(name.as_bytes(), now_ns, WhenStale::Static);
@@ -34,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             println!("  the table is stale: this is the last verdict that the agent wrote");
         }
     }
-    // The same as a pool, of which half must be usable.
+    // Evaluate the same names as one pool, of which half must be usable.
     let rule = PoolRule {
         share_percent: 50,
         ..PoolRule::default()

@@ -21,13 +21,14 @@ pub const LINE_BYTES: usize = NAME_BYTES + 2;
 pub enum AgentCheckRequest<'a> {
     /// The line is incomplete, so the caller should read more.
     Incomplete,
-    /// The origin's name.
+    /// The request is complete and contains this origin name.
     Name(&'a [u8]),
-    /// The name is empty or too long.
+    /// The request is invalid, because the name is empty or too long.
     Bad,
 }
 
-/// Parses a request from all the bytes received so far.
+/// Parses an agent-check request from `received`, which holds all bytes received so far.
+#[doc(alias = "parse_request")]
 #[must_use]
 pub fn question(received: &[u8]) -> AgentCheckRequest<'_> {
     let Some(end) = received.iter().position(|&byte| byte == b'\n') else {
@@ -79,6 +80,7 @@ pub struct SentStates {
 
 impl SentStates {
     /// Restores the state of a previous process, which reported `names` as draining.
+    #[doc(alias = "from_drained")]
     #[must_use]
     pub fn again(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
         let names = names.into_iter().take(DRAINS_TOLD);
@@ -115,6 +117,7 @@ impl SentStates {
     /// Unknown, the reply only reverts earlier replies. If the table is stale under
     /// [`WhenStale::Static`], the reply leaves the server's state unchanged. The text after `#`
     /// appears in HAProxy's log and statistics.
+    #[doc(alias = "build_reply")]
     #[must_use]
     pub fn answer(&mut self, name: &[u8], lookup: &Lookup, when_stale: WhenStale) -> String {
         let weight = if self.drained.contains(name) {
@@ -135,7 +138,7 @@ impl SentStates {
             Lookup::NotInTable { .. } if needs_revert => " #not in the table any more".to_owned(),
             Lookup::NotInTable { .. } => return "#not in the table\n".to_owned(),
             Lookup::Found { entry, .. } => match entry.verdict {
-                TableVerdict::Draining => return self.drain(name, entry),
+                TableVerdict::Draining => return self.draining_reply(name, entry),
                 TableVerdict::Unknown if needs_revert => {
                     format!(" #unknown: {}", entry.reason.words())
                 }
@@ -161,7 +164,7 @@ impl SentStates {
 
     /// Returns the reply for a draining origin. It sets the weight only if the name can be recorded
     /// for the revert.
-    fn drain(&mut self, name: &[u8], entry: &Entry) -> String {
+    fn draining_reply(&mut self, name: &[u8], entry: &Entry) -> String {
         if self.drained.len() < DRAINS_TOLD && !self.drained.contains(name) {
             self.drained.insert(name.into());
         }
@@ -193,7 +196,7 @@ mod tests {
         fresh: false,
     };
 
-    fn of(verdict: TableVerdict, freshness: Freshness) -> Lookup {
+    fn found_lookup(verdict: TableVerdict, freshness: Freshness) -> Lookup {
         Lookup::Found {
             entry: Entry {
                 verdict,
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_lines_of_bounded_length() {
+    fn requests_are_lines_of_bounded_length() {
         assert_eq!(question(b""), AgentCheckRequest::Incomplete);
         assert_eq!(question(b"orig"), AgentCheckRequest::Incomplete);
         assert_eq!(
@@ -228,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn a_fresh_tables_verdicts_are_told_whatever_a_stale_one_means() {
+    fn a_fresh_table_is_reported_under_either_stale_policy() {
         for when in [WhenStale::Static, WhenStale::Open] {
-            let mut told = SentStates::default();
-            let mut answer = |verdict| told.answer(b"a", &of(verdict, FRESH), when);
+            let mut sent = SentStates::default();
+            let mut answer = |verdict| sent.answer(b"a", &found_lookup(verdict, FRESH), when);
             assert_eq!(answer(TableVerdict::Up), "up\n");
             assert_eq!(
                 answer(TableVerdict::Down),
@@ -240,35 +243,38 @@ mod tests {
             assert_eq!(answer(TableVerdict::Draining), "up 0% #draining\n");
             assert_eq!(answer(TableVerdict::Up), "up 100%\n");
             assert!(answer(TableVerdict::Down).starts_with("down 100% #"));
-            let other = told.answer(b"b", &of(TableVerdict::Up, FRESH), when);
+            let other = sent.answer(b"b", &found_lookup(TableVerdict::Up, FRESH), when);
             assert_eq!(other, "up\n");
         }
     }
 
     #[test]
-    fn what_is_not_known_changes_nothing() {
-        let mut told = SentStates::default();
-        let mut answer = |lookup| told.answer(b"a", &lookup, WhenStale::Static);
-        let unknown = answer(of(TableVerdict::Unknown, FRESH));
+    fn a_missing_verdict_leaves_the_state_unchanged() {
+        let mut sent = SentStates::default();
+        let mut answer = |lookup| sent.answer(b"a", &lookup, WhenStale::Static);
+        let unknown = answer(found_lookup(TableVerdict::Unknown, FRESH));
         assert!(unknown.starts_with("#unknown"), "{unknown}");
         let absent = answer(Lookup::NotInTable { freshness: FRESH });
         assert_eq!(absent, "#not in the table\n");
         let busy = answer(Lookup::Busy { freshness: FRESH });
-        assert!(busy.starts_with('#'), "it keeps what it has: {busy}");
+        assert!(
+            busy.starts_with('#'),
+            "the reply must not change the state: {busy}"
+        );
     }
 
     #[test]
-    fn what_was_told_of_an_origin_that_has_left_is_taken_back() {
-        let mut told = SentStates::default();
+    fn removing_an_origin_reverts_its_down_or_drain() {
+        let mut sent = SentStates::default();
         let gone = Lookup::NotInTable { freshness: FRESH };
-        let mut answer = |name: &[u8], lookup| told.answer(name, &lookup, WhenStale::Static);
-        assert!(answer(b"a", of(TableVerdict::Down, FRESH)).starts_with("down"));
-        assert!(answer(b"b", of(TableVerdict::Draining, FRESH)).starts_with("up 0%"));
+        let mut answer = |name: &[u8], lookup| sent.answer(name, &lookup, WhenStale::Static);
+        assert!(answer(b"a", found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
+        assert!(answer(b"b", found_lookup(TableVerdict::Draining, FRESH)).starts_with("up 0%"));
         assert_eq!(answer(b"a", gone), "up #not in the table any more\n");
         assert_eq!(answer(b"a", gone), "up #not in the table any more\n");
         assert_eq!(answer(b"b", gone), "up 100% #not in the table any more\n");
         assert_eq!(answer(b"c", gone), "#not in the table\n");
-        assert_eq!(answer(b"a", of(TableVerdict::Up, FRESH)), "up\n");
+        assert_eq!(answer(b"a", found_lookup(TableVerdict::Up, FRESH)), "up\n");
         // Another backend may not have received the `up`.
         assert_eq!(answer(b"a", gone), "up #not in the table any more\n");
     }
@@ -277,11 +283,11 @@ mod tests {
     fn an_unknown_verdict_reverts_down_and_drain_also_after_a_restart() {
         let mut sent = SentStates::default();
         for (name, verdict) in [(b"a", TableVerdict::Down), (b"b", TableVerdict::Draining)] {
-            let _ = sent.answer(name, &of(verdict, FRESH), WhenStale::Static);
+            let _ = sent.answer(name, &found_lookup(verdict, FRESH), WhenStale::Static);
         }
         let restored = SentStates::again(sent.drained().map(<[u8]>::to_vec))
             .with_downs(sent.downs().map(<[u8]>::to_vec));
-        let unknown = of(TableVerdict::Unknown, FRESH);
+        let unknown = found_lookup(TableVerdict::Unknown, FRESH);
         for mut sent in [sent, restored] {
             for (name, start) in [(b"a", "up #"), (b"b", "up 100% #"), (b"c", "#")] {
                 let reply = sent.answer(name, &unknown, WhenStale::Static);
@@ -315,15 +321,15 @@ mod tests {
         let names = (0..DOWNS_TOLD).map(|number| number.to_string().into_bytes());
         let mut sent = SentStates::default().with_downs(names);
         let mut answer = |lookup| sent.answer(b"one more", &lookup, WhenStale::Static);
-        assert!(answer(of(TableVerdict::Down, FRESH)).starts_with("down"));
+        assert!(answer(found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(Lookup::NotInTable { freshness: FRESH }).starts_with("up"));
         assert_eq!(sent.downs().len(), DOWNS_TOLD);
     }
 
     #[test]
-    fn a_stale_table_is_static_or_open_but_for_the_operators_word() {
-        let mut told = SentStates::default();
-        let mut answer = |verdict, when| told.answer(b"a", &of(verdict, STALE), when);
+    fn a_stale_table_fails_static_or_open_except_for_overrides() {
+        let mut sent = SentStates::default();
+        let mut answer = |verdict, when| sent.answer(b"a", &found_lookup(verdict, STALE), when);
         for verdict in [TableVerdict::Up, TableVerdict::Down, TableVerdict::Draining] {
             assert!(answer(verdict, WhenStale::Static).starts_with('#'));
         }
@@ -332,29 +338,29 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_takes_back_what_was_told() {
-        let mut told = SentStates::default();
-        let draining = of(TableVerdict::Draining, FRESH);
+    fn a_restarted_agent_reverts_earlier_drains() {
+        let mut sent = SentStates::default();
+        let draining = found_lookup(TableVerdict::Draining, FRESH);
         assert_eq!(
-            told.answer(b"a", &draining, WhenStale::Static),
+            sent.answer(b"a", &draining, WhenStale::Static),
             "up 0% #draining\n"
         );
-        let mut again = SentStates::again(told.drained().map(<[u8]>::to_vec));
-        let up = of(TableVerdict::Up, FRESH);
-        assert_eq!(again.answer(b"a", &up, WhenStale::Static), "up 100%\n");
-        assert_eq!(again.answer(b"b", &up, WhenStale::Static), "up\n");
+        let mut restored = SentStates::again(sent.drained().map(<[u8]>::to_vec));
+        let up = found_lookup(TableVerdict::Up, FRESH);
+        assert_eq!(restored.answer(b"a", &up, WhenStale::Static), "up 100%\n");
+        assert_eq!(restored.answer(b"b", &up, WhenStale::Static), "up\n");
     }
 
     #[test]
-    fn a_drain_that_could_not_be_taken_back_is_not_told() {
-        let mut told = SentStates::default();
-        let draining = of(TableVerdict::Draining, FRESH);
+    fn a_drain_beyond_the_limit_is_not_sent() {
+        let mut sent = SentStates::default();
+        let draining = found_lookup(TableVerdict::Draining, FRESH);
         for number in 0..DRAINS_TOLD {
             let name = number.to_string();
-            let answer = told.answer(name.as_bytes(), &draining, WhenStale::Static);
+            let answer = sent.answer(name.as_bytes(), &draining, WhenStale::Static);
             assert!(answer.starts_with("up 0%"));
         }
-        let mut answer = |name| told.answer(name, &draining, WhenStale::Static);
+        let mut answer = |name| sent.answer(name, &draining, WhenStale::Static);
         assert!(answer(b"one more").starts_with('#'));
         assert!(answer(b"0").starts_with("up 0%"));
     }

@@ -12,7 +12,7 @@ pub const BUSY: u8 = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Answer {
-    /// When the verdict began, in Unix milliseconds on the owner's clock.
+    /// The time at which the verdict began, in Unix milliseconds on the owner's clock.
     pub since_ms: u64,
     /// The id of the member that reported the verdict, or zero if it is unknown.
     pub owner: u64,
@@ -20,11 +20,11 @@ pub struct Answer {
     pub age_ns: u64,
     /// The probe latency when the entry was last written, in microseconds.
     pub latency_us: u32,
-    /// A [`TableVerdict`](crate::TableVerdict), [`NOT_IN_TABLE`] or [`BUSY`].
+    /// The verdict code: a [`TableVerdict`](crate::TableVerdict), [`NOT_IN_TABLE`] or [`BUSY`].
     pub verdict: u8,
-    /// [`Flags`](crate::Flags).
+    /// The bits of the entry's [`Flags`](crate::Flags).
     pub flags: u8,
-    /// The reason code.
+    /// The numeric code of the reason for the verdict.
     pub reason: u8,
     /// 1 if the table is fresh, or 0 if it is stale.
     pub fresh: u8,
@@ -32,7 +32,7 @@ pub struct Answer {
 
 impl Answer {
     #[inline]
-    fn of_entry(entry: &Entry, freshness: Freshness) -> Self {
+    fn from_entry(entry: &Entry, freshness: Freshness) -> Self {
         Self {
             since_ms: entry.since_ms,
             owner: entry.owner.map_or(0, |owner| owner.0),
@@ -60,7 +60,7 @@ impl From<Lookup> for Answer {
     #[inline]
     fn from(lookup: Lookup) -> Self {
         match lookup {
-            Lookup::Found { entry, freshness } => Self::of_entry(&entry, freshness),
+            Lookup::Found { entry, freshness } => Self::from_entry(&entry, freshness),
             Lookup::NotInTable { freshness } => Self::without_entry(NOT_IN_TABLE, freshness),
             Lookup::Busy { freshness } => Self::without_entry(BUSY, freshness),
         }

@@ -1,9 +1,9 @@
-//! What is in one file of a table, from its writer's side: names, values,
-//! owners. It knows nothing of files and of moving to another.
+//! Writes the names, values and owners in one table file. This module only accesses memory. It does
+//! not handle files or moves to a new file.
 //!
-//! The order of the stores is the design: a slot is free until its hash is
-//! written, an owner unknown until its id is, and nothing that was published
-//! ever changes but the values, which are [twins](crate::twin).
+//! Correctness depends on the order of the stores. A slot counts as free until its hash is stored,
+//! and an owner is unknown until its ID is stored. Published data never changes, except for the
+//! values, which use a [seqlock](crate::seqlock).
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -14,42 +14,42 @@ use watchfire_wire::limits::NODE_NAME_BYTES;
 use crate::entry::{Entry, Packed};
 use crate::layout::{
     self, Geometry, H_ARENA_USED, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME, OWNER_NAMES,
-    S_HASH, S_KEY, S_NAME, S_TWIN, SLOT, WORD,
+    S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
 };
 use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
+use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
-use crate::twin;
 use crate::view::View;
 
-/// One file's content and the writer's counts of it.
+/// The memory of one table file, together with the writer's usage counts for it.
 #[derive(Debug)]
 pub(crate) struct Content<R> {
     region: R,
     geometry: Geometry,
-    /// What the names' hashes are made with.
+    /// The seed for hashing names in this file.
     seed: u64,
-    /// Index, one based, of each owner in the directory.
+    /// The one-based index of each owner in the owner directory.
     owners: HashMap<NodeId, u16>,
     used: usize,
     live: usize,
     arena_used: usize,
 }
 
-/// Why a name does not fit into this file.
+/// The reason why a name cannot be inserted into a table file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Full {
-    /// As many names as it was made for, removed ones included.
+pub(crate) enum InsertError {
+    /// The file has reached its capacity, which includes removed names.
     Slots,
-    /// No room for a long name's bytes.
+    /// The arena has no room for another long name.
     Arena,
-    /// No free slot near the name's hash.
+    /// No slot is free within [`PROBE_LIMIT`] slots of the name's home slot.
     Crowded,
 }
 
 impl<R: Deref<Target = [AtomicU64]>> Content<R> {
-    /// Over a region of zeros: writes the constant part of the header.
-    pub(crate) fn begin(region: R, geometry: Geometry, generation: u64, seed: u64) -> Self {
-        for (word, value) in region.iter().zip(geometry.header(generation, seed)) {
+    /// Creates an empty table in the zeroed `region` by writing the immutable part of the header.
+    pub(crate) fn create_empty(region: R, geometry: Geometry, generation: u64, seed: u64) -> Self {
+        for (word, value) in region.iter().zip(geometry.build_header(generation, seed)) {
             word.store(value, Ordering::Relaxed);
         }
         Self {
@@ -63,8 +63,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         }
     }
 
-    /// Over a verified region: counts what is in it, since the counts of a
-    /// writer that died may be behind.
+    /// Adopts the verified table in `region`. Recounts its usage, because the counts that a crashed
+    /// writer stored may be out of date.
     pub(crate) fn adopt(region: R, geometry: Geometry, seed: u64) -> Self {
         let mut content = Self {
             region,
@@ -82,26 +82,27 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
                 continue;
             }
             used += 1;
-            live += usize::from(is_live(view.read(slot)));
+            live += usize::from(is_live(view.read_value(slot)));
             let key = slot[S_KEY].load(Ordering::Relaxed);
             let length = (key & 0xffff) as usize;
             if length > INLINE_NAME_BYTES {
                 arena_used = arena_used.max((key >> 32) as usize + length.div_ceil(WORD));
             }
         }
-        let ids = (0..OWNERS).map(|i| NodeId(view.word(OWNER_IDS + i)));
+        let ids = (0..OWNERS).map(|i| NodeId(view.load_word(OWNER_IDS + i)));
         let owners = (1..).zip(ids).take_while(|(_, id)| id.0 != 0);
         content.owners = owners.map(|(index, id)| (id, index)).collect();
         (content.used, content.live, content.arena_used) = (used, live, arena_used);
-        content.count();
+        content.publish_counts();
         content
     }
 
-    /// Copies the live names of another file, and the owners that they name.
+    /// Copies the current names in `from`, and their owners, into this file. Removed names are
+    /// skipped.
     ///
     /// # Errors
-    /// The hash of a name that finds no slot; with another seed it may.
-    pub(crate) fn fill<S: Deref<Target = [AtomicU64]>>(
+    /// Returns the hash of a name that could not be inserted. A different seed may succeed.
+    pub(crate) fn copy_entries_from<S: Deref<Target = [AtomicU64]>>(
         &mut self,
         from: &Content<S>,
     ) -> Result<(), u64> {
@@ -111,40 +112,46 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             if slot[S_HASH].load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            let Some(packed) = view.read(slot).filter(|&p| is_live(Some(p))) else {
+            let Some(packed) = view.read_value(slot).filter(|&p| is_live(Some(p))) else {
                 continue;
             };
             let Some(length) = view.copy_name(slot, &mut name) else {
                 continue;
             };
-            let owner = self.take_owner(from, packed.owner());
-            // Another file, another seed.
-            let hash = self.hash(&name[..length]);
+            let owner = self.copy_owner_from(from, packed.owner_index());
+            // Each file has its own seed, so the name must be hashed again.
+            let hash = self.hash_name(&name[..length]);
             self.insert(hash, &name[..length], packed.with_owner(owner))
                 .map_err(|_| hash)?;
         }
         Ok(())
     }
 
-    /// Writes a name's value, giving it a slot if it has none.
-    pub(crate) fn set(&mut self, name: &[u8], entry: &Entry, owner: u16) -> Result<(), Full> {
-        let hash = self.hash(name);
+    /// Stores `entry` for `name`, and allocates a slot if the name has none. `owner` is the owner's
+    /// index in the directory.
+    pub(crate) fn set(
+        &mut self,
+        name: &[u8],
+        entry: &Entry,
+        owner: u16,
+    ) -> Result<(), InsertError> {
+        let hash = self.hash_name(name);
         let packed = Packed::new(entry, owner);
-        if self.update(hash, name, packed).is_some() {
+        if self.update_existing(hash, name, packed).is_some() {
             return Ok(());
         }
         self.insert(hash, name, packed)
     }
 
-    /// Marks a name as removed; says whether it was live.
+    /// Marks `name` as removed. Returns `true` if it was in the table.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let before = self.update(self.hash(name), name, Packed::REMOVED);
+        let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
         is_live(before)
     }
 
-    /// The directory's index for an owner, one based; nothing if it has none
-    /// and there is no room.
-    pub(crate) fn owner_index(&mut self, owner: NodeId) -> Option<u16> {
+    /// Returns the one-based directory index of `owner`, and adds the owner if necessary. Returns
+    /// `None` if the owner is new and the directory is full.
+    pub(crate) fn get_or_insert_owner(&mut self, owner: NodeId) -> Option<u16> {
         if let Some(&index) = self.owners.get(&owner) {
             return Some(index);
         }
@@ -158,8 +165,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         Some(index)
     }
 
-    /// Names the owner with this index, unless it has a name.
-    pub(crate) fn name_owner(&self, index: u16, name: &str) {
+    /// Stores `name` for the owner at the one-based `index`, unless the owner already has a name.
+    pub(crate) fn set_owner_name(&self, index: u16, name: &str) {
         let Some(at) = usize::from(index).checked_sub(1) else {
             return;
         };
@@ -171,79 +178,81 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         }
     }
 
-    /// The file as readers see it.
+    /// Returns a read-only view of this file.
     pub(crate) fn view(&self) -> View<'_> {
-        View::with_slots(&self.region, self.geometry.slots, self.seed)
+        View::from_validated(&self.region, self.geometry.slots, self.seed)
     }
 
-    /// The hash of a name in this file.
-    pub(crate) fn hash(&self, name: &[u8]) -> u64 {
+    /// Returns the hash of `name` with this file's seed.
+    pub(crate) fn hash_name(&self, name: &[u8]) -> u64 {
         layout::hash_name(self.seed, name)
     }
 
-    /// Its words.
+    /// Returns the memory that holds this file.
     pub(crate) const fn region(&self) -> &R {
         &self.region
     }
 
-    /// Its sizes.
+    /// Returns the capacity and section sizes of this file.
     pub(crate) const fn geometry(&self) -> Geometry {
         self.geometry
     }
 
-    /// Number of live names.
-    pub(crate) const fn live(&self) -> usize {
+    /// Returns the number of names in the table, excluding removed names.
+    pub(crate) const fn live_count(&self) -> usize {
         self.live
     }
 
-    /// Number of owners in the directory.
-    pub(crate) fn owners(&self) -> usize {
+    /// Returns the number of owners in the owner directory.
+    pub(crate) fn owner_count(&self) -> usize {
         self.owners.len()
     }
 
-    /// Words of the arena that live names take.
+    /// Returns the number of arena words that long names occupy, excluding removed names.
     pub(crate) fn live_arena_words(&self) -> usize {
         let view = self.view();
         view.slots()
             .iter()
-            .filter(|slot| slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read(slot)))
+            .filter(|slot| {
+                slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot))
+            })
             .map(|slot| (slot[S_KEY].load(Ordering::Relaxed) & 0xffff) as usize)
             .filter(|&length| length > INLINE_NAME_BYTES)
             .map(|length| length.div_ceil(WORD))
             .sum()
     }
 
-    /// Writes the value of a name that has a slot; what it was before, or
-    /// nothing if there is no such slot.
-    fn update(&mut self, hash: u64, name: &[u8], packed: Packed) -> Option<Packed> {
+    /// Stores `packed` in the existing slot of `name` and returns the previous value. Returns
+    /// `None` if the name has no slot.
+    fn update_existing(&mut self, hash: u64, name: &[u8], packed: Packed) -> Option<Packed> {
         let view = self.view();
-        let slot = view.find(hash, name)?;
-        let before = view.read(slot)?;
+        let slot = view.find_slot(hash, name)?;
+        let before = view.read_value(slot)?;
         if before == packed {
             return Some(before);
         }
-        twin::write(&slot[S_TWIN..], &packed.0);
+        seqlock::write(&slot[S_SEQLOCK..], &packed.0);
         match (is_live(Some(before)), is_live(Some(packed))) {
             (false, true) => self.live += 1,
             (true, false) => self.live -= 1,
             _ => {}
         }
-        self.written();
+        self.record_write();
         Some(before)
     }
 
-    /// Gives a name that has none a slot.
-    fn insert(&mut self, hash: u64, name: &[u8], packed: Packed) -> Result<(), Full> {
+    /// Allocates a slot for `name`, which must not have one yet, and stores `packed` in it.
+    fn insert(&mut self, hash: u64, name: &[u8], packed: Packed) -> Result<(), InsertError> {
         if self.used == self.geometry.capacity {
-            return Err(Full::Slots);
+            return Err(InsertError::Slots);
         }
         let view = self.view();
         let slots = view.slots();
-        let home = layout::home(hash, slots.len());
+        let home = layout::home_slot(hash, slots.len());
         let free = (0..PROBE_LIMIT)
             .map(|step| &slots[(home + step) % slots.len()])
             .find(|slot| slot[S_HASH].load(Ordering::Relaxed) == 0)
-            .ok_or(Full::Crowded)?;
+            .ok_or(InsertError::Crowded)?;
 
         let mut arena_used = self.arena_used;
         if name.len() <= INLINE_NAME_BYTES {
@@ -252,7 +261,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         } else {
             let words = name.len().div_ceil(WORD);
             if arena_used + words > self.geometry.arena {
-                return Err(Full::Arena);
+                return Err(InsertError::Arena);
             }
             let arena = &self.region[layout::SLOTS + slots.len() * SLOT..];
             store_bytes(&arena[arena_used..arena_used + words], name);
@@ -260,19 +269,25 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             free[S_KEY].store(key, Ordering::Relaxed);
             arena_used += words;
         }
-        twin::write(&free[S_TWIN..], &packed.0);
-        // Last: until here the slot is free for readers and for a successor.
+        seqlock::write(&free[S_SEQLOCK..], &packed.0);
+        // The hash is stored last, with release ordering. Until then, readers and a later writer
+        // treat the slot as free.
         free[S_HASH].store(hash, Ordering::Release);
 
         self.arena_used = arena_used;
         self.used += 1;
         self.live += usize::from(is_live(Some(packed)));
-        self.written();
+        self.record_write();
         Ok(())
     }
 
-    /// This file's index for an owner of another file, name included.
-    fn take_owner<S: Deref<Target = [AtomicU64]>>(&mut self, from: &Content<S>, index: u16) -> u16 {
+    /// Copies the ID and name of the owner at `index` in `from` into this file's directory. Returns
+    /// its new index, or 0 if the owner is unknown or the directory is full.
+    fn copy_owner_from<S: Deref<Target = [AtomicU64]>>(
+        &mut self,
+        from: &Content<S>,
+        index: u16,
+    ) -> u16 {
         let Some(at) = usize::from(index).checked_sub(1).filter(|&at| at < OWNERS) else {
             return 0;
         };
@@ -280,26 +295,27 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         if let Some(&index) = self.owners.get(&owner) {
             return index;
         }
-        let Some(index) = self.owner_index(owner) else {
+        let Some(index) = self.get_or_insert_owner(owner) else {
             return 0;
         };
         let mut name = [0; NODE_NAME_BYTES];
         if let Some(length) = from.view().owner_name(owner, &mut name) {
-            self.name_owner(index, &String::from_utf8_lossy(&name[..length]));
+            self.set_owner_name(index, &String::from_utf8_lossy(&name[..length]));
         }
         index
     }
 
-    /// Counts a write after its entry, so that a reader that sees the count also sees the entry.
-    fn written(&self) {
+    /// Increments the header's write count. Call it after storing the entry, so that a reader that
+    /// sees the new count also sees the entry.
+    fn record_write(&self) {
         let writes = &self.region[H_WRITES];
         let count = writes.load(Ordering::Relaxed).wrapping_add(1);
         writes.store(count, Ordering::Release);
-        self.count();
+        self.publish_counts();
     }
 
-    /// Shows the counts to readers of the statistics.
-    fn count(&self) {
+    /// Stores the usage counts in the header, where readers find them as statistics.
+    fn publish_counts(&self) {
         for (at, count) in [
             (H_USED, self.used),
             (H_LIVE, self.live),
@@ -310,12 +326,12 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     }
 }
 
-/// Whether a value is one of a name that was not removed.
+/// Returns whether `packed` is the value of a name that has not been removed.
 fn is_live(packed: Option<Packed>) -> bool {
     packed.is_some_and(Packed::is_live)
 }
 
-/// Stores bytes in words, zero after their end.
+/// Stores `bytes` in `words`, and fills the remainder with zeros.
 fn store_bytes(words: &[AtomicU64], bytes: &[u8]) {
     let mut chunks = bytes.chunks(WORD);
     for word in words {

@@ -98,7 +98,7 @@ impl BitOr for Flags {
 }
 
 impl fmt::Display for Flags {
-    /// The flags by name, separated by commas; nothing for none.
+    /// Writes the names of the set flags, separated by commas. Writes nothing if no flag is set.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = [
             (Self::FORCED, "forced"),
@@ -121,13 +121,14 @@ impl fmt::Display for Flags {
 /// The table's entry for one origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// The verdict.
+    /// The health state of the origin.
     pub verdict: TableVerdict,
     /// Flags that qualify the verdict.
     pub flags: Flags,
     /// The reason for the verdict.
     pub reason: Cause,
-    /// When the verdict began, in Unix milliseconds on the owner's clock. The table stores 48 bits.
+    /// The time at which the verdict began, in Unix milliseconds on the owner's clock. The table
+    /// stores 48 bits.
     pub since_ms: u64,
     /// The probe latency when the entry was last written, in microseconds.
     pub latency_us: u32,
@@ -135,23 +136,23 @@ pub struct Entry {
     pub owner: Option<NodeId>,
 }
 
-/// The verdict's code of a name that was removed: its slot stays taken until
-/// the table moves to a new file.
+/// The verdict code of a removed name. The name's slot stays reserved until the table moves to a
+/// new file.
 const REMOVED: u8 = 255;
 
-/// The since field's bits.
+/// The mask for the 48 bits that store `since_ms`.
 const SINCE_MASK: u64 = (1 << 48) - 1;
 
-/// A value as it lies in a slot: an entry with its owner as an index into the
-/// directory (one based; zero for unknown), or a removed name.
+/// The two-word value that a slot stores: either an entry or the marker of a removed name. The
+/// owner is a one-based index into the owner directory, or zero if it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Packed(pub(crate) [u64; 2]);
 
 impl Packed {
-    /// Of a removed name.
+    /// The value that marks a removed name.
     pub(crate) const REMOVED: Self = Self([(REMOVED as u64) << 48, 0]);
 
-    /// Packs an entry whose owner has this index.
+    /// Packs `entry`, with `owner` as the directory index of its owner.
     pub(crate) fn new(entry: &Entry, owner: u16) -> Self {
         Self([
             entry.since_ms.min(SINCE_MASK)
@@ -163,10 +164,10 @@ impl Packed {
         ])
     }
 
-    /// The entry with this owner's id, zero for unknown; nothing for a removed
-    /// name or a verdict that no writer of this layout wrote.
+    /// Unpacks the entry, with `owner` as its owner's node ID (zero if unknown). Returns `None` for
+    /// a removed name or an invalid verdict code.
     #[inline]
-    pub(crate) fn entry(self, owner: u64) -> Option<Entry> {
+    pub(crate) fn to_entry(self, owner: u64) -> Option<Entry> {
         let verdict = TableVerdict::from_code((self.0[0] >> 48) as u8)?;
         Some(Entry {
             verdict,
@@ -178,19 +179,19 @@ impl Packed {
         })
     }
 
-    /// Whether it is of a name that is in the table.
+    /// Returns whether this value is an entry, as opposed to a removed name or an invalid code.
     #[inline]
     pub(crate) fn is_live(self) -> bool {
         TableVerdict::from_code((self.0[0] >> 48) as u8).is_some()
     }
 
-    /// The owner's index, one based; zero for unknown.
+    /// Returns the one-based directory index of the owner, or zero if the owner is unknown.
     #[inline]
-    pub(crate) const fn owner(self) -> u16 {
+    pub(crate) const fn owner_index(self) -> u16 {
         (self.0[1] >> 32) as u16
     }
 
-    /// The same value under another owner's index.
+    /// Returns a copy of this value with the owner's directory index replaced by `owner`.
     pub(crate) const fn with_owner(self, owner: u16) -> Self {
         Self([
             self.0[0],
@@ -198,7 +199,7 @@ impl Packed {
         ])
     }
 
-    /// Whether a writer of this layout can have written it.
+    /// Returns whether the verdict code, flags and reserved bits are valid in this layout.
     pub(crate) fn is_valid(self) -> bool {
         let verdict = (self.0[0] >> 48) as u8;
         let flags = (self.0[0] >> 56) as u8;
@@ -223,12 +224,12 @@ mod tests {
             owner: None,
         };
         let packed = Packed::new(&entry, 1_024);
-        assert_eq!(packed.entry(0), Some(entry));
-        assert_eq!(packed.owner(), 1_024);
+        assert_eq!(packed.to_entry(0), Some(entry));
+        assert_eq!(packed.owner_index(), 1_024);
         assert!(packed.is_valid());
-        assert_eq!(packed.with_owner(3).owner(), 3);
-        assert_eq!(packed.with_owner(3).entry(0), Some(entry));
-        assert_eq!(Packed::REMOVED.entry(0), None);
+        assert_eq!(packed.with_owner(3).owner_index(), 3);
+        assert_eq!(packed.with_owner(3).to_entry(0), Some(entry));
+        assert_eq!(Packed::REMOVED.to_entry(0), None);
         assert!(Packed::REMOVED.is_valid());
     }
 

@@ -33,7 +33,7 @@ pub enum TableError {
         "failed to {doing} {path}: permission denied\n  help: run as the table's owner; to read the table, membership in its group is enough"
     )]
     NotPermitted {
-        /// The file.
+        /// The path of the file that could not be accessed.
         path: PathBuf,
         /// The operation that failed.
         doing: &'static str,
@@ -43,7 +43,7 @@ pub enum TableError {
         "{path} is on a read-only filesystem\n  help: configure a table path on a writable tmpfs, such as /run/watchfire/table"
     )]
     ReadOnlyFilesystem {
-        /// The file.
+        /// The path of the file that could not be written.
         path: PathBuf,
     },
     /// The filesystem is not memory-backed.
@@ -51,7 +51,7 @@ pub enum TableError {
         "{path} is not on a tmpfs, so a lookup could block on disk I/O\n  help: configure a table path on a tmpfs, such as /run/watchfire/table; a program that creates tables with this library can set `any_filesystem` instead"
     )]
     NotInMemory {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
     },
     /// The filesystem does not have enough free space for the whole table.
@@ -59,7 +59,7 @@ pub enum TableError {
         "not enough space for {path}: the table needs {needed_bytes} bytes and the filesystem has {free_bytes} free\n  help: free some space, or increase the size of the tmpfs"
     )]
     FilesystemFull {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
         /// The size of the table, in bytes.
         needed_bytes: u64,
@@ -69,7 +69,7 @@ pub enum TableError {
     /// Another running process is writing this table.
     #[error("another running process is writing {path}{}\n  help: stop that agent, or configure another table path for this one", .pid.map_or_else(String::new, |pid| format!(" (process {pid})")))]
     SecondWriter {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
         /// The process id of the other writer, if the table records it.
         pid: Option<u64>,
@@ -77,7 +77,7 @@ pub enum TableError {
     /// The path does not name a regular file.
     #[error("{path} is not a regular file\n  help: configure another table path")]
     NotAFile {
-        /// The path.
+        /// The path that was expected to be a table file.
         path: PathBuf,
     },
     /// The file is owned by another user, who could change every verdict in it.
@@ -87,7 +87,7 @@ pub enum TableError {
     OtherOwner {
         /// The path of the table or of its lock file.
         path: PathBuf,
-        /// Its owner's user id.
+        /// The user id of the file's owner.
         owner: u32,
         /// This process's effective user id.
         me: u32,
@@ -98,9 +98,9 @@ pub enum TableError {
         "{path} is writable by users other than its owner (mode {mode:04o}), and those users could change every verdict in it\n  help: run chmod go-w on the file, or restart the agent, which corrects the permissions"
     )]
     WritableByOthers {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
-        /// Its permissions.
+        /// The permission bits of the file.
         mode: u32,
     },
     /// The file is not a Watchfire table.
@@ -108,7 +108,7 @@ pub enum TableError {
         "{path} is not a Watchfire table\n  help: configure another table path, or remove the file if it is not needed"
     )]
     Foreign {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
     },
     /// The table has an unsupported layout version.
@@ -116,9 +116,9 @@ pub enum TableError {
         "{path} has table layout version {found}, but this program supports version {VERSION}\n  help: use an agent and a library from the same release, or stop the agent, remove the file and start the agent again"
     )]
     OtherVersion {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
-        /// Its version.
+        /// The layout version in the file's header.
         found: u64,
     },
     /// The table is damaged (readers only: a writer renames the file and creates a new table).
@@ -126,7 +126,7 @@ pub enum TableError {
         "{path} is damaged: {what}\n  help: restart the agent, which renames the damaged file and creates a new table"
     )]
     Corrupt {
-        /// The file.
+        /// The path of the table.
         path: PathBuf,
         /// A description of the damage.
         what: String,
@@ -152,13 +152,13 @@ pub enum TableError {
         "more than {PROBE_LIMIT} origin names collide near hash {hash:016x}, with each of {SEEDS} different hash seeds\n  help: this does not happen by chance; please report it as a bug"
     )]
     Crowded {
-        /// The hash.
+        /// The hash of the name that could not be inserted.
         hash: u64,
     },
     /// A system call failed for another reason.
     #[error("failed to {doing} {path}: {}\n  help: check that the path is correct and that the system has not run out of memory or file descriptors", .errno.desc())]
     Os {
-        /// The file.
+        /// The path of the file on which the system call failed.
         path: PathBuf,
         /// The operation that failed.
         doing: &'static str,
@@ -168,8 +168,8 @@ pub enum TableError {
 }
 
 impl TableError {
-    /// What a layout error means for this file.
-    pub(crate) fn of_layout(path: &std::path::Path, error: LayoutError) -> Self {
+    /// Converts a layout `error` in the file at `path` into a table error.
+    pub(crate) fn from_layout_error(path: &std::path::Path, error: LayoutError) -> Self {
         let path = path.to_owned();
         match error {
             LayoutError::Foreign => Self::Foreign { path },
@@ -181,9 +181,9 @@ impl TableError {
         }
     }
 
-    /// What an error of the operating system means, where it means the same
-    /// for every call.
-    pub(crate) fn of_errno(path: &std::path::Path, doing: &'static str, errno: Errno) -> Self {
+    /// Converts `errno` into a table error, for the error numbers whose meaning does not depend on
+    /// the system call. `doing` names the failed operation.
+    pub(crate) fn from_errno(path: &std::path::Path, doing: &'static str, errno: Errno) -> Self {
         let path = path.to_owned();
         match errno {
             Errno::EACCES | Errno::EPERM => Self::NotPermitted { path, doing },

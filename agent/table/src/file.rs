@@ -1,9 +1,9 @@
-//! The table's file: made whole or not at all, opened with suspicion.
+//! Creates table files atomically, and validates existing files before they are used.
 //!
-//! Whoever can write a table can turn every verdict, and whoever can cut it
-//! short kills those that have mapped it. So files and locks of another owner
-//! are refused, by the writer and by readers, and no name at which a file is
-//! made can be guessed.
+//! A user who can write a table can change every verdict, and a user who can truncate it can crash
+//! every process that has mapped it. The writer and the readers therefore reject files that belong
+//! to an untrusted user, the writer also rejects such lock files, and temporary files have
+//! unpredictable names.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -21,40 +21,40 @@ use crate::home::Home;
 use crate::layout::{self, LayoutError, WORD};
 use crate::mapping::Mapping;
 
-/// A path with a lock beside it (`PATH.lock`), held for the writer's life. The
-/// lock is the kernel's and falls when the process dies, however it dies.
+/// Stores a table in a file, and holds an exclusive `flock` on `PATH.lock` for the lifetime of the
+/// writer. The kernel releases the lock when the process exits for any reason.
+#[doc(alias = "FileStorage")]
 #[derive(Debug)]
 pub struct FileHome {
     path: PathBuf,
     mode: u32,
     group: Option<u32>,
     any_filesystem: bool,
-    /// The file that is at the path by this writer's knowledge.
+    /// The file that this writer last installed or found at `path`.
     installed: Option<FileId>,
-    /// The file that was allocated last, and where it waits.
+    /// The temporary path and identity of the last allocated file, until it is installed.
     allocated: Option<(PathBuf, FileId)>,
     lock: Lock,
 }
 
-/// Device and inode. No other file gets them while this one is mapped.
+/// The device and inode numbers of a file. They cannot be reused while the file is mapped.
 type FileId = (u64, u64);
 
-/// Whose files are believed.
+/// The policy that decides which file owners are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trusts {
-    /// The writer's: its own user's alone.
+pub(crate) enum TrustPolicy {
+    /// The writer trusts only files that belong to its own user.
     Writer,
-    /// A reader's: root's, its own user's, and those of the folder's owner, who
-    /// could put there what he likes.
-    Readers,
+    /// A reader trusts files that belong to root, to its own user, or to the owner of the
+    /// directory, who could replace the file anyway.
+    Reader,
 }
 
-/// What a successor's file is called until it is installed, and then as many
-/// random digits.
-const NEW: &str = ".new";
+/// The suffix of a new table file until it is installed. Random digits follow the suffix.
+const TEMP_SUFFIX: &str = ".new";
 
-/// Falls with the writer; the lock's file stays, since removing it would let
-/// two writers lock two files of one name.
+/// The writer's exclusive lock, which is released on drop. The lock file is never removed, because
+/// two writers could then lock different files with the same name.
 #[derive(Debug)]
 struct Lock {
     _flock: Flock<File>,
@@ -62,19 +62,19 @@ struct Lock {
 }
 
 impl FileHome {
-    /// Locks this path for one writer. Files get this mode and this group.
+    /// Takes the writer's lock for the table at `path`. Table files get the given `mode` and
+    /// `group`.
     ///
     /// # Errors
-    /// Another writer lives, or the folder cannot be written. A folder that is
-    /// not in memory, and one with somebody else's file at this path, is left
-    /// without a lock's file.
+    /// Fails if another writer holds the lock or the directory is not writable. Also fails, without
+    /// creating a lock file, if the filesystem is not allowed or `path` holds a foreign file.
     pub(crate) fn lock(
         path: &Path,
         mode: u32,
         group: Option<u32>,
         any_filesystem: bool,
     ) -> Result<Self, TableError> {
-        examine_place(path)?;
+        check_path_is_usable(path)?;
         Ok(Self {
             path: path.to_owned(),
             mode,
@@ -82,24 +82,23 @@ impl FileHome {
             any_filesystem,
             installed: None,
             allocated: None,
-            lock: Lock::take(path, any_filesystem)?,
+            lock: Lock::acquire(path, any_filesystem)?,
         })
     }
 
-    /// Sees that the lock is the one that another writer would want. Somebody
-    /// may have removed its file; then another writer may live by now, and
-    /// nothing of the place may be touched.
-    fn hold_lock(&mut self) -> Result<(), TableError> {
-        if id_at(&beside(&self.path, ".lock"))? != Some(self.lock.id) {
-            self.lock = Lock::take(&self.path, self.any_filesystem)?;
+    /// Checks that the lock path still names the locked file, and otherwise takes the lock again.
+    /// If the lock file was removed, another writer may have started, and this writer must not
+    /// touch the table's files.
+    fn ensure_lock_held(&mut self) -> Result<(), TableError> {
+        if file_id_at_path(&path_with_suffix(&self.path, ".lock"))? != Some(self.lock.id) {
+            self.lock = Lock::acquire(&self.path, self.any_filesystem)?;
         }
         Ok(())
     }
 
-    /// Removes what writers before this one left behind that died while moving,
-    /// and this one itself when it could not install a file. It holds the lock,
-    /// so nobody needs them.
-    fn sweep(&mut self) {
+    /// Removes temporary table files that were left by writers that crashed during a move, or by a
+    /// failed installation. This writer holds the lock, so no other process needs them.
+    fn remove_temp_files(&mut self) {
         self.allocated = None;
         let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else {
             return;
@@ -109,36 +108,43 @@ impl FileHome {
         } else {
             folder
         };
-        let begins = [name.as_bytes(), NEW.as_bytes()].concat();
+        let prefix = [name.as_bytes(), TEMP_SUFFIX.as_bytes()].concat();
         for found in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let is_left = found.file_name().as_bytes().starts_with(&begins);
+            let is_temp_file = found.file_name().as_bytes().starts_with(&prefix);
             let own = |meta: fs::Metadata| meta.is_file() && meta.uid() == geteuid().as_raw();
-            if is_left && found.metadata().is_ok_and(own) {
-                // What stays takes room and does nothing.
+            if is_temp_file && found.metadata().is_ok_and(own) {
+                // A file that cannot be removed only wastes space.
                 let _ = fs::remove_file(found.path());
             }
         }
     }
 
-    /// Gives a file the configured mode and group.
-    fn dress(&self, file: &File, path: &Path) -> Result<(), TableError> {
+    /// Sets the configured group and mode on `file`. Write permission for the group and for others
+    /// is always removed.
+    fn set_group_and_mode(&self, file: &File, path: &Path) -> Result<(), TableError> {
         let found = file
             .metadata()
-            .map_err(|e| TableError::of_errno(path, "examine", errno_of(&e)))?;
+            .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
         if let Some(group) = self.group.filter(|&group| group != found.gid()) {
             fchown(file, None, Some(group))
-                .map_err(|e| TableError::of_errno(path, "set the group of", errno_of(&e)))?;
+                .map_err(|e| TableError::from_errno(path, "set the group of", errno_of(&e)))?;
         }
-        let mode = self.mode & !WRITE_OF_OTHERS;
+        let mode = self.mode & !GROUP_OTHER_WRITE;
         if found.mode() & 0o7777 != mode {
             file.set_permissions(fs::Permissions::from_mode(mode))
-                .map_err(|e| TableError::of_errno(path, "set the permissions of", errno_of(&e)))?;
+                .map_err(|e| {
+                    TableError::from_errno(path, "set the permissions of", errno_of(&e))
+                })?;
         }
         Ok(())
     }
 
-    /// Makes the successor's file, all of it backed by memory.
-    fn make(&self, path: &Path, words: usize) -> Result<(Mapping, FileId), TableError> {
+    /// Creates and maps a new file of `words` words at `path`, with all of its space preallocated.
+    fn create_mapped_file(
+        &self,
+        path: &Path,
+        words: usize,
+    ) -> Result<(Mapping, FileId), TableError> {
         let bytes = (words * WORD) as u64;
         let file = OpenOptions::new()
             .read(true)
@@ -147,10 +153,10 @@ impl FileHome {
             .mode(0o600)
             .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).bits())
             .open(path)
-            .map_err(|e| TableError::of_errno(path, "create", errno_of(&e)))?;
+            .map_err(|e| TableError::from_errno(path, "create", errno_of(&e)))?;
         let stat =
-            fstatfs(&file).map_err(|errno| TableError::of_errno(&self.path, "examine", errno))?;
-        examine_filesystem(&self.path, stat, self.any_filesystem)?;
+            fstatfs(&file).map_err(|errno| TableError::from_errno(&self.path, "examine", errno))?;
+        check_filesystem(&self.path, stat, self.any_filesystem)?;
         let length = i64::try_from(bytes).expect("the capacity limit keeps files small");
         fallocate(&file, FallocateFlags::empty(), 0, length).map_err(|errno| match errno {
             Errno::ENOSPC | Errno::EDQUOT => TableError::FilesystemFull {
@@ -158,28 +164,28 @@ impl FileHome {
                 needed_bytes: bytes,
                 free_bytes: free_bytes(stat),
             },
-            errno => TableError::of_errno(path, "reserve memory for", errno),
+            errno => TableError::from_errno(path, "reserve memory for", errno),
         })?;
-        self.dress(&file, path)?;
-        let mapping = Mapping::writable(&file, words)
-            .map_err(|errno| TableError::of_errno(path, "map", errno))?;
-        Ok((mapping, id_of(&file, path)?))
+        self.set_group_and_mode(&file, path)?;
+        let mapping = Mapping::map_writable(&file, words)
+            .map_err(|errno| TableError::from_errno(path, "map", errno))?;
+        Ok((mapping, file_id(&file, path)?))
     }
 }
 
 impl Lock {
-    /// Takes the lock beside a table, or says that another writer has it.
-    fn take(path: &Path, any_filesystem: bool) -> Result<Self, TableError> {
-        let lock_path = beside(path, ".lock");
+    /// Locks the lock file of the table at `path`. Fails if another writer holds the lock.
+    fn acquire(path: &Path, any_filesystem: bool) -> Result<Self, TableError> {
+        let lock_path = path_with_suffix(path, ".lock");
         let folder = path.parent().filter(|folder| *folder != Path::new(""));
         match statfs(folder.unwrap_or(Path::new("."))) {
-            Ok(stat) => examine_filesystem(path, stat, any_filesystem)?,
-            // Making the lock's file says what there is to say of the folder.
+            Ok(stat) => check_filesystem(path, stat, any_filesystem)?,
+            // Creating the lock file below reports the missing directory.
             Err(Errno::ENOENT | Errno::ENOTDIR) => {}
-            Err(errno) => return Err(TableError::of_errno(path, "examine", errno)),
+            Err(errno) => return Err(TableError::from_errno(path, "examine", errno)),
         }
         if let Ok(found) = fs::symlink_metadata(&lock_path) {
-            refuse_owner(&found, &lock_path, Trusts::Writer)?;
+            check_owner_and_mode(&found, &lock_path, TrustPolicy::Writer)?;
         }
         let file = OpenOptions::new()
             .write(true)
@@ -194,7 +200,7 @@ impl Lock {
                         path: path.to_owned(),
                     }
                 }
-                errno => TableError::of_errno(&lock_path, "create or open", errno),
+                errno => TableError::from_errno(&lock_path, "create or open", errno),
             })?;
         let lock =
             Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(
@@ -203,12 +209,12 @@ impl Lock {
                         path: path.to_owned(),
                         pid: None,
                     },
-                    errno => TableError::of_errno(&lock_path, "lock", errno),
+                    errno => TableError::from_errno(&lock_path, "lock", errno),
                 },
             )?;
-        // It may have come between the two looks.
-        examine_owner(&lock, &lock_path, Trusts::Writer)?;
-        let id = id_of(&lock, &lock_path)?;
+        // Check the owner again, because the file may have been created after the first check.
+        check_file_owner(&lock, &lock_path, TrustPolicy::Writer)?;
+        let id = file_id(&lock, &lock_path)?;
         Ok(Self { _flock: lock, id })
     }
 }
@@ -217,33 +223,36 @@ impl Home for FileHome {
     type Region = Mapping;
 
     fn current(&mut self) -> Result<Option<Mapping>, TableError> {
-        let file = match open(&self.path, true) {
+        let file = match open_table_file(&self.path, true) {
             Ok(file) => file,
             Err(TableError::Missing { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        examine_owner(&file, &self.path, Trusts::Writer)?;
+        check_file_owner(&file, &self.path, TrustPolicy::Writer)?;
         let stat =
-            fstatfs(&file).map_err(|errno| TableError::of_errno(&self.path, "examine", errno))?;
-        examine_filesystem(&self.path, stat, self.any_filesystem)?;
-        let words = whole_words(&file, &self.path)?;
-        self.dress(&file, &self.path)?;
-        self.installed = Some(id_of(&file, &self.path)?);
-        Mapping::writable(&file, words)
+            fstatfs(&file).map_err(|errno| TableError::from_errno(&self.path, "examine", errno))?;
+        check_filesystem(&self.path, stat, self.any_filesystem)?;
+        let words = validated_length_words(&file, &self.path)?;
+        self.set_group_and_mode(&file, &self.path)?;
+        self.installed = Some(file_id(&file, &self.path)?);
+        Mapping::map_writable(&file, words)
             .map(Some)
-            .map_err(|e| TableError::of_errno(&self.path, "map", e))
+            .map_err(|e| TableError::from_errno(&self.path, "map", e))
     }
 
     fn seed(&mut self) -> Result<u64, TableError> {
-        random(&self.path)
+        random_u64(&self.path)
     }
 
     fn allocate(&mut self, words: usize) -> Result<Mapping, TableError> {
-        self.hold_lock()?;
-        self.sweep();
-        let path = beside(&self.path, &format!("{NEW}-{:016x}", random(&self.path)?));
-        let (mapping, id) = self.make(&path, words).inspect_err(|_| {
-            // The error that is being reported matters more than this one.
+        self.ensure_lock_held()?;
+        self.remove_temp_files();
+        let path = path_with_suffix(
+            &self.path,
+            &format!("{TEMP_SUFFIX}-{:016x}", random_u64(&self.path)?),
+        );
+        let (mapping, id) = self.create_mapped_file(&path, words).inspect_err(|_| {
+            // Ignore a cleanup failure, because the original error matters more.
             let _ = fs::remove_file(&path);
         })?;
         self.allocated = Some((path, id));
@@ -255,23 +264,23 @@ impl Home for FileHome {
             return Ok(());
         };
         fs::rename(new, &self.path)
-            .map_err(|e| TableError::of_errno(&self.path, "replace", errno_of(&e)))?;
+            .map_err(|e| TableError::from_errno(&self.path, "replace", errno_of(&e)))?;
         self.installed = Some(*id);
         self.allocated = None;
         Ok(())
     }
 
     fn set_aside(&mut self) -> Result<PathBuf, TableError> {
-        let aside = beside(&self.path, ".damaged");
+        let aside = path_with_suffix(&self.path, ".damaged");
         fs::rename(&self.path, &aside).map_err(|e| {
-            TableError::of_errno(&aside, "rename the damaged table to", errno_of(&e))
+            TableError::from_errno(&aside, "rename the damaged table to", errno_of(&e))
         })?;
         Ok(aside)
     }
 
     fn stands(&mut self) -> Result<bool, TableError> {
-        self.hold_lock()?;
-        Ok(id_at(&self.path)? == self.installed)
+        self.ensure_lock_held()?;
+        Ok(file_id_at_path(&self.path)? == self.installed)
     }
 
     fn path(&self) -> &Path {
@@ -279,24 +288,24 @@ impl Home for FileHome {
     }
 }
 
-/// Opens a table's file.
-pub(crate) fn open(path: &Path, writable: bool) -> Result<File, TableError> {
+/// Opens the table file at `path`. Rejects symlinks and anything else that is not a regular file.
+pub(crate) fn open_table_file(path: &Path, writable: bool) -> Result<File, TableError> {
     let doing = if writable { "write" } else { "read" };
     let file = OpenOptions::new()
         .read(true)
         .write(writable)
-        // Not to be held up by a FIFO of that name.
+        // `O_NONBLOCK` prevents the call from blocking if the path is a FIFO.
         .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).bits())
         .open(path)
         .map_err(|e| match errno_of(&e) {
             Errno::ENOENT | Errno::ENOTDIR => TableError::Missing {
                 path: path.to_owned(),
             },
-            errno => TableError::of_errno(path, doing, errno),
+            errno => TableError::from_errno(path, doing, errno),
         })?;
     let is_file = file
         .metadata()
-        .map_err(|e| TableError::of_errno(path, "examine", errno_of(&e)))?
+        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?
         .is_file();
     if !is_file {
         return Err(TableError::NotAFile {
@@ -306,15 +315,24 @@ pub(crate) fn open(path: &Path, writable: bool) -> Result<File, TableError> {
     Ok(file)
 }
 
-/// Refuses a file that somebody else could write or cut short.
-pub(crate) fn examine_owner(file: &File, path: &Path, trusts: Trusts) -> Result<(), TableError> {
+/// Rejects `file` if its owner is not trusted. For a reader, also rejects a file that its group or
+/// other users can write or truncate.
+pub(crate) fn check_file_owner(
+    file: &File,
+    path: &Path,
+    policy: TrustPolicy,
+) -> Result<(), TableError> {
     let found = file
         .metadata()
-        .map_err(|e| TableError::of_errno(path, "examine", errno_of(&e)))?;
-    refuse_owner(&found, path, trusts)
+        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
+    check_owner_and_mode(&found, path, policy)
 }
 
-fn refuse_owner(found: &fs::Metadata, path: &Path, trusts: Trusts) -> Result<(), TableError> {
+fn check_owner_and_mode(
+    found: &fs::Metadata,
+    path: &Path,
+    policy: TrustPolicy,
+) -> Result<(), TableError> {
     let me = geteuid().as_raw();
     let owner = found.uid();
     let folder = || {
@@ -322,7 +340,7 @@ fn refuse_owner(found: &fs::Metadata, path: &Path, trusts: Trusts) -> Result<(),
         fs::metadata(folder.unwrap_or(Path::new("."))).map(|folder| folder.uid())
     };
     let trusted = owner == me
-        || trusts == Trusts::Readers && (owner == 0 || folder().is_ok_and(|uid| uid == owner));
+        || policy == TrustPolicy::Reader && (owner == 0 || folder().is_ok_and(|uid| uid == owner));
     if !trusted {
         return Err(TableError::OtherOwner {
             path: path.to_owned(),
@@ -330,8 +348,8 @@ fn refuse_owner(found: &fs::Metadata, path: &Path, trusts: Trusts) -> Result<(),
             me,
         });
     }
-    // The writer takes such rights away from what is its own.
-    if trusts == Trusts::Readers && found.mode() & WRITE_OF_OTHERS != 0 {
+    // The writer does not reject these permissions, because it removes them from its own files.
+    if policy == TrustPolicy::Reader && found.mode() & GROUP_OTHER_WRITE != 0 {
         return Err(TableError::WritableByOthers {
             path: path.to_owned(),
             mode: found.mode() & 0o7777,
@@ -340,32 +358,32 @@ fn refuse_owner(found: &fs::Metadata, path: &Path, trusts: Trusts) -> Result<(),
     Ok(())
 }
 
-/// Permissions to write of a file's group and of everybody.
-pub(crate) const WRITE_OF_OTHERS: u32 = 0o022;
+/// The permission bits that let the group and other users write a file.
+pub(crate) const GROUP_OTHER_WRITE: u32 = 0o022;
 
-/// A number from the system's randomness.
-fn random(path: &Path) -> Result<u64, TableError> {
+/// Returns a random number from the operating system. `path` appears only in the error.
+fn random_u64(path: &Path) -> Result<u64, TableError> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| {
         let errno = error.raw_os_error().map_or(Errno::EIO, Errno::from_raw);
-        TableError::of_errno(path, "generate a random number for", errno)
+        TableError::from_errno(path, "generate a random number for", errno)
     })?;
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// The words of an opened file, which must be long enough for a header and
-/// wholly backed by memory.
-pub(crate) fn whole_words(file: &File, path: &Path) -> Result<usize, TableError> {
+/// Returns the length of `file` in words. Fails if the file is not a table, is too short for the
+/// header and owner directory, or is a sparse file on a tmpfs.
+pub(crate) fn validated_length_words(file: &File, path: &Path) -> Result<usize, TableError> {
     let corrupt = |what: &str| TableError::Corrupt {
         path: path.to_owned(),
         what: what.to_owned(),
     };
     let found = file
         .metadata()
-        .map_err(|e| TableError::of_errno(path, "examine", errno_of(&e)))?;
+        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
     let bytes = usize::try_from(found.len()).unwrap_or(usize::MAX);
-    // Whatever else is wrong, it must have been a table.
-    examine_head(file, path)?;
+    // Check the magic number first, so that only a real table is reported as damaged.
+    check_magic_and_version(file, path)?;
     if bytes < layout::SLOTS * WORD || !bytes.is_multiple_of(WORD) {
         return Err(corrupt("the file is shorter than the size in its header"));
     }
@@ -378,16 +396,16 @@ pub(crate) fn whole_words(file: &File, path: &Path) -> Result<usize, TableError>
     Ok(bytes / WORD)
 }
 
-/// Whether a writer may want this path at all: what is there is nothing, or a
-/// table of this layout, sound or not, or a file that says nothing.
-fn examine_place(path: &Path) -> Result<(), TableError> {
+/// Checks that a writer may use `path`. The path must be unused, or hold a file of the writer's
+/// user that is empty or is a table (valid or damaged) of a supported layout.
+fn check_path_is_usable(path: &Path) -> Result<(), TableError> {
     if let Ok(found) = fs::symlink_metadata(path)
         && found.is_file()
     {
-        refuse_owner(&found, path, Trusts::Writer)?;
+        check_owner_and_mode(&found, path, TrustPolicy::Writer)?;
     }
-    match open(path, false) {
-        Ok(file) => match examine_head(&file, path) {
+    match open_table_file(path, false) {
+        Ok(file) => match check_magic_and_version(&file, path) {
             Err(TableError::Corrupt { .. }) => Ok(()),
             head => head,
         },
@@ -396,33 +414,33 @@ fn examine_place(path: &Path) -> Result<(), TableError> {
     }
 }
 
-/// Whether a file begins like a table of this layout.
-fn examine_head(file: &File, path: &Path) -> Result<(), TableError> {
+/// Checks that `file` starts with the table's magic number and a supported layout version.
+fn check_magic_and_version(file: &File, path: &Path) -> Result<(), TableError> {
     let mut head = [0; 2 * WORD];
     let is_head = file.read_exact_at(&mut head, 0).is_ok();
     let is_empty = file.metadata().is_ok_and(|found| found.len() == 0);
     if is_empty || is_head && head == [0; 2 * WORD] {
-        // Somebody cut it short, or a start was cut off: there is nothing to lose.
+        // The file was truncated or its creation was interrupted, so replacing it loses nothing.
         return Err(TableError::Corrupt {
             path: path.to_owned(),
             what: "the file is empty".to_owned(),
         });
     }
     if !is_head || head[..WORD] != layout::MAGIC {
-        return Err(TableError::of_layout(path, LayoutError::Foreign));
+        return Err(TableError::from_layout_error(path, LayoutError::Foreign));
     }
     match u64::from_le_bytes(*head.last_chunk().expect("two words")) {
-        // Whether it is this one or the one before is for who opens it to say.
-        layout::VERSION | layout::FORMER_VERSION => Ok(()),
-        found => Err(TableError::of_layout(
+        // The caller decides whether it accepts the previous layout version.
+        layout::VERSION | layout::PREVIOUS_VERSION => Ok(()),
+        found => Err(TableError::from_layout_error(
             path,
             LayoutError::OtherVersion(found),
         )),
     }
 }
 
-/// A filesystem must be one in memory, unless any is allowed.
-fn examine_filesystem(path: &Path, stat: Statfs, any_filesystem: bool) -> Result<(), TableError> {
+/// Rejects a filesystem other than tmpfs, unless `any_filesystem` is set.
+fn check_filesystem(path: &Path, stat: Statfs, any_filesystem: bool) -> Result<(), TableError> {
     if any_filesystem || stat.filesystem_type() == TMPFS_MAGIC {
         return Ok(());
     }
@@ -431,38 +449,38 @@ fn examine_filesystem(path: &Path, stat: Statfs, any_filesystem: bool) -> Result
     })
 }
 
-/// What a filesystem has left for this user, bytes.
+/// Returns the free space that is available to this user on a filesystem, in bytes.
 fn free_bytes(stat: Statfs) -> u64 {
     let block = u64::try_from(stat.block_size()).unwrap_or(0);
     stat.blocks_available().saturating_mul(block)
 }
 
-/// Which file this is.
-fn id_of(file: &File, path: &Path) -> Result<FileId, TableError> {
+/// Returns the device and inode numbers of the open `file`.
+fn file_id(file: &File, path: &Path) -> Result<FileId, TableError> {
     file.metadata()
         .map(|found| (found.dev(), found.ino()))
-        .map_err(|e| TableError::of_errno(path, "examine", errno_of(&e)))
+        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))
 }
 
-/// Which file a path names; nothing if it names none.
-fn id_at(path: &Path) -> Result<Option<FileId>, TableError> {
+/// Returns the device and inode numbers of the file at `path`, or `None` if it does not exist.
+fn file_id_at_path(path: &Path) -> Result<Option<FileId>, TableError> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(Some((found.dev(), found.ino()))),
         Err(e) => match errno_of(&e) {
             Errno::ENOENT | Errno::ENOTDIR => Ok(None),
-            errno => Err(TableError::of_errno(path, "examine", errno)),
+            errno => Err(TableError::from_errno(path, "examine", errno)),
         },
     }
 }
 
-/// A path in the same folder: the name with this at its end.
-fn beside(path: &Path, end: &str) -> PathBuf {
+/// Returns `path` with `suffix` appended to its file name.
+fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name: OsString = path.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     PathBuf::from(name)
 }
 
-/// The error number of an I/O error.
+/// Returns the OS error number of `error`, or `EIO` if it has none.
 fn errno_of(error: &std::io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }

@@ -1,4 +1,4 @@
-//! Where tables live: files in production, the heap for models and simulators.
+//! Storage backends for tables: a file in production, and the heap for tests and the simulator.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -9,56 +9,60 @@ use crate::layout::LayoutError;
 use crate::sync::AtomicU64;
 use crate::view::{Lookup, View};
 
-/// A place that holds one table at a time and gives room for its successor.
+/// A storage backend that holds one published table at a time, and allocates its replacement.
+#[doc(alias = "Storage")]
 pub trait Home {
-    /// The words of one table.
+    /// The memory of one table, as a slice of atomic words.
     type Region: Deref<Target = [AtomicU64]>;
 
-    /// The table that is here already, for its new writer.
+    /// Opens the existing table for a new writer. Returns `None` if there is no table.
     ///
     /// # Errors
-    /// What is here cannot be opened.
+    /// Fails if a table exists but cannot be opened.
+    #[doc(alias = "open_existing")]
     fn current(&mut self) -> Result<Option<Self::Region>, TableError>;
 
-    /// A number that nobody else knows, for the hashes of a new table.
+    /// Returns the hash seed for a new table. In production, the seed must be unpredictable.
     ///
     /// # Errors
-    /// The system gives none.
+    /// Fails if the operating system cannot provide random numbers.
     fn seed(&mut self) -> Result<u64, TableError>;
 
-    /// Room for a new table, all zero. Nobody else sees it yet.
+    /// Allocates `words` zeroed words for a new table. Readers cannot open it until it is
+    /// installed.
     ///
     /// # Errors
-    /// There is no such room, all of it backed by memory.
+    /// Fails if the whole region cannot be backed by memory.
     fn allocate(&mut self, words: usize) -> Result<Self::Region, TableError>;
 
-    /// Puts the region allocated last in the place of the current one: whoever
-    /// opens from now on gets it.
+    /// Publishes `region`, which must be the last one allocated, in place of the current table.
+    /// Readers that open the table afterwards get the new region.
     ///
     /// # Errors
-    /// The place cannot be changed; the current table still stands.
+    /// Fails if the current table cannot be replaced, in which case it stays published.
     fn install(&mut self, region: &Self::Region) -> Result<(), TableError>;
 
-    /// Takes what is here out of the way, for a table to be installed in its
-    /// place. Where it is now, in words for the log.
+    /// Moves the current, damaged table out of the way so that a new one can be installed. Returns
+    /// its new location for the log.
     ///
     /// # Errors
-    /// The place cannot be changed; what is here stays.
+    /// Fails if the table cannot be moved, in which case it stays where it is.
     fn set_aside(&mut self) -> Result<PathBuf, TableError>;
 
-    /// Whether whoever opens this place gets the table that was installed or
-    /// found here last.
+    /// Returns whether a new reader would open the table that this writer last installed or
+    /// adopted.
     ///
     /// # Errors
-    /// The place cannot be examined, or another writer has it now.
+    /// Fails if the storage cannot be examined, or if another writer has locked it.
+    #[doc(alias = "is_still_published")]
     fn stands(&mut self) -> Result<bool, TableError>;
 
-    /// What errors call this place.
+    /// Returns the path that identifies this storage in error messages.
     fn path(&self) -> &Path;
 }
 
-/// A table on the heap, for the simulator and for models of the protocol.
-/// Clones are the same place.
+/// Stores a table on the heap, for the simulator and for tests. Clones share the same table.
+#[doc(alias = "HeapStorage")]
 #[derive(Clone, Debug)]
 pub struct HeapHome {
     current: Arc<Mutex<Option<HeapRegion>>>,
@@ -66,11 +70,11 @@ pub struct HeapHome {
     seeds: u64,
 }
 
-/// The words of a table on the heap.
+/// The memory of a table that is stored on the heap.
 pub type HeapRegion = Arc<[AtomicU64]>;
 
 impl HeapHome {
-    /// A place with no table yet.
+    /// Creates a storage that holds no table yet.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -80,7 +84,7 @@ impl HeapHome {
         }
     }
 
-    fn region(&self) -> Option<HeapRegion> {
+    fn current_region(&self) -> Option<HeapRegion> {
         self.current
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -98,11 +102,11 @@ impl Home for HeapHome {
     type Region = HeapRegion;
 
     fn current(&mut self) -> Result<Option<HeapRegion>, TableError> {
-        Ok(self.region())
+        Ok(self.current_region())
     }
 
-    /// One after the other: a simulator's run is repeated word for word, and
-    /// nobody attacks its tables.
+    /// Returns sequential seeds, which keep simulator runs reproducible. Heap tables are not
+    /// exposed to hash collision attacks.
     fn seed(&mut self) -> Result<u64, TableError> {
         self.seeds += 1;
         Ok(self.seeds)
@@ -117,13 +121,13 @@ impl Home for HeapHome {
         Ok(())
     }
 
-    /// Drops it: the heap has no place to keep it.
+    /// Drops the current table, because the heap has no other location for it.
     fn set_aside(&mut self) -> Result<PathBuf, TableError> {
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = None;
         Ok(PathBuf::from("(dropped)"))
     }
 
-    /// Nobody else can take a table from the heap.
+    /// Always returns `true`, because no other process can remove a table from the heap.
     fn stands(&mut self) -> Result<bool, TableError> {
         Ok(true)
     }
@@ -133,7 +137,7 @@ impl Home for HeapHome {
     }
 }
 
-/// Reads a table on the heap.
+/// A reader for a table that is stored in a [`HeapHome`].
 #[derive(Debug)]
 pub struct HeapReader {
     home: HeapHome,
@@ -141,35 +145,36 @@ pub struct HeapReader {
 }
 
 impl HeapReader {
-    /// Opens the table that is in this place.
+    /// Opens the current table in `home`.
     ///
     /// # Errors
-    /// There is none, or it is not a table.
+    /// Fails if `home` holds no table, or if the table's header is invalid.
     pub fn open(home: &HeapHome) -> Result<Self, TableError> {
-        let region = home.region().ok_or_else(|| TableError::Missing {
+        let region = home.current_region().ok_or_else(|| TableError::Missing {
             path: home.path.clone(),
         })?;
-        View::new(&region).map_err(|e: LayoutError| TableError::of_layout(&home.path, e))?;
+        View::new(&region)
+            .map_err(|e: LayoutError| TableError::from_layout_error(&home.path, e))?;
         Ok(Self {
             home: home.clone(),
             region,
         })
     }
 
-    /// Looks an origin up; `now_ns` is on the writer's clock. Follows a moved
-    /// table first.
+    /// Looks up an origin by `name`, after switching to the new table if the writer has moved.
+    /// `now_ns` is the time on the writer's clock.
     pub fn get(&mut self, name: &[u8], now_ns: u64) -> Lookup {
         if self.view().moved()
-            && let Some(region) = self.home.region()
+            && let Some(region) = self.home.current_region()
         {
             self.region = region;
         }
         self.view().get(name, now_ns)
     }
 
-    /// The table as it is now, for listing and checking.
+    /// Returns a read-only view of the table, for listing or verifying its entries.
     #[must_use]
     pub fn view(&self) -> View<'_> {
-        View::new(&self.region).expect("it was checked when it was opened or written by a writer")
+        View::new(&self.region).expect("the header was validated in `open` or written by a writer")
     }
 }

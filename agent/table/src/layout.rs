@@ -1,7 +1,7 @@
-//! Layout version 2: where everything lies in the file, in 8-byte words.
+//! The offsets and sizes of table layout version 2, in 8-byte words.
 //!
-//! LAYOUT.md says the same in bytes. Nothing here touches memory; the numbers
-//! never change under one version.
+//! `LAYOUT.md` specifies the same layout in bytes. This module does not access the table's memory.
+//! The numbers never change within one layout version.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -12,18 +12,18 @@ compile_error!("the table format is little-endian and requires a little-endian h
 
 /// The first eight bytes of every table.
 pub const MAGIC: [u8; 8] = *b"WATCHFIR";
-/// The version that this crate reads and writes.
+/// The layout version that this crate reads and writes.
 pub const VERSION: u64 = 2;
-/// The version before: a writer takes its tables over, and moves at once. It
-/// had the number of slots where the seed is now, and no seed.
-pub(crate) const FORMER_VERSION: u64 = 1;
+/// The previous layout version. A writer adopts such a table and immediately moves it to a new
+/// file. That version had no hash seed, and stored the number of slots in the seed's header word.
+pub(crate) const PREVIOUS_VERSION: u64 = 1;
 
-/// Bytes per word.
+/// The size of a word, in bytes.
 pub const WORD: usize = 8;
-/// Words per page: files are whole pages.
+/// The size of a page, in words. A table file consists of whole pages.
 const PAGE: usize = 4096 / WORD;
 
-// The constant part of the header.
+// The immutable part of the header.
 pub(crate) const H_MAGIC: usize = 0;
 pub(crate) const H_VERSION: usize = 1;
 pub(crate) const H_FILE_BYTES: usize = 2;
@@ -32,88 +32,91 @@ pub(crate) const H_ARENA_BYTES: usize = 4;
 pub(crate) const H_CAPACITY: usize = 5;
 pub(crate) const H_GENERATION: usize = 6;
 pub(crate) const H_CHECK: usize = 7;
-// The line that every lookup reads; written at each heartbeat.
+// The cache line that every lookup reads and every heartbeat writes.
 pub(crate) const H_HEARTBEAT: usize = 8;
 pub(crate) const H_MOVED: usize = 9;
 pub(crate) const H_STALE_AFTER: usize = 10;
-// How the POP is: see `pop_state`.
+// The state of the POP, as encoded in `pop_state`.
 pub(crate) const H_POP: usize = 11;
-// Who writes.
+// The identity of the writer.
 pub(crate) const H_NODE: usize = 16;
 pub(crate) const H_EPOCH: usize = 17;
 pub(crate) const H_BOOT: usize = 18;
 pub(crate) const H_PID: usize = 19;
 pub(crate) const H_ADOPTED: usize = 20;
-// The writer's counters; nothing depends on them.
+// The writer's statistics. The correctness of lookups does not depend on them.
 pub(crate) const H_WRITES: usize = 24;
 pub(crate) const H_USED: usize = 25;
 pub(crate) const H_LIVE: usize = 26;
 pub(crate) const H_ARENA_USED: usize = 27;
 pub(crate) const H_RATE: usize = 28;
 
-/// Words of the header.
+/// The size of the header, in words.
 pub(crate) const HEADER: usize = PAGE;
-/// First word of the owners' ids.
+/// The word offset of the array of owner IDs.
 pub(crate) const OWNER_IDS: usize = HEADER;
-/// First word of the owners' names.
+/// The word offset of the array of owner names.
 pub(crate) const OWNER_NAMES: usize = OWNER_IDS + OWNERS;
-/// Words of one owner's name: its length, then its bytes.
+/// The size of one owner name entry, in words. The entry holds the name's length and then its
+/// bytes.
 pub(crate) const OWNER_NAME: usize = 1 + watchfire_wire::limits::NODE_NAME_BYTES / WORD;
-/// First word of the slots.
+/// The word offset of the first slot.
 pub(crate) const SLOTS: usize = OWNER_NAMES + OWNERS * OWNER_NAME;
 
-/// Words of one slot: two cache lines.
+/// The size of one slot, in words. A slot occupies two cache lines.
 pub(crate) const SLOT: usize = 16;
-/// The name's hash; zero while the slot is free.
+/// The word offset, within a slot, of the name's hash. The hash is zero while the slot is free.
 pub(crate) const S_HASH: usize = 0;
-/// The name's length and, for a long one, its place in the arena.
+/// The word offset, within a slot, of the key, which holds the name's length and the arena offset
+/// of a long name.
 pub(crate) const S_KEY: usize = 1;
-/// The counter and the two copies of the value: see [`crate::twin`].
-pub(crate) const S_TWIN: usize = 2;
-/// A short name's bytes.
+/// The word offset, within a slot, of the [seqlock](crate::seqlock) that holds the value.
+pub(crate) const S_SEQLOCK: usize = 2;
+/// The word offset, within a slot, of the bytes of a name that is stored inline.
 pub(crate) const S_NAME: usize = 7;
 
 const _: () = assert!(SLOT - S_NAME == INLINE_NAME_BYTES / WORD);
 const _: () = assert!(SLOTS.is_multiple_of(SLOT));
 
-/// The hash of an origin's name in a table with this seed, never zero. Nobody
-/// who only chooses names knows the seed, so nobody chooses where they lie.
+/// Returns the hash of the origin `name` in a table with the given `seed`. The hash is never zero.
+/// An attacker who can only choose names does not know the seed, and so cannot force collisions.
 #[inline]
 #[must_use]
 pub fn hash_name(seed: u64, name: &[u8]) -> u64 {
-    // Zero marks a free slot; two hashes may be equal, since names are
-    // compared in full.
+    // Zero marks a free slot. Mapping it to 1 is safe, because lookups also compare the full name.
     xxh3_64_with_seed(name, seed).max(1)
 }
 
-/// Why words are not a table.
+/// The reason why a region of memory is not a valid table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    /// The first bytes are not a table's.
+    /// The data does not start with the table's magic number.
     #[error("the file does not start with the table's magic number")]
     Foreign,
-    /// A table of this other layout version.
+    /// The table has this unsupported layout version.
     #[error("the layout version is {0}, but this program supports version {VERSION}")]
     OtherVersion(u64),
-    /// A table, but this is wrong with it.
+    /// The table is damaged, and the string describes the damage.
     #[error("{0}")]
     Corrupt(&'static str),
 }
 
-/// The sizes of one table.
+/// The capacity and section sizes of one table file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
-    /// Names that fit, removed ones included, before the writer moves on.
+    /// The number of names, including removed names, that fit before the writer moves to a new
+    /// file.
     pub(crate) capacity: usize,
-    /// Slots: twice the capacity, so that the load stays at or below a half.
+    /// The number of slots. It is twice the capacity, so that the load factor never exceeds 0.5.
     pub(crate) slots: usize,
-    /// Words of the arena, which holds the long names.
+    /// The size of the arena, which holds the long names, in words.
     pub(crate) arena: usize,
 }
 
 impl Geometry {
-    /// The geometry for so many names, an eighth of them long, or more if
-    /// `arena_words` says so.
+    /// Returns the geometry of a table for `capacity` names, or `None` if the table would be too
+    /// large. The arena has at least `arena_words` words, and at least enough for an eighth of the
+    /// names to be long.
     #[must_use]
     pub fn for_names(capacity: usize, arena_words: usize) -> Option<Self> {
         if capacity > CAPACITY_MAX {
@@ -122,10 +125,10 @@ impl Geometry {
         let capacity = capacity.max(CAPACITY_MIN);
         let slots = capacity * 2;
         let wanted = (capacity * 4).max(arena_words);
-        // The arena takes what is left of the last page.
+        // The arena also receives the remainder of the last page.
         let total = (SLOTS + slots * SLOT + wanted).next_multiple_of(PAGE);
         let arena = total - SLOTS - slots * SLOT;
-        // A reader's handle keeps the words in 32 bits.
+        // A reader stores the file's size in words in 32 bits.
         (total <= u32::MAX as usize).then_some(Self {
             capacity,
             slots,
@@ -133,14 +136,14 @@ impl Geometry {
         })
     }
 
-    /// Words of the whole file.
+    /// Returns the size of the whole file, in words.
     #[must_use]
     pub const fn words(self) -> usize {
         SLOTS + self.slots * SLOT + self.arena
     }
 
-    /// The constant part of the header.
-    pub(crate) fn header(self, generation: u64, seed: u64) -> [u64; 8] {
+    /// Builds the immutable part of the header, including its checksum.
+    pub(crate) fn build_header(self, generation: u64, seed: u64) -> [u64; 8] {
         let mut header = [0; 8];
         header[H_MAGIC] = u64::from_le_bytes(MAGIC);
         header[H_VERSION] = VERSION;
@@ -149,26 +152,26 @@ impl Geometry {
         header[H_ARENA_BYTES] = (self.arena * WORD) as u64;
         header[H_CAPACITY] = self.capacity as u64;
         header[H_GENERATION] = generation;
-        header[H_CHECK] = checksum(&header);
+        header[H_CHECK] = header_checksum(&header);
         header
     }
 
-    /// Reads the constant part of a header over `words` words of file: the
-    /// sizes and the seed.
+    /// Parses the immutable `header` of a file that is `words` words long, and returns the geometry
+    /// and the hash seed.
     ///
     /// # Errors
-    /// Says what is wrong; nothing was changed.
+    /// Fails if the magic number, version, checksum or sizes are invalid.
     pub(crate) fn parse(header: &[u64; 8], words: usize) -> Result<(Self, u64), LayoutError> {
         Self::parse_version(header, words, VERSION)
     }
 
-    /// The same of a table that a writer may take over: of this version or of
-    /// the one before.
-    pub(crate) fn parse_either(
+    /// Parses a header like [`parse`](Self::parse), but also accepts the previous layout version,
+    /// which a writer can adopt.
+    pub(crate) fn parse_current_or_previous(
         header: &[u64; 8],
         words: usize,
     ) -> Result<(Self, u64), LayoutError> {
-        match Self::parse_version(header, words, FORMER_VERSION) {
+        match Self::parse_version(header, words, PREVIOUS_VERSION) {
             Err(LayoutError::OtherVersion(_)) => Self::parse(header, words),
             former => former,
         }
@@ -185,7 +188,7 @@ impl Geometry {
         if header[H_VERSION] != version {
             return Err(LayoutError::OtherVersion(header[H_VERSION]));
         }
-        if header[H_CHECK] != checksum(header) {
+        if header[H_CHECK] != header_checksum(header) {
             return Err(LayoutError::Corrupt("the header checksum does not match"));
         }
         if header[H_FILE_BYTES] != (words * WORD) as u64 {
@@ -195,7 +198,7 @@ impl Geometry {
         }
         let capacity = usize::try_from(header[H_CAPACITY]).unwrap_or(usize::MAX);
         let arena = usize::try_from(header[H_ARENA_BYTES]).unwrap_or(usize::MAX) / WORD;
-        let is_former = version == FORMER_VERSION;
+        let is_former = version == PREVIOUS_VERSION;
         let seed = if is_former { 0 } else { header[H_SEED] };
         Self::for_names(capacity, arena)
             .filter(|g| {
@@ -211,14 +214,15 @@ impl Geometry {
     }
 }
 
-/// The first slot to look at for a hash.
+/// Returns the index of the first slot that a lookup of `hash` examines, in a table of `slots`
+/// slots.
 #[inline]
-pub(crate) const fn home(hash: u64, slots: usize) -> usize {
+pub(crate) const fn home_slot(hash: u64, slots: usize) -> usize {
     ((hash as u128 * slots as u128) >> 64) as usize
 }
 
-/// Of the header's constant part, itself left out.
-fn checksum(header: &[u64; 8]) -> u64 {
+/// Returns the checksum of the immutable part of the header, excluding the checksum word itself.
+fn header_checksum(header: &[u64; 8]) -> u64 {
     let mut bytes = [0; H_CHECK * WORD];
     for (to, word) in bytes.as_chunks_mut::<WORD>().0.iter_mut().zip(header) {
         *to = word.to_le_bytes();
@@ -233,10 +237,10 @@ mod tests {
     #[test]
     fn headers_round_trip_and_every_flipped_bit_is_found() {
         let geometry = Geometry::for_names(1_000, 0).expect("a small table");
-        let header = geometry.header(7, 99);
+        let header = geometry.build_header(7, 99);
         let parsed = Geometry::parse(&header, geometry.words());
         assert_eq!(parsed, Ok((geometry, 99)));
-        let either = Geometry::parse_either(&header, geometry.words());
+        let either = Geometry::parse_current_or_previous(&header, geometry.words());
         assert_eq!(either, parsed);
         for bit in 0..8 * 64 {
             let mut bad = header;
@@ -247,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_whole_pages_and_the_largest_is_refused_above() {
+    fn sizes_are_whole_pages_and_the_capacity_is_limited() {
         for capacity in [0, 1, 63, 64, 100_000, CAPACITY_MAX] {
             let geometry = Geometry::for_names(capacity, 0).expect("within the limits");
             assert!(geometry.words().is_multiple_of(PAGE));
@@ -283,6 +287,6 @@ mod tests {
             assert_eq!(word * WORD, offset);
         }
         assert_eq!(H_SEED * WORD, 24);
-        assert_eq!((S_TWIN * WORD, S_NAME * WORD), (16, 56));
+        assert_eq!((S_SEQLOCK * WORD, S_NAME * WORD), (16, 56));
     }
 }

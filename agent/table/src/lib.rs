@@ -42,23 +42,25 @@
 //! | [`answer`] | the lookup result for C, whose functions are in `c/` |
 //! | [`agentcheck`] | HAProxy's agent-check protocol |
 //! | [`layout`] | offsets and sizes in the file |
-//! | `twin` | lock-free updates with two copies and a sequence counter |
+//! | `seqlock` | lock-free updates with two copies and a sequence counter |
 //! | [`view`], [`verify`] | lookups in mapped memory, and consistency checks |
 //! | `content`, [`writer`] | writes entries, and moves to a larger file |
 //! | [`home`], [`mod@file`], `mapping` | storage in a file or on the heap |
 //! | [`notice`] | repairs that the writer reports for the log |
 
-// This crate shares memory between processes, which cannot be said in safe
-// Rust. Each block names the invariant that makes it sound.
+// This crate shares memory between processes, which safe Rust cannot express. Each unsafe block
+// states the invariant that makes it sound.
 #![allow(unsafe_code)]
 
+mod deprecated;
+#[doc(hidden)]
+pub mod seqlock;
 #[doc(hidden)]
 pub mod sync;
-#[doc(hidden)]
-pub mod twin;
 
-// The model checker runs the entry protocol alone: its atomics live nowhere
-// but on its own heap.
+pub use deprecated::*;
+
+// Under loom, only the seqlock is built, because loom's atomics cannot live in mapped memory.
 #[cfg(not(loom))]
 pub mod agentcheck;
 #[cfg(not(loom))]
@@ -115,8 +117,8 @@ pub use self::{
     writer::{Writer, WriterOptions},
 };
 
-/// Returns the current `CLOCK_MONOTONIC` time in nanoseconds, for use as a `now_ns` argument. This
-/// crate never calls it itself.
+/// Returns the current `CLOCK_MONOTONIC` time in nanoseconds, for use as a `now_ns` argument.
+/// Lookups and writes never read the clock themselves.
 #[cfg(not(loom))]
 #[must_use]
 pub fn monotonic_ns() -> u64 {

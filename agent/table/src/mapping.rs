@@ -1,9 +1,8 @@
-//! Files in memory: the one place that calls `mmap`.
+//! Maps table files into memory. This is the only module that calls `mmap`.
 //!
-//! What keeps a mapped table sound: its file lives wholly in memory before
-//! anybody maps it (`fallocate`), nobody ever cuts it short, and everything
-//! shared is accessed as atomic words. A mapping is never longer than its
-//! file.
+//! A mapped table is sound because of four invariants. The file is fully allocated (`fallocate`)
+//! before any process maps it. The file is never truncated. All shared memory is accessed as atomic
+//! words. A file mapping is never longer than its file.
 
 use std::fs::File;
 use std::num::NonZeroUsize;
@@ -16,26 +15,26 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 use crate::layout::WORD;
 use crate::sync::AtomicU64;
 
-/// A file mapped for its writer; unmapped on drop.
+/// The writer's read-write mapping of a table file, which is unmapped on drop.
 #[derive(Debug)]
 pub struct Mapping {
     base: NonNull<AtomicU64>,
     words: usize,
 }
 
-// SAFETY: the mapping is plain shared memory of atomic words; its address does
-// not depend on a thread.
+// SAFETY: The mapping is plain shared memory that consists of atomic words, and it is not tied to
+// the thread that created it.
 unsafe impl Send for Mapping {}
-// SAFETY: all access through a shared reference is by atomic words.
+// SAFETY: A shared reference gives access to the memory only as atomic words.
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Maps the first `words` words of a file for reading and writing. The
-    /// file must be at least so long and stay so.
-    pub(crate) fn writable(file: &File, words: usize) -> Result<Self, Errno> {
+    /// Maps the first `words` words of `file` for reading and writing. The file must be at least
+    /// that long for the lifetime of the mapping.
+    pub(crate) fn map_writable(file: &File, words: usize) -> Result<Self, Errno> {
         let bytes = NonZeroUsize::new(words * WORD).ok_or(Errno::EINVAL)?;
-        // SAFETY: a fresh address range of the kernel's choice; the file is as
-        // long as the mapping by this function's contract.
+        // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
+        // The caller guarantees that the file is at least as long as the mapping.
         let base = unsafe {
             mmap(
                 None,
@@ -57,42 +56,43 @@ impl Deref for Mapping {
     type Target = [AtomicU64];
 
     fn deref(&self) -> &[AtomicU64] {
-        // SAFETY: `base` maps `words` words until drop, page-aligned, and any
-        // bytes are a valid atomic word.
+        // SAFETY: `base` is page-aligned and maps `words` words until `self` is dropped. Every bit
+        // pattern is a valid `AtomicU64`.
         unsafe { core::slice::from_raw_parts(self.base.as_ptr(), self.words) }
     }
 }
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: this range was mapped by `writable`, and no reference into
-        // it outlives `self`.
+        // SAFETY: `map_writable` mapped exactly this range, and no reference into it outlives
+        // `self`.
         let unmapped = unsafe { munmap(self.base.cast(), self.words * WORD) };
-        debug_assert_eq!(unmapped, Ok(()), "an own range can be unmapped");
+        debug_assert_eq!(unmapped, Ok(()), "failed to unmap an owned range");
     }
 }
 
-/// An address range of a reader: it shows a file, or zeros once the reader has
-/// moved on. It stays readable until it is dropped, so a lookup that is still
-/// under way in it reads old words or zeros and never faults.
+/// A reader's address range, which maps either a table file or, after the reader has switched to
+/// another file, zero pages. The range stays readable until it is dropped, so a lookup that is
+/// still in progress reads old data or zeros and never faults.
 #[derive(Debug)]
-pub(crate) struct Range {
+pub(crate) struct MappedRange {
     base: NonNull<AtomicU64>,
     bytes: usize,
 }
 
-// SAFETY: as for `Mapping`.
-unsafe impl Send for Range {}
-// SAFETY: as for `Mapping`.
-unsafe impl Sync for Range {}
+// SAFETY: The range is plain memory that consists of atomic words, and it is not tied to the thread
+// that created it.
+unsafe impl Send for MappedRange {}
+// SAFETY: A shared reference gives access to the memory only as atomic words.
+unsafe impl Sync for MappedRange {}
 
-impl Range {
-    /// A new range that shows the first `bytes` bytes of a file, read-only.
-    /// The file must be at least so long and stay so.
-    pub(crate) fn showing(file: &File, bytes: usize) -> Result<Self, Errno> {
+impl MappedRange {
+    /// Maps the first `bytes` bytes of `file` read-only into a new address range. The file must be
+    /// at least that long for as long as it is mapped.
+    pub(crate) fn map_read_only(file: &File, bytes: usize) -> Result<Self, Errno> {
         let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
-        // SAFETY: a fresh address range of the kernel's choice; the file is as
-        // long as the mapping by this function's contract.
+        // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
+        // The caller guarantees that the file is at least as long as the mapping.
         let base = unsafe {
             mmap(
                 None,
@@ -109,16 +109,16 @@ impl Range {
         })
     }
 
-    /// Shows another file in this range, which must be at least as large. What
-    /// the range has beyond the file stays readable.
-    pub(crate) fn show(&mut self, file: &File, bytes: usize) -> Result<(), Errno> {
+    /// Maps the first `bytes` bytes of `file` over the start of this range. Fails if the range is
+    /// too small. The rest of the range stays readable.
+    pub(crate) fn remap_file(&mut self, file: &File, bytes: usize) -> Result<(), Errno> {
         let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
         if bytes > self.bytes {
             return Err(Errno::ENOMEM);
         }
-        // SAFETY: the fixed range lies inside one that belongs to `self`, so
-        // nobody else's mapping is replaced; references into it are to atomic
-        // words, whose values may change at any time, and stay readable.
+        // SAFETY: The fixed range lies inside the range that `self` owns, so no other mapping is
+        // replaced. Existing references into it stay readable, and they refer to atomic words,
+        // whose values may change at any time.
         unsafe {
             mmap(
                 Some(self.address()),
@@ -132,10 +132,12 @@ impl Range {
         Ok(())
     }
 
-    /// Lets go of the file's memory: the range shows zeros from now on.
-    pub(crate) fn blank(&mut self) -> Result<(), Errno> {
+    /// Releases the mapped file by mapping zero pages over the whole range.
+    pub(crate) fn remap_zeros(&mut self) -> Result<(), Errno> {
         let length = NonZeroUsize::new(self.bytes).ok_or(Errno::EINVAL)?;
-        // SAFETY: as in `show`: exactly the range that belongs to `self`.
+        // SAFETY: The fixed range is exactly the range that `self` owns, so no other mapping is
+        // replaced. Existing references into it stay readable, and they refer to atomic words,
+        // whose values may change at any time.
         unsafe {
             mmap_anonymous(
                 Some(self.address()),
@@ -147,21 +149,22 @@ impl Range {
         Ok(())
     }
 
-    /// Its size, bytes.
-    pub(crate) const fn bytes(&self) -> usize {
+    /// Returns the size of the range, in bytes.
+    pub(crate) const fn size_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Where it begins, as a number to keep in an atomic word.
-    pub(crate) fn base(&self) -> u64 {
+    /// Returns the start address of the range as an integer, for storage in an atomic word.
+    pub(crate) fn base_address(&self) -> u64 {
         self.base.as_ptr().expose_provenance() as u64
     }
 
-    /// The first `words` words of the range.
-    pub(crate) fn words(&self, words: usize) -> &[AtomicU64] {
-        assert!(words * WORD <= self.bytes, "a range is read within itself");
-        // SAFETY: `base` maps `bytes` readable bytes until drop, page-aligned;
-        // `words` lies within by the assertion; any bytes are atomic words.
+    /// Returns the first `words` words of the range.
+    pub(crate) fn as_words(&self, words: usize) -> &[AtomicU64] {
+        assert!(words * WORD <= self.bytes, "the slice exceeds the range");
+        // SAFETY: `base` is page-aligned and maps `self.bytes` readable bytes until `self` is
+        // dropped. The assertion keeps the slice within them, and every bit pattern is a valid
+        // `AtomicU64`.
         unsafe { core::slice::from_raw_parts(self.base.as_ptr(), words) }
     }
 
@@ -170,25 +173,25 @@ impl Range {
     }
 }
 
-impl Drop for Range {
+impl Drop for MappedRange {
     fn drop(&mut self) {
-        // SAFETY: this range belongs to `self`, and no reference into it
-        // outlives the reader that owns it.
+        // SAFETY: `self` owns this range, and no reference into it outlives the reader that owns
+        // `self`.
         let unmapped = unsafe { munmap(self.base.cast(), self.bytes) };
-        debug_assert_eq!(unmapped, Ok(()), "an own range can be unmapped");
+        debug_assert_eq!(unmapped, Ok(()), "failed to unmap an owned range");
     }
 }
 
-/// The words that a [`Range::base`] names.
+/// Returns the first `words` words of the range whose [`MappedRange::base_address`] is `base`.
 ///
 /// # Safety
-/// The range must be one of a living owner's, at least `words` words long, and
-/// must not be dropped while the answer is in use.
+/// `base` must come from a [`MappedRange`] that is at least `words` words long and is not dropped
+/// while the returned slice is in use.
 #[inline]
-pub(crate) unsafe fn words_at<'a>(base: u64, words: usize) -> &'a [AtomicU64] {
+pub(crate) unsafe fn words_at_address<'a>(base: u64, words: usize) -> &'a [AtomicU64] {
     let base = core::ptr::with_exposed_provenance::<AtomicU64>(base as usize);
-    // SAFETY: the caller vouches that a living owner's range begins there and is
-    // at least so long; a range is mapped, or allocated, until it is dropped, is
-    // aligned to a word, and is only ever touched as atomic words.
+    // SAFETY: The caller guarantees that a live range of at least `words` words starts at `base`. A
+    // range stays mapped until it is dropped, is word-aligned, and is accessed only as atomic
+    // words.
     unsafe { core::slice::from_raw_parts(base, words) }
 }

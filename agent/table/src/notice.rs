@@ -13,7 +13,7 @@ pub enum Notice {
     /// The writer found a damaged table at start-up, renamed it and created a new one. The old
     /// entries are lost.
     SetAside {
-        /// The table's file.
+        /// The path of the table.
         path: PathBuf,
         /// The new path of the damaged file. Any earlier file at this path was replaced.
         aside: PathBuf,
@@ -23,12 +23,12 @@ pub enum Notice {
     /// The writer found a valid table of the previous layout and copied its entries to a new file.
     /// Readers of the previous layout stay on the old file, which becomes stale.
     TakenOver {
-        /// The table's file.
+        /// The path of the table.
         path: PathBuf,
     },
     /// The table's file was removed or replaced, and the writer recreated it with all entries.
     Restored {
-        /// The table's file.
+        /// The path of the table.
         path: PathBuf,
     },
     /// The table's file was removed or replaced, and the writer failed to recreate it. The writer

@@ -30,8 +30,8 @@ impl Condition {
         }
     }
 
-    /// The condition with this number. One that this version does not know is
-    /// no ground to behave otherwise.
+    /// Returns the condition with the numeric value `code`. An unknown code from a later version
+    /// counts as `Normal`, so that it does not change the reader's behaviour.
     const fn from_code(code: u8) -> Self {
         match code {
             1 => Self::Braked,
@@ -50,23 +50,23 @@ impl fmt::Display for Condition {
 /// The state of the POP and the time at which it began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PopState {
-    /// The current state.
+    /// Whether the POP is normal, braked or frozen.
     pub condition: Condition,
-    /// When the state began, in Unix milliseconds on this server's clock, or zero in the normal
-    /// state. The table stores 48 bits.
+    /// The time at which the state began, in Unix milliseconds on this server's clock, or zero in
+    /// the normal state. The table stores 48 bits.
     pub since_ms: u64,
 }
 
-/// The since field's bits.
+/// The mask for the 48 bits that store `since_ms`.
 const SINCE_MASK: u64 = (1 << 48) - 1;
 
 impl PopState {
-    /// As it lies in the header.
-    pub(crate) fn word(self) -> u64 {
+    /// Encodes this state as the word that the table's header stores.
+    pub(crate) fn to_word(self) -> u64 {
         self.since_ms.min(SINCE_MASK) | u64::from(self.condition as u8) << 48
     }
 
-    /// From the header.
+    /// Decodes a state from the `word` in the table's header.
     pub(crate) const fn from_word(word: u64) -> Self {
         Self {
             condition: Condition::from_code((word >> 48) as u8),
@@ -80,16 +80,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_says_how_and_since_when() {
+    fn the_state_round_trips_through_a_word() {
         for condition in [Condition::Normal, Condition::Braked, Condition::Frozen] {
             let state = PopState {
                 condition,
                 since_ms: 1_800_000_000_000,
             };
-            assert_eq!(PopState::from_word(state.word()), state);
+            assert_eq!(PopState::from_word(state.to_word()), state);
         }
         let later = PopState::from_word(99 << 48 | 5);
-        assert_eq!(later.condition, Condition::Normal, "of a later version");
-        assert_eq!(PopState::default().word(), 0, "what is not named is zero");
+        assert_eq!(later.condition, Condition::Normal, "an unknown code");
+        assert_eq!(
+            PopState::default().to_word(),
+            0,
+            "the default state is zero"
+        );
     }
 }

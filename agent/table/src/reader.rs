@@ -5,7 +5,7 @@
 //! lookup checks the path for a new file, while concurrent lookups continue in the old file.
 //!
 //! One thread can replace the mapping while others read, because the handle stores its address and
-//! sizes in a [twin], like an entry. An old file is released by mapping zeros over its address
+//! sizes in a [seqlock], like an entry. An old file is released by mapping zeros over its address
 //! range, so a lookup in progress never faults. That lookup detects the change when it finishes,
 //! and restarts.
 
@@ -24,38 +24,38 @@ use crate::layout::{self, WORD};
 use crate::limits::{
     CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MOVE_TRIES, NAME_BYTES, RANGES,
 };
-use crate::mapping::{self, Range};
+use crate::mapping::{self, MappedRange};
 use crate::pop_state::PopState;
 use crate::rule::{self, PoolRule, Usage, WhenStale};
+use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
-use crate::twin;
 use crate::verify::{Stat, Verification};
-use crate::view::{Freshness, Lookup, Raw, View};
+use crate::view::{Freshness, Lookup, PackedLookup, View};
 
 /// A read-only handle to a table. Share it between threads by reference.
 #[derive(Debug)]
 pub struct Reader {
-    handle: Handle,
-    /// No thread looks for a new file before these times, nanoseconds: after a
-    /// look that found none because the table had moved, because it was stale.
-    next_look_ns: [AtomicU64; 2],
-    shown: Mutex<Shown>,
+    handle: MappingSeqlock,
+    /// The earliest times at which a thread may check the path for a new file again, in
+    /// nanoseconds. Index 0 applies to a table that has moved, and index 1 to a stale table.
+    next_check_ns: [AtomicU64; 2],
+    mappings: Mutex<Mappings>,
 }
 
-/// A twin of the mapping's address, its words and slots (see [`sizes`]), and
-/// its seed, in one cache line.
+/// A seqlock that publishes the current mapping's address, sizes (see [`pack_sizes`]) and hash
+/// seed. It occupies one cache line.
 #[derive(Debug)]
 #[repr(align(64))]
-struct Handle([AtomicU64; twin::words(3)]);
+struct MappingSeqlock([AtomicU64; seqlock::words_needed(3)]);
 
-/// What the handle shows, for the one thread that changes it.
+/// The reader's mappings. Only the thread that switches to a new file accesses this state.
 #[derive(Debug)]
-struct Shown {
+struct Mappings {
     path: PathBuf,
-    /// Device and inode of the file that is shown.
+    /// The device and inode numbers of the currently mapped file.
     file: (u64, u64),
-    ranges: Vec<Range>,
-    /// The range that shows it.
+    ranges: Vec<MappedRange>,
+    /// The index in `ranges` of the range that maps the current file.
     active: usize,
 }
 
@@ -69,13 +69,14 @@ pub struct Cursor {
     pub slot: u64,
 }
 
-/// Nothing is known of the writer.
-const NEVER: Freshness = Freshness {
+/// The freshness that is reported if the writer's heartbeat could not be read.
+const NO_HEARTBEAT: Freshness = Freshness {
     age_ns: u64::MAX,
     fresh: false,
 };
 
-/// The writer moved to another file during an iteration. Restart with a new cursor.
+/// The error for an iteration during which the writer moved to another file. Restart the iteration
+/// with a new cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved;
 
@@ -87,17 +88,20 @@ impl Reader {
     /// not a valid table of a supported layout.
     pub fn open(path: &Path) -> Result<Self, TableError> {
         let (file, words, id) = open_table(path)?;
-        let range = Range::showing(&file, words * WORD)
-            .map_err(|errno| TableError::of_errno(path, "map", errno))?;
-        let (slots, seed) = head_of(range.words(words), path)?;
+        let range = MappedRange::map_read_only(&file, words * WORD)
+            .map_err(|errno| TableError::from_errno(path, "map", errno))?;
+        let (slots, seed) = read_slot_count_and_seed(range.as_words(words), path)?;
         let mut ranges = Vec::with_capacity(RANGES);
-        let handle = Handle(Default::default());
-        twin::write(&handle.0, &[range.base(), sizes(words, slots), seed]);
+        let handle = MappingSeqlock(Default::default());
+        seqlock::write(
+            &handle.0,
+            &[range.base_address(), pack_sizes(words, slots), seed],
+        );
         ranges.push(range);
         Ok(Self {
             handle,
-            next_look_ns: Default::default(),
-            shown: Mutex::new(Shown {
+            next_check_ns: Default::default(),
+            mappings: Mutex::new(Mappings {
                 path: path.to_owned(),
                 file: id,
                 ranges,
@@ -110,13 +114,13 @@ impl Reader {
     #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8], now_ns: u64) -> Lookup {
-        if let Some(found) = self.get_once(name, now_ns) {
+        if let Some(found) = self.get_fast_path(name, now_ns) {
             return found;
         }
-        // Put together here too: if a call wrote the whole answer, the compiler
-        // would keep every answer in memory.
-        let (raw, freshness) = self.get_again(name, now_ns);
-        raw.with(freshness)
+        // Build the `Lookup` here on the slow path too. If the call returned it, the compiler would
+        // keep the result in memory on the fast path as well.
+        let (raw, freshness) = self.get_slow_path(name, now_ns);
+        raw.unpack(freshness)
     }
 
     /// Returns whether to use the origin `name`, according to the [routing rule](crate::rule).
@@ -145,13 +149,15 @@ impl Reader {
     /// Returns the state of the POP. A stale table returns the last state that was written.
     #[must_use]
     pub fn pop_state(&self) -> PopState {
-        self.stable(|view| view.pop_state()).unwrap_or_default()
+        self.read_consistent(|view| view.pop_state())
+            .unwrap_or_default()
     }
 
     /// Returns whether the writer's heartbeat is recent, and its age.
     #[must_use]
     pub fn freshness(&self, now_ns: u64) -> Freshness {
-        self.stable(|view| self.look(view, now_ns)).unwrap_or(NEVER)
+        self.read_consistent(|view| self.check_freshness_and_follow(view, now_ns))
+            .unwrap_or(NO_HEARTBEAT)
     }
 
     /// Switches to the writer's current file without waiting for a lookup to do so. Returns `true`
@@ -160,9 +166,9 @@ impl Reader {
     /// # Errors
     /// Fails if the current file cannot be opened. The handle then stays on the old file.
     pub fn refresh(&self) -> Result<bool, TableError> {
-        match self.shown.try_lock() {
-            Ok(mut shown) => shown.follow(&self.handle),
-            // Another thread is at it.
+        match self.mappings.try_lock() {
+            Ok(mut mappings) => mappings.switch_to_current_file(&self.handle),
+            // Another thread is already switching to the new file.
             Err(_) => Ok(false),
         }
     }
@@ -177,7 +183,7 @@ impl Reader {
         cursor: &mut Cursor,
         name: &mut [u8; NAME_BYTES],
     ) -> Result<Option<(usize, Entry)>, Moved> {
-        let step = self.stable(|view| {
+        let step = self.read_consistent(|view| {
             let generation = view.generation();
             if cursor.generation != 0 && cursor.generation != generation {
                 return Err(Moved);
@@ -200,7 +206,8 @@ impl Reader {
     /// Returns all names with their entries, in no particular order. All come from the same file.
     #[must_use]
     pub fn entries(&self) -> Vec<(Vec<u8>, Entry)> {
-        self.stable(|view| view.entries()).unwrap_or_default()
+        self.read_consistent(|view| view.entries())
+            .unwrap_or_default()
     }
 
     /// Returns the member name of `owner`, if the table records it.
@@ -218,14 +225,15 @@ impl Reader {
         owner: NodeId,
         name: &mut [u8; watchfire_wire::limits::NODE_NAME_BYTES],
     ) -> Option<usize> {
-        self.stable(|view| view.owner_name(owner, name))?
+        self.read_consistent(|view| view.owner_name(owner, name))?
     }
 
     /// Returns the writer's count of written values, which a caller can poll to detect changes. The
-    /// count restarts when a new writer adopts the table.
+    /// count continues when a new writer adopts the table, and restarts if it creates a new one.
     #[must_use]
     pub fn writes(&self) -> u64 {
-        self.stable(|view| view.word(layout::H_WRITES)).unwrap_or(0)
+        self.read_consistent(|view| view.load_word(layout::H_WRITES))
+            .unwrap_or(0)
     }
 
     /// Returns a non-zero value that changes whenever the result of a lookup may have changed:
@@ -236,12 +244,12 @@ impl Reader {
     /// suspended in the middle of a write delays the change until the table becomes stale.
     #[must_use]
     pub fn version(&self, now_ns: u64) -> u64 {
-        let version = self.stable(|view| {
+        let version = self.read_consistent(|view| {
             let words = [
-                u64::from(self.look(view, now_ns).fresh),
+                u64::from(self.check_freshness_and_follow(view, now_ns).fresh),
                 view.generation(),
-                view.word(layout::H_ADOPTED),
-                view.word(layout::H_WRITES),
+                view.load_word(layout::H_ADOPTED),
+                view.load_word(layout::H_WRITES),
             ];
             // The caller's lookups must not be reordered before the load of the write count.
             std::sync::atomic::fence(Ordering::Acquire);
@@ -253,155 +261,168 @@ impl Reader {
     /// Computes the table's statistics by scanning every slot.
     #[must_use]
     pub fn stat(&self, now_ns: u64) -> Option<Stat> {
-        self.stable(|view| Stat::of(view, now_ns))
+        self.read_consistent(|view| Stat::of(view, now_ns))
     }
 
     /// Checks the invariants of the table layout.
     #[must_use]
     pub fn verify(&self) -> Option<Verification> {
-        self.stable(Verification::of)
+        self.read_consistent(Verification::of)
     }
 
-    /// A lookup that nothing comes between, in a table that somebody writes:
-    /// nearly every one is done by this.
+    /// Performs the fast path, which serves almost every lookup. Returns `None` if the table is
+    /// stale or has moved, or if a concurrent write or file switch interfered.
     #[inline(always)]
-    fn get_once(&self, name: &[u8], now_ns: u64) -> Option<Lookup> {
-        let (view, seen) = self.pin()?;
+    fn get_fast_path(&self, name: &[u8], now_ns: u64) -> Option<Lookup> {
+        let (view, seen) = self.current_view()?;
         let freshness = view.freshness(now_ns);
         if !freshness.fresh || view.moved() {
             return None;
         }
-        let found = view.raw_once(view.hash(name), name)?.with(freshness);
-        twin::unmoved(&self.handle.0, seen).then_some(found)
+        let found = view
+            .try_get_packed(view.hash(name), name)?
+            .unpack(freshness);
+        seqlock::is_unchanged(&self.handle.0, seen).then_some(found)
     }
 
-    /// The others: the writer overtook it, the handle moved, or the table is
-    /// left or stale and there may be another.
+    /// Performs the slow path of a lookup, which retries after a concurrent write or file switch,
+    /// and checks for a new file if the table has moved or is stale.
     #[cold]
     #[inline(never)]
-    fn get_again(&self, name: &[u8], now_ns: u64) -> (Raw, Freshness) {
-        self.stable(|view| (view.raw(view.hash(name), name), self.look(view, now_ns)))
-            .unwrap_or((Raw::Busy, NEVER))
+    fn get_slow_path(&self, name: &[u8], now_ns: u64) -> (PackedLookup, Freshness) {
+        self.read_consistent(|view| {
+            (
+                view.get_packed(view.hash(name), name),
+                self.check_freshness_and_follow(view, now_ns),
+            )
+        })
+        .unwrap_or((PackedLookup::Busy, NO_HEARTBEAT))
     }
 
-    /// Runs a read on one file from beginning to end; nothing if the handle
-    /// moves again and again.
-    fn stable<T>(&self, mut read: impl FnMut(&View<'_>) -> T) -> Option<T> {
+    /// Calls `read` on the current file, and repeats the call if the reader switched files
+    /// meanwhile. Returns `None` after [`MOVE_TRIES`] attempts.
+    fn read_consistent<T>(&self, mut read: impl FnMut(&View<'_>) -> T) -> Option<T> {
         for _ in 0..MOVE_TRIES {
-            let Some((view, seen)) = self.pin() else {
+            let Some((view, seen)) = self.current_view() else {
                 continue;
             };
             let answer = read(&view);
-            if twin::unmoved(&self.handle.0, seen) {
+            if seqlock::is_unchanged(&self.handle.0, seen) {
                 return Some(answer);
             }
         }
         None
     }
 
-    /// What the handle shows now, and the handle's counter: what is read from
-    /// the view counts only if [`twin::unmoved`] says so afterwards.
+    /// Returns a view of the current mapping, and the counter of its seqlock. Data read from the
+    /// view is valid only if [`seqlock::is_unchanged`] confirms the counter afterwards.
     #[inline(always)]
-    fn pin(&self) -> Option<(View<'_>, u64)> {
-        let (seen, [base, sizes, seed]) = twin::read(&self.handle.0)?;
+    fn current_view(&self) -> Option<(View<'_>, u64)> {
+        let (seen, [base, sizes, seed]) = seqlock::try_read(&self.handle.0)?;
         let (words, slots) = (sizes as u32 as usize, (sizes >> 32) as usize);
-        // SAFETY: the handle's twin was read whole, so these are one of this reader's
-        // ranges, which live as long as it does and so outlive the view, and the sizes
-        // of a geometry, whose words hold its slots.
+        // SAFETY: The seqlock read was consistent, so `base` and the sizes belong together. `base`
+        // is the address of one of this reader's ranges, which live as long as the reader and
+        // therefore outlive the view. The sizes come from a validated geometry that fits into that
+        // range, so `words` covers all `slots` slots.
         let words = unsafe {
             core::hint::assert_unchecked(words >= layout::SLOTS + slots * layout::SLOT);
-            mapping::words_at(base, words)
+            mapping::words_at_address(base, words)
         };
-        Some((View::with_slots(words, slots, seed), seen))
+        Some((View::from_validated(words, slots, seed), seen))
     }
 
-    /// The file's freshness; looks for a new file if this one has moved or is
-    /// stale. If there is one, the handle moves, and the read that asked starts
-    /// over.
+    /// Returns the freshness of `view`, and checks for a new file if the table has moved or is
+    /// stale. If the reader switches files, the enclosing read restarts.
     #[inline]
-    fn look(&self, view: &View<'_>, now_ns: u64) -> Freshness {
+    fn check_freshness_and_follow(&self, view: &View<'_>, now_ns: u64) -> Freshness {
         let freshness = view.freshness(now_ns);
         let moved = view.moved();
         if moved || !freshness.fresh {
-            self.look_for_another(moved, now_ns);
+            self.switch_file_if_due(moved, now_ns);
         }
         freshness
     }
 
-    /// Follows the writer, if it is time to look and nobody else is at it.
+    /// Switches to the writer's new file, if a check is due and no other thread is already
+    /// checking.
     #[cold]
     #[inline(never)]
-    fn look_for_another(&self, moved: bool, now_ns: u64) {
-        let (next_look_ns, pause_ns) = if moved {
-            (&self.next_look_ns[0], FOLLOW_MOVED_NS)
+    fn switch_file_if_due(&self, moved: bool, now_ns: u64) {
+        let (next_check_ns, pause_ns) = if moved {
+            (&self.next_check_ns[0], FOLLOW_MOVED_NS)
         } else {
-            (&self.next_look_ns[1], FOLLOW_STALE_NS)
+            (&self.next_check_ns[1], FOLLOW_STALE_NS)
         };
-        if now_ns < next_look_ns.load(Ordering::Relaxed) {
+        if now_ns < next_check_ns.load(Ordering::Relaxed) {
             return;
         }
-        if let Ok(mut shown) = self.shown.try_lock()
-            && !shown.follow(&self.handle).is_ok_and(|followed| followed)
+        if let Ok(mut mappings) = self.mappings.try_lock()
+            && !mappings
+                .switch_to_current_file(&self.handle)
+                .is_ok_and(|followed| followed)
         {
-            // The old file still stands and tells its age; nothing is lost by
-            // trying again later.
-            next_look_ns.store(now_ns.saturating_add(pause_ns), Ordering::Relaxed);
+            // The old file stays readable and reports its own age, so it is safe to retry later.
+            next_check_ns.store(now_ns.saturating_add(pause_ns), Ordering::Relaxed);
         }
     }
 }
 
-impl Shown {
-    /// Shows the file that the path names now, if it is another one.
-    fn follow(&mut self, handle: &Handle) -> Result<bool, TableError> {
+impl Mappings {
+    /// Maps the file that the path currently names, if it differs from the mapped file. Returns
+    /// `true` if the reader switched.
+    fn switch_to_current_file(&mut self, handle: &MappingSeqlock) -> Result<bool, TableError> {
         let (file, words, id) = open_table(&self.path)?;
         if id == self.file {
             return Ok(false);
         }
         let index = self
-            .take_range(&file, words * WORD)
-            .map_err(|errno| TableError::of_errno(&self.path, "map", errno))?;
-        let (slots, seed) = match head_of(self.ranges[index].words(words), &self.path) {
-            Ok(head) => head,
-            Err(error) => {
-                // A range that shows nothing useful is free for the next file.
-                let _ = self.ranges[index].blank();
-                return Err(error);
-            }
-        };
-        let base = self.ranges[index].base();
-        twin::write(&handle.0, &[base, sizes(words, slots), seed]);
-        // After the handle has moved: whoever reads zeros in here finds that
-        // out and starts over.
-        let _ = self.ranges[self.active].blank();
+            .map_into_spare_range(&file, words * WORD)
+            .map_err(|errno| TableError::from_errno(&self.path, "map", errno))?;
+        let (slots, seed) =
+            match read_slot_count_and_seed(self.ranges[index].as_words(words), &self.path) {
+                Ok(head) => head,
+                Err(error) => {
+                    // Release the invalid file. The range can be reused for the next one.
+                    let _ = self.ranges[index].remap_zeros();
+                    return Err(error);
+                }
+            };
+        let base = self.ranges[index].base_address();
+        seqlock::write(&handle.0, &[base, pack_sizes(words, slots), seed]);
+        // Unmap the old file only after publishing the new mapping. A lookup that reads zeros from
+        // the old range then sees the changed counter and restarts.
+        let _ = self.ranges[self.active].remap_zeros();
         self.active = index;
         self.file = id;
         Ok(true)
     }
 
-    /// A range, other than the active one, that shows this file now.
-    fn take_range(&mut self, file: &File, bytes: usize) -> Result<usize, Errno> {
+    /// Maps `file` into the smallest inactive range that is large enough, or into a new range.
+    /// Returns the index of the range.
+    fn map_into_spare_range(&mut self, file: &File, bytes: usize) -> Result<usize, Errno> {
         let spare = (0..self.ranges.len())
-            .filter(|&i| i != self.active && self.ranges[i].bytes() >= bytes)
-            .min_by_key(|&i| self.ranges[i].bytes());
+            .filter(|&i| i != self.active && self.ranges[i].size_bytes() >= bytes)
+            .min_by_key(|&i| self.ranges[i].size_bytes());
         if let Some(index) = spare {
-            self.ranges[index].show(file, bytes)?;
+            self.ranges[index].remap_file(file, bytes)?;
             return Ok(index);
         }
         if self.ranges.len() == RANGES {
             return Err(Errno::ENOMEM);
         }
-        self.ranges.push(Range::showing(file, bytes)?);
+        self.ranges.push(MappedRange::map_read_only(file, bytes)?);
         Ok(self.ranges.len() - 1)
     }
 }
 
-/// Opens a file that may be a table: its words, and its device and inode.
+/// Opens and validates the table file at `path`. Returns the file, its length in words, and its
+/// device and inode numbers.
 fn open_table(path: &Path) -> Result<(File, usize, (u64, u64)), TableError> {
-    let file = file::open(path, false)?;
-    file::examine_owner(&file, path, file::Trusts::Readers)?;
-    let words = file::whole_words(&file, path)?;
+    let file = file::open_table_file(path, false)?;
+    file::check_file_owner(&file, path, file::TrustPolicy::Reader)?;
+    let words = file::validated_length_words(&file, path)?;
     let found = file.metadata().map_err(|e| {
-        TableError::of_errno(
+        TableError::from_errno(
             path,
             "examine",
             Errno::from_raw(e.raw_os_error().unwrap_or(0)),
@@ -410,14 +431,14 @@ fn open_table(path: &Path) -> Result<(File, usize, (u64, u64)), TableError> {
     Ok((file, words, (found.dev(), found.ino())))
 }
 
-/// Reads the header of a mapped file: its slots and its seed.
-fn head_of(words: &[AtomicU64], path: &Path) -> Result<(usize, u64), TableError> {
-    let view = View::new(words).map_err(|error| TableError::of_layout(path, error))?;
+/// Validates the header of a mapped file, and returns its slot count and hash seed.
+fn read_slot_count_and_seed(words: &[AtomicU64], path: &Path) -> Result<(usize, u64), TableError> {
+    let view = View::new(words).map_err(|error| TableError::from_layout_error(path, error))?;
     Ok((view.slot_count(), view.seed()))
 }
 
-/// Words and slots of a file in one word of the handle.
-const fn sizes(words: usize, slots: usize) -> u64 {
+/// Packs a file's length in `words` and its number of `slots` into one word.
+const fn pack_sizes(words: usize, slots: usize) -> u64 {
     words as u64 | (slots as u64) << 32
 }
 

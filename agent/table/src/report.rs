@@ -97,7 +97,7 @@ pub enum ReportError {
          help: use the origin's name as it appears in the table"
     )]
     NameTooLong,
-    /// Nothing exists at the path.
+    /// No socket exists at the path.
     #[error(
         "failed to send a report: the socket does not exist\n  \
          help: start the agent, and check that the path matches its reports.socket"

@@ -74,43 +74,43 @@ pub struct PoolRule {
     pub when_stale: WhenStale,
 }
 
-/// What is known of an origin.
+/// The classification of an origin for routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum OriginClass {
     Good,
-    /// Good enough if nothing better is there.
+    /// The origin is used only if too few good origins are available.
     Doubtful,
     Bad,
-    /// An operator took it out.
-    Out,
+    /// An operator's override excludes the origin, even in panic mode.
+    Excluded,
 }
 
-impl Standing {
+impl OriginClass {
     const fn usage(self) -> Usage {
         match self {
             Self::Good => Usage::Use,
             Self::Doubtful => Usage::TryLast,
-            Self::Bad | Self::Out => Usage::DoNotUse,
+            Self::Bad | Self::Excluded => Usage::DoNotUse,
         }
     }
 
-    fn of(found: Option<&Lookup>, when_stale: WhenStale) -> Self {
+    fn from_lookup(found: Option<&Lookup>, when_stale: WhenStale) -> Self {
         match found {
             None | Some(Lookup::NotInTable { .. }) => Self::Good,
             Some(Lookup::Busy { .. }) => Self::Doubtful,
             Some(Lookup::Found { entry, freshness }) => {
-                let open = !freshness.fresh && when_stale == WhenStale::Open;
-                Self::of_entry(entry, open)
+                let fails_open = !freshness.fresh && when_stale == WhenStale::Open;
+                Self::from_entry(entry, fails_open)
             }
         }
     }
 
-    fn of_entry(entry: &Entry, open: bool) -> Self {
+    fn from_entry(entry: &Entry, fails_open: bool) -> Self {
         let forced = entry.flags.contains(Flags::FORCED);
         match entry.verdict {
-            TableVerdict::Draining => Self::Out,
-            TableVerdict::Down if forced => Self::Out,
-            _ if open => Self::Good,
+            TableVerdict::Draining => Self::Excluded,
+            TableVerdict::Down if forced => Self::Excluded,
+            _ if fails_open => Self::Good,
             TableVerdict::Down => Self::Bad,
             TableVerdict::Up if !forced && entry.flags.contains(Flags::DEGRADED) => Self::Doubtful,
             TableVerdict::Up | TableVerdict::Unknown => Self::Good,
@@ -121,26 +121,26 @@ impl Standing {
 /// Returns whether to use an origin, given its lookup result. Pass `None` if there is no table.
 #[must_use]
 pub fn usage(found: Option<&Lookup>, when_stale: WhenStale) -> Usage {
-    Standing::of(found, when_stale).usage()
+    OriginClass::from_lookup(found, when_stale).usage()
 }
 
 /// Decides whether to use each origin of a pool, and writes the results to `usages`. Returns `true`
 /// if the pool is in panic mode.
 ///
-/// `look` returns the lookup result for the origin at an index. It may be called twice for the same
-/// index.
+/// `lookup` returns the lookup result for the origin at an index. It may be called twice for the
+/// same index.
 pub fn pool(
     rule: &PoolRule,
-    mut look: impl FnMut(usize) -> Option<Lookup>,
+    mut lookup: impl FnMut(usize) -> Option<Lookup>,
     usages: &mut [Usage],
 ) -> bool {
     let (mut good, mut doubtful, mut size) = (0, 0, 0);
     for (at, usage) in usages.iter_mut().enumerate() {
-        let standing = Standing::of(look(at).as_ref(), rule.when_stale);
-        *usage = standing.usage();
-        size += usize::from(standing != Standing::Out);
-        good += usize::from(standing == Standing::Good);
-        doubtful += usize::from(standing == Standing::Doubtful);
+        let class = OriginClass::from_lookup(lookup(at).as_ref(), rule.when_stale);
+        *usage = class.usage();
+        size += usize::from(class != OriginClass::Excluded);
+        good += usize::from(class == OriginClass::Good);
+        doubtful += usize::from(class == OriginClass::Doubtful);
     }
     let share = (size * usize::from(rule.share_percent.min(100))).div_ceil(100);
     let needed = share.max(rule.at_least as usize).min(size);
@@ -149,8 +149,8 @@ pub fn pool(
     }
     let panic = good + doubtful < needed;
     for (at, usage) in usages.iter_mut().enumerate() {
-        let mut standing = || Standing::of(look(at).as_ref(), rule.when_stale);
-        if *usage != Usage::DoNotUse || panic && standing() != Standing::Out {
+        let mut class = || OriginClass::from_lookup(lookup(at).as_ref(), rule.when_stale);
+        if *usage != Usage::DoNotUse || panic && class() != OriginClass::Excluded {
             *usage = Usage::Use;
         }
     }

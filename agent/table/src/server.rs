@@ -17,7 +17,8 @@ use crate::reader::Reader;
 use crate::rule::{self, PoolRule, Usage};
 use crate::view::Lookup;
 
-/// A server as a proxy knows it. A part that the proxy does not have is empty.
+/// The names by which a proxy identifies one of its servers. A field is empty if the proxy has no
+/// value for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Server<'a> {
@@ -129,7 +130,7 @@ impl Reader {
         rule: &PoolRule,
         usages: &mut [Usage],
     ) -> bool {
-        let look = |at: usize| Some(self.find(&servers[at], now_ns)?.1);
-        rule::pool(rule, look, &mut usages[..servers.len()])
+        let lookup = |at: usize| Some(self.find(&servers[at], now_ns)?.1);
+        rule::pool(rule, lookup, &mut usages[..servers.len()])
     }
 }

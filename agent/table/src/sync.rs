@@ -1,7 +1,7 @@
-//! The atomic words of a table: the processor's, or the model checker's.
+//! The atomic types that the table uses: those of `core`, or those of the loom model checker.
 //!
-//! Built with `--cfg loom`, the entry protocol runs on loom's atomics, which
-//! try every interleaving and every value that the memory model allows.
+//! With `--cfg loom`, the seqlock runs on loom's atomics, which explore every interleaving and
+//! every value that the memory model allows.
 
 #[cfg(not(loom))]
 pub use core::sync::atomic::{AtomicU64, Ordering, fence};

@@ -27,41 +27,41 @@ pub struct Verification {
 /// Occupancy and write statistics of a table.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Stat {
-    /// Size of the file, bytes.
+    /// The size of the file, in bytes.
     pub file_bytes: u64,
     /// The generation of the file, which changes when the writer moves to a new file.
     pub generation: u64,
-    /// Slots in the file.
+    /// The number of hash table slots in the file.
     pub slots: u64,
     /// The number of names that the file was sized for.
     pub capacity: u64,
-    /// Names in the table.
+    /// The number of names in the table, excluding removed names.
     pub live: u64,
-    /// Occupied slots, including those of removed names.
+    /// The number of occupied slots, including those of removed names.
     pub used: u64,
     /// The fraction of slots that are occupied.
     pub load_factor: f64,
-    /// Slots that a lookup of a present name visits, on average.
+    /// The mean number of slots that a lookup of a present name visits.
     pub probe_length_mean: f64,
-    /// The most slots that a lookup of a present name visits.
+    /// The maximum number of slots that a lookup of a present name visits.
     pub probe_length_max: u64,
-    /// Bytes taken in the arena of long names.
+    /// The number of bytes in use in the arena, which stores long names.
     pub arena_used_bytes: u64,
-    /// Bytes of the arena.
+    /// The size of the arena, which stores long names, in bytes.
     pub arena_bytes: u64,
-    /// Owners in the directory.
+    /// The number of owners in the owner directory.
     pub owners: u64,
-    /// Values written since the table was created.
+    /// The number of values written since the table was created.
     pub writes: u64,
-    /// Values written per second, as last measured by the writer.
+    /// The number of values written per second, as last measured by the writer.
     pub writes_per_s: u64,
     /// The age of the writer's last heartbeat.
     pub freshness: Freshness,
-    /// When the current writer adopted the table, in nanoseconds on `CLOCK_MONOTONIC`.
+    /// The time at which the current writer adopted the table, in nanoseconds on `CLOCK_MONOTONIC`.
     pub adopted_ns: u64,
-    /// The writer's node.
+    /// The node ID of the agent that writes the table.
     pub node: NodeId,
-    /// The writer's epoch.
+    /// The epoch (start counter) of the agent that writes the table.
     pub epoch: u64,
     /// The writer's process id.
     pub pid: u64,
@@ -69,13 +69,14 @@ pub struct Stat {
 
 impl Verification {
     /// Checks the invariants of the table layout. The table may be written concurrently.
+    #[doc(alias = "verify")]
     #[must_use]
     pub fn of(view: &View<'_>) -> Self {
         let mut found = Self::default();
         for owner in 0..OWNERS {
-            let name_bytes = view.word(OWNER_NAMES + owner * OWNER_NAME);
+            let name_bytes = view.load_word(OWNER_NAMES + owner * OWNER_NAME);
             if name_bytes > ((OWNER_NAME - 1) * WORD) as u64 {
-                found.problem(|| format!("the name of owner {owner} is too long"));
+                found.record_problem(|| format!("the name of owner {owner} is too long"));
             }
         }
         for (at, slot) in view.slots().iter().enumerate() {
@@ -84,50 +85,55 @@ impl Verification {
             }
             let hash = slot[S_HASH].load(Ordering::Acquire);
             if hash != 0 {
-                found.look(view, at, slot, hash);
+                found.verify_slot(view, at, slot, hash);
             }
         }
         found
     }
 
-    /// Checks one slot that is taken.
-    fn look(&mut self, view: &View<'_>, at: usize, slot: &[AtomicU64; SLOT], hash: u64) {
+    /// Verifies the name, hash, value and owner of the occupied `slot` at index `at`.
+    fn verify_slot(&mut self, view: &View<'_>, at: usize, slot: &[AtomicU64; SLOT], hash: u64) {
         let mut name = [0; NAME_BYTES];
         match view.copy_name(slot, &mut name) {
             None | Some(0) => {
-                return self
-                    .problem(|| format!("the name in slot {at} has an invalid length or offset"));
+                return self.record_problem(|| {
+                    format!("the name in slot {at} has an invalid length or offset")
+                });
             }
             Some(length) => {
                 let name = &name[..length];
                 if view.hash(name) != hash {
-                    return self
-                        .problem(|| format!("the hash in slot {at} does not match its name"));
+                    return self.record_problem(|| {
+                        format!("the hash in slot {at} does not match its name")
+                    });
                 }
                 if !view
-                    .find(hash, name)
+                    .find_slot(hash, name)
                     .is_some_and(|s| core::ptr::eq(s, slot))
                 {
-                    self.problem(|| {
+                    self.record_problem(|| {
                         format!("a lookup of the name in slot {at} does not reach that slot")
                     });
                 }
-                if length <= INLINE_NAME_BYTES && !is_padded(&slot[S_NAME..], length) {
-                    self.problem(|| format!("the name in slot {at} is not padded with zeros"));
+                if length <= INLINE_NAME_BYTES && !is_zero_padded(&slot[S_NAME..], length) {
+                    self.record_problem(|| {
+                        format!("the name in slot {at} is not padded with zeros")
+                    });
                 }
             }
         }
-        let Some(packed) = view.read(slot) else {
+        let Some(packed) = view.read_value(slot) else {
             self.busy += 1;
             return;
         };
         if !packed.is_valid() {
-            return self.problem(|| format!("slot {at} contains an invalid value"));
+            return self.record_problem(|| format!("slot {at} contains an invalid value"));
         }
-        match usize::from(packed.owner()) {
+        match usize::from(packed.owner_index()) {
             0 => {}
-            owner if owner <= OWNERS && view.word(OWNER_IDS + owner - 1) != 0 => {}
-            _ => self.problem(|| format!("the owner in slot {at} is not in the owner directory")),
+            owner if owner <= OWNERS && view.load_word(OWNER_IDS + owner - 1) != 0 => {}
+            _ => self
+                .record_problem(|| format!("the owner in slot {at} is not in the owner directory")),
         }
         if packed.is_live() {
             self.live += 1;
@@ -136,7 +142,7 @@ impl Verification {
         }
     }
 
-    fn problem(&mut self, what: impl FnOnce() -> String) {
+    fn record_problem(&mut self, what: impl FnOnce() -> String) {
         if self.problems.len() < PROBLEMS {
             self.problems.push(what());
         }
@@ -145,6 +151,7 @@ impl Verification {
 
 impl Stat {
     /// Computes the statistics of a table by scanning every slot.
+    #[doc(alias = "compute")]
     #[must_use]
     pub fn of(view: &View<'_>, now_ns: u64) -> Self {
         let slots = view.slots();
@@ -154,40 +161,40 @@ impl Stat {
             if hash == 0 {
                 continue;
             }
-            let home = layout::home(hash, slots.len());
+            let home = layout::home_slot(hash, slots.len());
             let visited = (at + slots.len() - home) % slots.len() + 1;
             visits += visited;
             names += 1;
             longest = longest.max(visited);
         }
-        let owners = (0..OWNERS).filter(|&i| view.word(OWNER_IDS + i) != 0);
+        let owners = (0..OWNERS).filter(|&i| view.load_word(OWNER_IDS + i) != 0);
         let geometry = view.geometry();
         Self {
             file_bytes: (geometry.words() * WORD) as u64,
             generation: view.generation(),
             slots: slots.len() as u64,
             capacity: geometry.capacity as u64,
-            live: view.word(H_LIVE),
-            used: view.word(H_USED),
+            live: view.load_word(H_LIVE),
+            used: view.load_word(H_USED),
             load_factor: names as f64 / slots.len() as f64,
             probe_length_mean: visits as f64 / f64::from(names.max(1)),
             probe_length_max: longest as u64,
-            arena_used_bytes: view.word(H_ARENA_USED),
+            arena_used_bytes: view.load_word(H_ARENA_USED),
             arena_bytes: (geometry.arena * WORD) as u64,
             owners: owners.count() as u64,
-            writes: view.word(H_WRITES),
-            writes_per_s: view.word(H_RATE),
+            writes: view.load_word(H_WRITES),
+            writes_per_s: view.load_word(H_RATE),
             freshness: view.freshness(now_ns),
-            adopted_ns: view.word(H_ADOPTED),
-            node: NodeId(view.word(H_NODE)),
-            epoch: view.word(H_EPOCH),
-            pid: view.word(H_PID),
+            adopted_ns: view.load_word(H_ADOPTED),
+            node: NodeId(view.load_word(H_NODE)),
+            epoch: view.load_word(H_EPOCH),
+            pid: view.load_word(H_PID),
         }
     }
 }
 
-/// Whether everything after a name's end is zero.
-fn is_padded(words: &[AtomicU64], length: usize) -> bool {
+/// Returns whether all bytes in `words` after the first `length` bytes are zero.
+fn is_zero_padded(words: &[AtomicU64], length: usize) -> bool {
     words.iter().enumerate().all(|(i, word)| {
         let kept = length.saturating_sub(i * WORD).min(WORD);
         let beyond = if kept == WORD {

@@ -8,19 +8,18 @@ use watchfire_wire::NodeId;
 use crate::entry::{Entry, Packed};
 use crate::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
-    OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_TWIN, SLOT, WORD,
+    OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
 };
 use crate::limits::{
     CLOCK_SKEW_NS, INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT, READ_TRIES,
 };
 use crate::pop_state::PopState;
+use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
-use crate::twin;
 
 /// The result of a lookup.
-// With the freshness at one place in all of them, no field of an entry shares
-// its bytes with it: such a field would be written in pieces, and whoever reads
-// it whole at once would wait for them.
+// `freshness` is at the same offset in every variant, so it never overlaps a field of `entry`. An
+// overlapping field would be written in pieces, and loading it whole would stall on those stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Lookup {
@@ -64,21 +63,21 @@ impl Lookup {
     }
 }
 
-/// A lookup's answer as it lies in the table: few enough words for registers.
+/// A lookup result that is still packed as in the table, so that it fits into registers.
 #[derive(Clone, Copy)]
-pub(crate) enum Raw {
-    /// A value, and its owner's id.
+pub(crate) enum PackedLookup {
+    /// The name's packed value, and the node ID of its owner.
     Found(Packed, u64),
     NotInTable,
     Busy,
 }
 
-impl Raw {
-    /// The answer in full.
+impl PackedLookup {
+    /// Unpacks this result into a [`Lookup`] with the given `freshness`.
     #[inline]
-    pub(crate) fn with(self, freshness: Freshness) -> Lookup {
+    pub(crate) fn unpack(self, freshness: Freshness) -> Lookup {
         match self {
-            Self::Found(packed, owner) => match packed.entry(owner) {
+            Self::Found(packed, owner) => match packed.to_entry(owner) {
                 Some(entry) => Lookup::Found { entry, freshness },
                 None => Lookup::NotInTable { freshness },
             },
@@ -113,20 +112,22 @@ impl<'a> View<'a> {
     /// # Errors
     /// Fails if `words` is not a complete table of this layout.
     pub fn new(words: &'a [AtomicU64]) -> Result<Self, LayoutError> {
-        let (geometry, seed) = Geometry::parse(&head(words), words.len())?;
-        Ok(Self::with_slots(words, geometry.slots, seed))
+        let (geometry, seed) = Geometry::parse(&load_header(words), words.len())?;
+        Ok(Self::from_validated(words, geometry.slots, seed))
     }
 
-    /// The same of a table that a writer takes over, which may be of the layout
-    /// before this one.
-    pub(crate) fn of_either(words: &'a [AtomicU64]) -> Result<Self, LayoutError> {
-        let (geometry, seed) = Geometry::parse_either(&head(words), words.len())?;
-        Ok(Self::with_slots(words, geometry.slots, seed))
+    /// Creates a view like [`new`](Self::new), but also accepts the previous layout version, which
+    /// a writer can adopt.
+    pub(crate) fn new_current_or_previous(words: &'a [AtomicU64]) -> Result<Self, LayoutError> {
+        let (geometry, seed) =
+            Geometry::parse_current_or_previous(&load_header(words), words.len())?;
+        Ok(Self::from_validated(words, geometry.slots, seed))
     }
 
-    /// Over words whose header was parsed earlier.
+    /// Creates a view without validating the header. `slots` and `seed` must come from an earlier
+    /// validation of `words`.
     #[inline]
-    pub(crate) fn with_slots(words: &'a [AtomicU64], slots: usize, seed: u64) -> Self {
+    pub(crate) fn from_validated(words: &'a [AtomicU64], slots: usize, seed: u64) -> Self {
         let slots = &words[layout::SLOTS..][..slots * SLOT];
         Self {
             words,
@@ -149,18 +150,18 @@ impl<'a> View<'a> {
         layout::hash_name(self.seed, name)
     }
 
-    /// Looks an origin up by its name and its [hash](Self::hash).
+    /// Looks up an origin by its `name` and the precomputed [hash](Self::hash) of that name.
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: u64, name: &[u8], now_ns: u64) -> Lookup {
-        self.raw(hash, name).with(self.freshness(now_ns))
+        self.get_packed(hash, name).unpack(self.freshness(now_ns))
     }
 
     /// Returns the freshness of the table at the `CLOCK_MONOTONIC` time `now_ns`.
     #[inline]
     #[must_use]
     pub fn freshness(&self, now_ns: u64) -> Freshness {
-        let heartbeat = self.word(H_HEARTBEAT);
+        let heartbeat = self.load_word(H_HEARTBEAT);
         if heartbeat == 0 || heartbeat > now_ns.saturating_add(CLOCK_SKEW_NS) {
             return Freshness {
                 age_ns: u64::MAX,
@@ -170,24 +171,25 @@ impl<'a> View<'a> {
         let age_ns = now_ns.saturating_sub(heartbeat);
         Freshness {
             age_ns,
-            fresh: age_ns <= self.word(H_STALE_AFTER),
+            fresh: age_ns <= self.load_word(H_STALE_AFTER),
         }
     }
 
     /// Returns `true` if the writer has moved to another file.
     #[inline]
+    #[doc(alias = "has_moved")]
     #[must_use]
     pub fn moved(&self) -> bool {
-        self.word(H_MOVED) != 0
+        self.load_word(H_MOVED) != 0
     }
 
     /// Returns the state of the POP.
     #[must_use]
     pub fn pop_state(&self) -> PopState {
-        PopState::from_word(self.word(H_POP))
+        PopState::from_word(self.load_word(H_POP))
     }
 
-    /// The secret that the names' hashes are made with.
+    /// Returns the secret seed with which this file hashes names.
     pub(crate) const fn seed(&self) -> u64 {
         self.seed
     }
@@ -196,10 +198,10 @@ impl<'a> View<'a> {
     /// file.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.word(H_GENERATION)
+        self.load_word(H_GENERATION)
     }
 
-    /// The table's sizes.
+    /// Returns the capacity and section sizes of the table.
     #[must_use]
     pub const fn geometry(&self) -> Geometry {
         let slots = self.slots.len();
@@ -210,7 +212,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Number of slots.
+    /// Returns the number of hash table slots.
     #[must_use]
     pub const fn slot_count(&self) -> usize {
         self.slots.len()
@@ -223,8 +225,8 @@ impl<'a> View<'a> {
         if slot[S_HASH].load(Ordering::Acquire) == 0 {
             return None;
         }
-        let packed = self.read(slot)?;
-        let entry = packed.entry(self.owner(packed))?;
+        let packed = self.read_value(slot)?;
+        let entry = packed.to_entry(self.owner_id(packed))?;
         let length = self.copy_name(slot, name)?;
         Some((length, entry))
     }
@@ -247,71 +249,74 @@ impl<'a> View<'a> {
         owner: NodeId,
         name: &mut [u8; watchfire_wire::limits::NODE_NAME_BYTES],
     ) -> Option<usize> {
-        let index = (0..OWNERS).find(|&i| self.word(OWNER_IDS + i) == owner.0)?;
+        let index = (0..OWNERS).find(|&i| self.load_word(OWNER_IDS + i) == owner.0)?;
         let stored = &self.words[OWNER_NAMES + index * OWNER_NAME..][..OWNER_NAME];
         let length = usize::try_from(stored[0].load(Ordering::Acquire)).ok()?;
         if length == 0 || length > name.len() {
             return None;
         }
-        copy_words(&stored[1..], &mut name[..length]);
+        copy_words_to_bytes(&stored[1..], &mut name[..length]);
         Some(length)
     }
 
-    /// One word of the header or the directory.
+    /// Loads the word at offset `at` of the header or owner directory, with acquire ordering.
     #[inline]
-    pub(crate) fn word(&self, at: usize) -> u64 {
+    pub(crate) fn load_word(&self, at: usize) -> u64 {
         self.words[at].load(Ordering::Acquire)
     }
 
-    /// The words in which long names lie.
+    /// Returns the arena, which stores the names that are too long for a slot.
     pub(crate) fn arena(&self) -> &'a [AtomicU64] {
         &self.words[layout::SLOTS + self.slots.len() * SLOT..]
     }
 
-    /// All slots.
+    /// Returns all hash table slots, including the free ones.
     pub(crate) const fn slots(&self) -> &'a [[AtomicU64; SLOT]] {
         self.slots
     }
 
-    /// Looks a name up once; nothing if the writer overtakes the reading.
+    /// Looks up `name` with a single read attempt. Returns `None` if a concurrent write interfered.
     #[inline(always)]
-    pub(crate) fn raw_once(&self, hash: u64, name: &[u8]) -> Option<Raw> {
-        let Some(slot) = self.find(hash, name) else {
-            return Some(Raw::NotInTable);
+    pub(crate) fn try_get_packed(&self, hash: u64, name: &[u8]) -> Option<PackedLookup> {
+        let Some(slot) = self.find_slot(hash, name) else {
+            return Some(PackedLookup::NotInTable);
         };
-        let (_, value) = twin::read(&slot[S_TWIN..])?;
-        Some(Raw::Found(Packed(value), self.owner(Packed(value))))
+        let (_, value) = seqlock::try_read(&slot[S_SEQLOCK..])?;
+        Some(PackedLookup::Found(
+            Packed(value),
+            self.owner_id(Packed(value)),
+        ))
     }
 
-    /// Looks a name up, reading its value as often as may be, and leaves the
-    /// answer packed.
-    pub(crate) fn raw(&self, hash: u64, name: &[u8]) -> Raw {
-        let Some(slot) = self.find(hash, name) else {
-            return Raw::NotInTable;
+    /// Looks up `name` and returns the packed result. Retries up to [`READ_TRIES`] times if a
+    /// concurrent write interferes.
+    pub(crate) fn get_packed(&self, hash: u64, name: &[u8]) -> PackedLookup {
+        let Some(slot) = self.find_slot(hash, name) else {
+            return PackedLookup::NotInTable;
         };
-        match self.read(slot) {
-            Some(packed) => Raw::Found(packed, self.owner(packed)),
-            None => Raw::Busy,
+        match self.read_value(slot) {
+            Some(packed) => PackedLookup::Found(packed, self.owner_id(packed)),
+            None => PackedLookup::Busy,
         }
     }
 
-    /// Finds a name's slot; a removed name still has one.
+    /// Returns the slot of `name`, whose hash is `hash`. A removed name still has a slot.
     #[inline(always)]
-    pub(crate) fn find(&self, hash: u64, name: &[u8]) -> Option<&'a [AtomicU64; SLOT]> {
+    pub(crate) fn find_slot(&self, hash: u64, name: &[u8]) -> Option<&'a [AtomicU64; SLOT]> {
         if name.is_empty() {
             return None;
         }
-        let mut at = layout::home(hash, self.slots.len());
+        let mut at = layout::home_slot(hash, self.slots.len());
         for _ in 0..PROBE_LIMIT {
             let slot = &self.slots[at];
             let found = slot[S_HASH].load(Ordering::Acquire);
             if found == hash {
-                // The search ends here, whatever the name, so that it stays in
-                // registers: hardly ever do two names have one hash.
-                return if self.name_is(slot, name) {
+                // The loop ends here even if the name differs, so that its state stays in
+                // registers. Two names rarely have the same hash.
+                return if self.name_matches(slot, name) {
                     Some(slot)
                 } else {
-                    (*self).find_among_equals(hash, name)
+                    (*self).find_after_hash_collision(hash, name)
                 };
             }
             if found == 0 {
@@ -325,22 +330,25 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Finds a name's slot behind that of another with the same hash.
+    /// Returns the slot of `name` after the first slot with the same `hash` held a different name.
     #[cold]
     #[inline(never)]
-    fn find_among_equals(self, hash: u64, name: &[u8]) -> Option<&'a [AtomicU64; SLOT]> {
-        let home = layout::home(hash, self.slots.len());
+    fn find_after_hash_collision(self, hash: u64, name: &[u8]) -> Option<&'a [AtomicU64; SLOT]> {
+        let home = layout::home_slot(hash, self.slots.len());
         let behind = self.slots[home..].iter().chain(&self.slots[..home]);
         behind
             .take(PROBE_LIMIT)
             .take_while(|slot| slot[S_HASH].load(Ordering::Acquire) != 0)
-            .find(|slot| slot[S_HASH].load(Ordering::Acquire) == hash && self.name_is(slot, name))
+            .find(|slot| {
+                slot[S_HASH].load(Ordering::Acquire) == hash && self.name_matches(slot, name)
+            })
     }
 
-    /// Reads a slot's value, again if the writer overtakes.
-    pub(crate) fn read(&self, slot: &[AtomicU64; SLOT]) -> Option<Packed> {
+    /// Reads the value in `slot`. Returns `None` if [`READ_TRIES`] attempts all collided with a
+    /// write.
+    pub(crate) fn read_value(&self, slot: &[AtomicU64; SLOT]) -> Option<Packed> {
         for _ in 0..READ_TRIES {
-            if let Some((_, value)) = twin::read(&slot[S_TWIN..]) {
+            if let Some((_, value)) = seqlock::try_read(&slot[S_SEQLOCK..]) {
                 return Some(Packed(value));
             }
             core::hint::spin_loop();
@@ -348,19 +356,21 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Copies a slot's name out; nothing if no writer can have written it.
+    /// Copies the name in `slot` to `name` and returns its length. Returns `None` if the stored
+    /// length or offset is invalid.
     pub(crate) fn copy_name(
         &self,
         slot: &[AtomicU64; SLOT],
         name: &mut [u8; NAME_BYTES],
     ) -> Option<usize> {
-        let (length, stored) = self.stored_name(slot)?;
-        copy_words(stored, name.get_mut(..length)?);
+        let (length, stored) = self.stored_name_words(slot)?;
+        copy_words_to_bytes(stored, name.get_mut(..length)?);
         Some(length)
     }
 
-    /// Where a slot's name lies: its length and its words.
-    pub(crate) fn stored_name<'s>(
+    /// Returns the length of the name in `slot` and the words that hold it, either inline or in the
+    /// arena.
+    pub(crate) fn stored_name_words<'s>(
         &self,
         slot: &'s [AtomicU64; SLOT],
     ) -> Option<(usize, &'s [AtomicU64])>
@@ -379,36 +389,38 @@ impl<'a> View<'a> {
         Some((length, stored))
     }
 
-    /// Whether the slot's name is this one, all of it.
+    /// Returns whether the name in `slot` is exactly `name`.
     #[inline(always)]
-    fn name_is(&self, slot: &[AtomicU64; SLOT], name: &[u8]) -> bool {
+    fn name_matches(&self, slot: &[AtomicU64; SLOT], name: &[u8]) -> bool {
         if name.len() > INLINE_NAME_BYTES {
-            return self.long_name_is(slot, name);
+            return self.long_name_matches(slot, name);
         }
-        // A short name's key is its length alone.
-        slot[S_KEY].load(Ordering::Relaxed) == name.len() as u64 && same(&slot[S_NAME..], name)
+        // The key of an inline name consists only of its length.
+        slot[S_KEY].load(Ordering::Relaxed) == name.len() as u64
+            && words_match_name(&slot[S_NAME..], name)
     }
 
-    /// The same for a name in the arena.
+    /// Returns whether the name in `slot` is exactly `name`, which is long enough to be in the
+    /// arena.
     #[cold]
     #[inline(never)]
-    fn long_name_is(self, slot: &[AtomicU64; SLOT], name: &[u8]) -> bool {
-        self.stored_name(slot)
-            .is_some_and(|(length, stored)| length == name.len() && same(stored, name))
+    fn long_name_matches(self, slot: &[AtomicU64; SLOT], name: &[u8]) -> bool {
+        self.stored_name_words(slot)
+            .is_some_and(|(length, stored)| length == name.len() && words_match_name(stored, name))
     }
 
-    /// The id of a packed value's owner; zero if it is unknown.
+    /// Returns the node ID of the owner of `packed`, or zero if the owner is unknown.
     #[inline]
-    fn owner(&self, packed: Packed) -> u64 {
-        match usize::from(packed.owner()) {
-            owner @ 1..=OWNERS => self.word(OWNER_IDS + owner - 1),
+    fn owner_id(&self, packed: Packed) -> u64 {
+        match usize::from(packed.owner_index()) {
+            owner @ 1..=OWNERS => self.load_word(OWNER_IDS + owner - 1),
             _ => 0,
         }
     }
 }
 
-/// The constant part of the header.
-fn head(words: &[AtomicU64]) -> [u64; 8] {
+/// Loads the immutable part of the header from `words`.
+fn load_header(words: &[AtomicU64]) -> [u64; 8] {
     let mut header = [0; 8];
     for (to, word) in header.iter_mut().zip(words) {
         *to = word.load(Ordering::Relaxed);
@@ -416,27 +428,29 @@ fn head(words: &[AtomicU64]) -> [u64; 8] {
     header
 }
 
-/// Whether the words begin with this name. Its length is known to be right.
+/// Returns whether `stored` begins with the bytes of `name`. The caller has compared the lengths.
 #[inline(always)]
-fn same(stored: &[AtomicU64], name: &[u8]) -> bool {
+fn words_match_name(stored: &[AtomicU64], name: &[u8]) -> bool {
     let (whole, tail) = name.as_chunks::<WORD>();
-    // Leaves at the first difference, which also keeps the loop as short as
-    // names are.
+    // Returning at the first difference also keeps the compiled loop small, which suits short
+    // names.
     for (word, bytes) in stored.iter().zip(whole) {
         if word.load(Ordering::Relaxed) != u64::from_le_bytes(*bytes) {
             return false;
         }
     }
     match stored.get(whole.len()) {
-        Some(word) if !tail.is_empty() => word.load(Ordering::Relaxed) == tail_word(name, tail),
+        Some(word) if !tail.is_empty() => {
+            word.load(Ordering::Relaxed) == last_partial_word(name, tail)
+        }
         _ => true,
     }
 }
 
-/// The last, partly filled word of a name, zero above its bytes.
+/// Returns `tail`, the last partial word of `name`, as a zero-padded little-endian word.
 #[inline]
-fn tail_word(name: &[u8], tail: &[u8]) -> u64 {
-    // A name of at least one word is read backwards from its end, in one load.
+fn last_partial_word(name: &[u8], tail: &[u8]) -> u64 {
+    // If the name has at least one whole word, one load of its last eight bytes is enough.
     if let Some(last) = name.last_chunk::<WORD>() {
         return u64::from_le_bytes(*last) >> (8 * (WORD - tail.len()));
     }
@@ -445,8 +459,8 @@ fn tail_word(name: &[u8], tail: &[u8]) -> u64 {
         .fold(0, |word, &byte| word << 8 | u64::from(byte))
 }
 
-/// Copies bytes out of words.
-fn copy_words(words: &[AtomicU64], bytes: &mut [u8]) {
+/// Fills `bytes` from the little-endian contents of `words`.
+fn copy_words_to_bytes(words: &[AtomicU64], bytes: &mut [u8]) {
     for (to, word) in bytes.chunks_mut(WORD).zip(words) {
         let word = word.load(Ordering::Relaxed).to_le_bytes();
         to.copy_from_slice(&word[..to.len()]);
@@ -458,13 +472,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_share_a_hash_are_told_apart() {
+    fn names_with_the_same_hash_are_distinguished() {
         let geometry = Geometry::for_names(0, 0).expect("a small table");
         let words: Vec<AtomicU64> = (0..geometry.words()).map(|_| AtomicU64::new(0)).collect();
-        for (to, word) in words.iter().zip(geometry.header(1, 9)) {
+        for (to, word) in words.iter().zip(geometry.build_header(1, 9)) {
             to.store(word, Ordering::Relaxed);
         }
-        // Their home is the last slot, so that the search goes on at the first.
+        // This hash maps to the last slot, so the search wraps around to the first.
         let hash = u64::MAX;
         let taken = [(geometry.slots - 1, b"one"), (0, b"two"), (1, b"six")];
         for (since_ms, (slot, name)) in taken.into_iter().enumerate() {
@@ -473,9 +487,9 @@ mod tests {
                 since_ms: since_ms as u64,
                 ..Entry::default()
             };
-            twin::write(&slot[S_TWIN..], &Packed::new(&entry, 0).0);
+            seqlock::write(&slot[S_SEQLOCK..], &Packed::new(&entry, 0).0);
             slot[S_KEY].store(name.len() as u64, Ordering::Relaxed);
-            slot[S_NAME].store(tail_word(name, name), Ordering::Relaxed);
+            slot[S_NAME].store(last_partial_word(name, name), Ordering::Relaxed);
             slot[S_HASH].store(hash, Ordering::Release);
         }
         let view = View::new(&words).expect("it is a table");

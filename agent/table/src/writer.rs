@@ -8,14 +8,14 @@ use std::path::Path;
 
 use watchfire_wire::{Actor, NodeId};
 
-use crate::content::{Content, Full};
+use crate::content::{Content, InsertError};
 use crate::entry::Entry;
 use crate::error::TableError;
 use crate::file::{self, FileHome};
 use crate::home::Home;
 use crate::layout::{
-    self, FORMER_VERSION, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE,
-    H_PID, H_POP, H_RATE, H_STALE_AFTER, H_VERSION, H_WRITES,
+    self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
+    H_STALE_AFTER, H_VERSION, H_WRITES, PREVIOUS_VERSION,
 };
 use crate::limits::{NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEEDS, STALE_AFTER_MS};
 use crate::notice::Notice;
@@ -67,16 +67,18 @@ pub struct Writer<H: Home = FileHome> {
     home: H,
     content: Content<H::Region>,
     options: WriterOptions,
-    /// The directory of owners was still full after the last move.
+    /// Whether the owner directory was still full after the last move to a new file.
     owners_full: bool,
     heartbeat_ns: u64,
-    /// When the write rate was measured last, and the writes until then.
-    rated: (u64, u64),
-    /// When the writer last looked whether the place still has its table.
-    looked_ns: u64,
-    /// The number of the error that its last mending ended with.
-    unmended: Option<i32>,
-    /// For the agent; a newer one takes the place of one that nobody took.
+    /// The time of the last write rate measurement, in nanoseconds, and the write count at that
+    /// time.
+    last_rate_sample: (u64, u64),
+    /// The time at which the writer last checked that the path still names its table, in
+    /// nanoseconds.
+    path_checked_ns: u64,
+    /// The errno of the last attempt to restore the table, if that attempt failed.
+    restore_errno: Option<i32>,
+    /// The notice that the agent has not taken yet. A newer notice replaces it.
     notice: Option<Notice>,
 }
 
@@ -91,7 +93,7 @@ impl Writer<FileHome> {
         let home = FileHome::lock(path, options.mode, options.group, options.any_filesystem)
             .map_err(|error| match error {
                 TableError::SecondWriter { path, .. } => TableError::SecondWriter {
-                    pid: writer_of(&path),
+                    pid: read_writer_pid(&path),
                     path,
                 },
                 error => error,
@@ -106,9 +108,9 @@ impl<H: Home> Writer<H> {
     /// # Errors
     /// Fails if `home` holds something other than a table of this layout, or has no space.
     pub fn open_in(mut home: H, options: &WriterOptions, now_ns: u64) -> Result<Self, TableError> {
-        let wanted = geometry(options.capacity, 0)?;
+        let wanted = geometry_for(options.capacity, 0)?;
         let found = match home.current() {
-            Ok(Some(region)) => adopt(home.path(), region).map(Some),
+            Ok(Some(region)) => verify_and_adopt(home.path(), region).map(Some),
             Ok(None) => Ok(None),
             Err(error) => Err(error),
         };
@@ -122,7 +124,7 @@ impl<H: Home> Writer<H> {
             Some(content) => content,
             None => {
                 let seed = home.seed()?;
-                Content::begin(home.allocate(wanted.words())?, wanted, 1, seed)
+                Content::create_empty(home.allocate(wanted.words())?, wanted, 1, seed)
             }
         };
         let mut writer = Self {
@@ -131,19 +133,21 @@ impl<H: Home> Writer<H> {
             options: options.clone(),
             owners_full: false,
             heartbeat_ns: 0,
-            rated: (now_ns, 0),
-            looked_ns: now_ns,
-            unmended: None,
+            last_rate_sample: (now_ns, 0),
+            path_checked_ns: now_ns,
+            restore_errno: None,
             notice: None,
         };
-        let former = writer.word(H_VERSION).load(Ordering::Relaxed) == FORMER_VERSION;
-        writer.sign();
+        let former = writer.header_atomic(H_VERSION).load(Ordering::Relaxed) == PREVIOUS_VERSION;
+        writer.write_identity();
         writer.set_pop_state(PopState::default());
-        writer.word(H_ADOPTED).store(now_ns, Ordering::Relaxed);
+        writer
+            .header_atomic(H_ADOPTED)
+            .store(now_ns, Ordering::Relaxed);
         writer.heartbeat(now_ns);
-        writer.rated.1 = writer.word(H_WRITES).load(Ordering::Relaxed);
+        writer.last_rate_sample.1 = writer.header_atomic(H_WRITES).load(Ordering::Relaxed);
         writer.name_node(options.actor.node, &options.node_name)?;
-        // Last, when there is a table to take its place.
+        // Rename the damaged table last, when its replacement is ready.
         if let Some(what) = damage {
             let aside = writer.home.set_aside()?;
             let path = writer.home.path().to_owned();
@@ -154,7 +158,7 @@ impl<H: Home> Writer<H> {
         } else if former || writer.content.geometry().capacity < wanted.capacity {
             let found = writer.content.geometry();
             let larger = found.capacity < wanted.capacity;
-            writer.rebuild(if larger { wanted } else { found })?;
+            writer.move_to_new_file(if larger { wanted } else { found })?;
         }
         if former {
             let path = writer.home.path().to_owned();
@@ -170,21 +174,22 @@ impl<H: Home> Writer<H> {
     /// file. If not, it recreates the table there and produces a [notice](Self::take_notice).
     pub fn heartbeat(&mut self, now_ns: u64) {
         self.heartbeat_ns = now_ns.max(1);
-        self.word(H_HEARTBEAT)
+        self.header_atomic(H_HEARTBEAT)
             .store(self.heartbeat_ns, Ordering::Release);
-        let (rated_ns, rated_writes) = self.rated;
+        let (rated_ns, rated_writes) = self.last_rate_sample;
         let elapsed_ns = now_ns.saturating_sub(rated_ns);
         if elapsed_ns >= RATE_WINDOW_NS {
-            let writes = self.word(H_WRITES).load(Ordering::Relaxed);
+            let writes = self.header_atomic(H_WRITES).load(Ordering::Relaxed);
             let since = u128::from(writes.wrapping_sub(rated_writes));
             let per_second = since * 1_000_000_000 / u128::from(elapsed_ns);
             let per_second = u64::try_from(per_second).unwrap_or(u64::MAX);
-            self.word(H_RATE).store(per_second, Ordering::Relaxed);
-            self.rated = (now_ns, writes);
+            self.header_atomic(H_RATE)
+                .store(per_second, Ordering::Relaxed);
+            self.last_rate_sample = (now_ns, writes);
         }
-        if now_ns.saturating_sub(self.looked_ns) >= PATH_LOOK_NS {
-            self.looked_ns = now_ns;
-            self.mend();
+        if now_ns.saturating_sub(self.path_checked_ns) >= PATH_LOOK_NS {
+            self.path_checked_ns = now_ns;
+            self.restore_if_missing();
         }
     }
 
@@ -205,22 +210,23 @@ impl<H: Home> Writer<H> {
             return Err(TableError::BadName { bytes: name.len() });
         }
         for _ in 0..SEEDS {
-            // A move may have given the owner another index.
-            let owner = self.owner_index(entry.owner)?;
+            // Look the owner up on each attempt, because a move can change its index.
+            let owner = self.get_or_insert_owner(entry.owner)?;
             match self.content.set(name, entry, owner) {
                 Ok(()) => return Ok(()),
-                // In a file with another seed the name lies elsewhere.
-                Err(Full::Crowded) => self.rebuild(self.content.geometry())?,
-                Err(Full::Slots | Full::Arena) => self.grow(name.len())?,
+                // A new file has a new seed, which maps the name to another slot.
+                Err(InsertError::Crowded) => self.move_to_new_file(self.content.geometry())?,
+                Err(InsertError::Slots | InsertError::Arena) => self.grow(name.len())?,
             }
         }
-        let hash = self.content.hash(name);
+        let hash = self.content.hash_name(name);
         Err(TableError::Crowded { hash })
     }
 
     /// Publishes the state of the POP; see [`PopState`].
     pub fn set_pop_state(&mut self, state: PopState) {
-        self.word(H_POP).store(state.word(), Ordering::Release);
+        self.header_atomic(H_POP)
+            .store(state.to_word(), Ordering::Release);
     }
 
     /// Removes `name` from the table. Returns `true` if it was present.
@@ -249,7 +255,7 @@ impl<H: Home> Writer<H> {
     /// Returns the number of names in the table.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.content.live()
+        self.content.live_count()
     }
 
     /// Returns `true` if the table contains no names.
@@ -263,9 +269,10 @@ impl<H: Home> Writer<H> {
     ///
     /// # Errors
     /// Fails if the owner directory is full and the table could not move to a new file.
+    #[doc(alias = "set_node_name")]
     pub fn name_node(&mut self, node: NodeId, name: &str) -> Result<(), TableError> {
-        let index = self.owner_index(Some(node))?;
-        self.content.name_owner(index, name);
+        let index = self.get_or_insert_owner(Some(node))?;
+        self.content.set_owner_name(index, name);
         Ok(())
     }
 
@@ -275,12 +282,12 @@ impl<H: Home> Writer<H> {
         self.content.view()
     }
 
-    fn word(&self, at: usize) -> &AtomicU64 {
+    fn header_atomic(&self, at: usize) -> &AtomicU64 {
         &self.content.region()[at]
     }
 
-    /// Writes who writes.
-    fn sign(&self) {
+    /// Stores the writer's identity and the maximum heartbeat age in the header.
+    fn write_identity(&self) {
         let stale_after_ns = self.options.stale_after_ms.saturating_mul(1_000_000);
         for (at, value) in [
             (H_STALE_AFTER, stale_after_ns),
@@ -289,76 +296,79 @@ impl<H: Home> Writer<H> {
             (H_BOOT, self.options.actor.boot),
             (H_PID, u64::from(std::process::id())),
         ] {
-            self.word(at).store(value, Ordering::Relaxed);
+            self.header_atomic(at).store(value, Ordering::Relaxed);
         }
     }
 
-    /// Puts the table back if somebody took it away.
-    fn mend(&mut self) {
-        let mended = match self.home.stands() {
+    /// Recreates the table at its path if the file was removed or replaced, and records a notice.
+    fn restore_if_missing(&mut self) {
+        let restored = match self.home.stands() {
             Ok(true) => {
-                self.unmended = None;
+                self.restore_errno = None;
                 return;
             }
-            Ok(false) => self.rebuild(self.content.geometry()),
+            Ok(false) => self.move_to_new_file(self.content.geometry()),
             Err(error) => Err(error),
         };
-        let errno = mended.as_ref().err().map(TableError::errno);
-        match mended {
+        let errno = restored.as_ref().err().map(TableError::errno);
+        match restored {
             Ok(()) => {
                 let path = self.home.path().to_owned();
                 self.notice = Some(Notice::Restored { path });
             }
-            // Said once, not at each try.
-            Err(_) if self.unmended == errno => {}
+            // Report each error once, not on every attempt.
+            Err(_) if self.restore_errno == errno => {}
             Err(error) => self.notice = Some(Notice::NotRestored { error }),
         }
-        self.unmended = errno;
+        self.restore_errno = errno;
     }
 
-    /// The directory's index for an owner, one based; zero for none and for
-    /// one that finds no room.
-    fn owner_index(&mut self, owner: Option<NodeId>) -> Result<u16, TableError> {
+    /// Returns the one-based directory index of `owner`, and adds the owner if necessary. Moves to
+    /// a new file if the directory is full. Returns zero if there is no owner or still no room.
+    fn get_or_insert_owner(&mut self, owner: Option<NodeId>) -> Result<u16, TableError> {
         let Some(owner) = owner.filter(|owner| owner.0 != 0) else {
             return Ok(0);
         };
-        if let Some(index) = self.content.owner_index(owner) {
+        if let Some(index) = self.content.get_or_insert_owner(owner) {
             return Ok(index);
         }
         if self.owners_full {
             return Ok(0);
         }
-        self.rebuild(self.content.geometry())?;
-        self.owners_full = self.content.owners() == OWNERS;
-        Ok(self.content.owner_index(owner).unwrap_or(0))
+        self.move_to_new_file(self.content.geometry())?;
+        self.owners_full = self.content.owner_count() == OWNERS;
+        Ok(self.content.get_or_insert_owner(owner).unwrap_or(0))
     }
 
-    /// Moves to a file with room for one more name of this length.
+    /// Moves to a new file that has room for one more name of `name_bytes` bytes.
     fn grow(&mut self, name_bytes: usize) -> Result<(), TableError> {
         let capacity = self.content.geometry().capacity;
-        // With many removed names a file of the same size will do.
-        let crowded = self.content.live() * 4 >= capacity * 3;
+        // If many names were removed, a file of the same capacity is large enough.
+        let crowded = self.content.live_count() * 4 >= capacity * 3;
         let capacity = if crowded { capacity * 2 } else { capacity };
         let arena = 2 * (self.content.live_arena_words() + name_bytes.div_ceil(layout::WORD));
-        self.rebuild(geometry(capacity, arena)?)
+        self.move_to_new_file(geometry_for(capacity, arena)?)
     }
 
-    /// Moves to a new file: live names and the owners in use. Readers go on
-    /// with the old one until it says that it has moved. A writer that dies
-    /// before the new file has its name leaves the old one, one that dies
-    /// after it leaves readers with a stale file whose path names another.
-    fn rebuild(&mut self, geometry: Geometry) -> Result<(), TableError> {
+    /// Copies the current names and their owners to a new file with the given `geometry`, and
+    /// publishes it. Readers use the old file until it is marked as moved.
+    ///
+    /// If the writer crashes before the rename, the old file stays in place. If it crashes after
+    /// the rename, the old file becomes stale, and readers then find the new file at the path.
+    fn move_to_new_file(&mut self, geometry: Geometry) -> Result<(), TableError> {
         let generation = self.view().generation() + 1;
-        let mut next = self.copy(geometry, generation)?;
+        let mut next = self.copy_to_new_file(geometry, generation)?;
         for at in [H_HEARTBEAT, H_POP, H_WRITES, H_RATE, H_ADOPTED] {
-            let value = self.word(at).load(Ordering::Relaxed);
+            let value = self.header_atomic(at).load(Ordering::Relaxed);
             next.region()[at].store(value, Ordering::Relaxed);
         }
-        let me = next.owner_index(self.options.actor.node).unwrap_or(0);
-        next.name_owner(me, &self.options.node_name);
+        let me = next
+            .get_or_insert_owner(self.options.actor.node)
+            .unwrap_or(0);
+        next.set_owner_name(me, &self.options.node_name);
 
         let old = std::mem::replace(&mut self.content, next);
-        self.sign();
+        self.write_identity();
         if let Err(error) = self.home.install(self.content.region()) {
             self.content = old;
             return Err(error);
@@ -368,9 +378,9 @@ impl<H: Home> Writer<H> {
         Ok(())
     }
 
-    /// What the table says, in a new file with a seed of its own, and with
-    /// another one if names happen to crowd there.
-    fn copy(
+    /// Copies the table's contents into a newly allocated file with a new hash seed. Retries with
+    /// another seed if too many names collide.
+    fn copy_to_new_file(
         &mut self,
         geometry: Geometry,
         generation: u64,
@@ -379,8 +389,8 @@ impl<H: Home> Writer<H> {
         for _ in 0..SEEDS {
             let seed = self.home.seed()?;
             let region = self.home.allocate(geometry.words())?;
-            let mut next = Content::begin(region, geometry, generation, seed);
-            match next.fill(&self.content) {
+            let mut next = Content::create_empty(region, geometry, generation, seed);
+            match next.copy_entries_from(&self.content) {
                 Ok(()) => return Ok(next),
                 Err(hash) => crowded = hash,
             }
@@ -389,17 +399,18 @@ impl<H: Home> Writer<H> {
     }
 }
 
-/// The geometry for so many names.
-fn geometry(capacity: usize, arena_words: usize) -> Result<Geometry, TableError> {
+/// Returns the geometry for `capacity` names, or an error if the table would be too large.
+fn geometry_for(capacity: usize, arena_words: usize) -> Result<Geometry, TableError> {
     Geometry::for_names(capacity, arena_words).ok_or(TableError::TooManyNames { wanted: capacity })
 }
 
-/// Takes over a table that an earlier writer left, if it is sound.
-fn adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
+/// Verifies and adopts the table that an earlier writer left in `region`. Fails if it is damaged.
+fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     path: &Path,
     region: R,
 ) -> Result<Content<R>, TableError> {
-    let view = View::of_either(&region).map_err(|e| TableError::of_layout(path, e))?;
+    let view = View::new_current_or_previous(&region)
+        .map_err(|e| TableError::from_layout_error(path, e))?;
     if let Some(what) = Verification::of(&view).problems.into_iter().next() {
         return Err(TableError::Corrupt {
             path: path.to_owned(),
@@ -411,9 +422,9 @@ fn adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     Ok(Content::adopt(region, geometry, seed))
 }
 
-/// The process that a table names as its writer.
-fn writer_of(path: &Path) -> Option<u64> {
-    let file = file::open(path, false).ok()?;
+/// Returns the writer's process ID from the header of the table at `path`, if it can be read.
+fn read_writer_pid(path: &Path) -> Option<u64> {
+    let file = file::open_table_file(path, false).ok()?;
     let mut header = [0; (H_PID + 1) * layout::WORD];
     std::io::Read::read_exact(&mut &file, &mut header).ok()?;
     let pid = u64::from_le_bytes(*header.last_chunk()?);

@@ -1,4 +1,4 @@
-//! Files: who may, who may not, and what is refused with which words.
+//! Tests the permissions, locking and recovery of table files, and the errors for rejected files.
 
 mod common;
 
@@ -7,21 +7,23 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use common::{entry, folder, options};
+use common::{numbered_entry, tmpfs_dir, writer_options};
 use watchfire_table::limits::PATH_LOOK_NS;
 use watchfire_table::{Notice, Reader, TableError, Writer, WriterOptions, monotonic_ns};
 
 fn write_table(path: &Path) {
-    let mut writer = Writer::open(path, &options(64), 1).expect("the folder is writable");
-    writer.set(b"a", &entry(1)).expect("it fits");
-    writer.set(&[b'l'; 200], &entry(2)).expect("it fits");
+    let mut writer = Writer::open(path, &writer_options(64), 1).expect("the folder is writable");
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
+    writer
+        .set(&[b'l'; 200], &numbered_entry(2))
+        .expect("it fits");
 }
 
-/// Both sides' refusals of one file.
-fn refusals(path: &Path) -> [TableError; 2] {
+/// Returns the writer's and the reader's error for `path`, and asserts that the file is unchanged.
+fn open_errors(path: &Path) -> [TableError; 2] {
     let before = fs::read(path).ok();
     let found = [
-        Writer::open(path, &options(64), 1).expect_err("the writer refuses"),
+        Writer::open(path, &writer_options(64), 1).expect_err("the writer refuses"),
         Reader::open(path).expect_err("the reader refuses"),
     ];
     assert_eq!(fs::read(path).ok(), before, "a refused file is left alone");
@@ -30,7 +32,7 @@ fn refusals(path: &Path) -> [TableError; 2] {
 
 #[test]
 fn the_file_has_its_mode_and_is_backed_by_memory_throughout() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let found = fs::metadata(&path).expect("it was made");
@@ -41,7 +43,7 @@ fn the_file_has_its_mode_and_is_backed_by_memory_throughout() {
     let public = WriterOptions {
         mode: 0o644,
         group: Some(found.gid()),
-        ..options(64)
+        ..writer_options(64)
     };
     drop(Writer::open(&path, &public, 1).expect("it adopts"));
     let found = fs::metadata(&path).expect("it is there");
@@ -49,64 +51,64 @@ fn the_file_has_its_mode_and_is_backed_by_memory_throughout() {
 }
 
 #[test]
-fn a_second_live_writer_is_refused_and_told_who_the_first_is() {
-    let folder = folder();
+fn a_second_writer_is_rejected_with_the_pid_of_the_first() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let first = Writer::open(&path, &options(64), 1).expect("the folder is writable");
-    let refused = Writer::open(&path, &options(64), 1).expect_err("one writer at a time");
+    let first = Writer::open(&path, &writer_options(64), 1).expect("the folder is writable");
+    let refused = Writer::open(&path, &writer_options(64), 1).expect_err("one writer at a time");
     let expected = TableError::SecondWriter {
         path: path.clone(),
         pid: Some(u64::from(std::process::id())),
     };
     assert_eq!(refused, expected);
     drop(first);
-    drop(Writer::open(&path, &options(64), 1).expect("the first has gone"));
+    drop(Writer::open(&path, &writer_options(64), 1).expect("the first has gone"));
 }
 
 #[test]
-fn a_left_over_of_a_dead_writers_move_is_no_hindrance() {
-    let folder = folder();
+fn temporary_files_of_a_crashed_writer_are_removed() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let left = ["table.new", "table.new-0123456789abcdef"].map(|left| folder.path().join(left));
     for left in &left {
         fs::write(left, b"half").expect("writable");
     }
-    let mut writer = Writer::open(&path, &options(1_000), 1).expect("it adopts and grows");
+    let mut writer = Writer::open(&path, &writer_options(1_000), 1).expect("it adopts and grows");
     for left in &left {
-        assert!(!left.exists(), "it takes room and serves nobody");
+        assert!(!left.exists(), "the leftover file must be removed");
     }
-    assert_eq!(writer.get(b"a"), Some(entry(1)));
-    writer.set(b"b", &entry(2)).expect("it fits");
+    assert_eq!(writer.get(b"a"), Some(numbered_entry(1)));
+    writer.set(b"b", &numbered_entry(2)).expect("it fits");
 }
 
 #[test]
-fn a_reader_follows_a_file_that_was_replaced_behind_its_back() {
-    let folder = folder();
+fn a_reader_follows_a_replaced_file_once_it_is_stale() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let reader = Reader::open(&path).expect("a table");
-    // The folder was emptied and the agent started anew: the old file will
-    // never say that it has moved, but it goes stale.
+    // The directory was emptied and the agent restarted. The old file is never marked as moved, but
+    // it becomes stale.
     fs::remove_file(&path).expect("writable");
-    assert_eq!(reader.get(b"a", 1).entry(), Some(entry(1)));
+    assert_eq!(reader.get(b"a", 1).entry(), Some(numbered_entry(1)));
     let late_ns = 100_000_000_000;
-    let mut writer = Writer::open(&path, &options(64), late_ns).expect("writable");
-    writer.set(b"a", &entry(7)).expect("it fits");
-    assert_eq!(reader.get(b"a", late_ns).entry(), Some(entry(7)));
+    let mut writer = Writer::open(&path, &writer_options(64), late_ns).expect("writable");
+    writer.set(b"a", &numbered_entry(7)).expect("it fits");
+    assert_eq!(reader.get(b"a", late_ns).entry(), Some(numbered_entry(7)));
     assert!(reader.freshness(late_ns).fresh);
 }
 
 #[test]
-fn a_file_removed_or_replaced_under_a_living_writer_comes_back() {
-    let folder = folder();
+fn a_running_writer_restores_a_removed_or_replaced_file() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
-    writer.set(b"a", &entry(1)).expect("it fits");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
     let reader = Reader::open(&path).expect("a table");
     let mut now_ns = 1;
     writer.heartbeat(now_ns + PATH_LOOK_NS);
-    assert_eq!(writer.take_notice(), None, "nothing befell it");
+    assert_eq!(writer.take_notice(), None, "the file is untouched");
 
     let remove: &dyn Fn() = &|| fs::remove_file(&path).expect("writable");
     let replace = &|| {
@@ -117,40 +119,43 @@ fn a_file_removed_or_replaced_under_a_living_writer_comes_back() {
         remove();
         fs::remove_file(folder.path().join("table.lock")).expect("writable");
     };
-    for (round, befall) in [remove, replace, remove_all].into_iter().enumerate() {
+    for (round, disturb_file) in [remove, replace, remove_all].into_iter().enumerate() {
         now_ns += 10 * PATH_LOOK_NS;
         writer.heartbeat(now_ns);
         let n = round as u64 + 2;
-        writer.set(b"a", &entry(n)).expect("it fits");
-        befall();
+        writer.set(b"a", &numbered_entry(n)).expect("it fits");
+        disturb_file();
         writer.heartbeat(now_ns + PATH_LOOK_NS - 1);
-        assert!(Reader::open(&path).is_err(), "it looks once a second");
+        assert!(
+            Reader::open(&path).is_err(),
+            "the path check is not due yet"
+        );
         assert_eq!(writer.take_notice(), None);
 
         writer.heartbeat(now_ns + PATH_LOOK_NS);
         let restored = Notice::Restored { path: path.clone() };
         assert_eq!(writer.take_notice(), Some(restored));
-        assert_eq!(writer.take_notice(), None, "said once");
-        writer.set(b"b", &entry(n)).expect("it fits");
+        assert_eq!(writer.take_notice(), None, "a notice is returned once");
+        writer.set(b"b", &numbered_entry(n)).expect("it fits");
         let newcomer = Reader::open(&path).expect("it is there again");
         for reader in [&newcomer, &reader] {
             let found = [b"a", b"b"].map(|name| reader.get(name, now_ns).entry());
-            assert_eq!(found, [Some(entry(n)); 2], "round {round}");
+            assert_eq!(found, [Some(numbered_entry(n)); 2], "round {round}");
         }
-        let second = Writer::open(&path, &options(64), now_ns).expect_err("one at a time");
+        let second = Writer::open(&path, &writer_options(64), now_ns).expect_err("one at a time");
         assert!(matches!(second, TableError::SecondWriter { .. }));
     }
 }
 
 #[test]
-fn a_lost_folder_is_said_once_and_served_again_when_it_is_back() {
-    let folder = folder();
-    let place = folder.path().join("place");
-    fs::create_dir(&place).expect("writable");
-    let path = place.join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
-    writer.set(b"a", &entry(1)).expect("it fits");
-    fs::remove_dir_all(&place).expect("writable");
+fn a_missing_directory_is_reported_once_and_recovered_from() {
+    let folder = tmpfs_dir();
+    let directory = folder.path().join("place");
+    fs::create_dir(&directory).expect("writable");
+    let path = directory.join("table");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
+    fs::remove_dir_all(&directory).expect("writable");
     let mut beat = |seconds: u64| {
         writer.heartbeat(1 + seconds * PATH_LOOK_NS);
         writer.take_notice()
@@ -158,22 +163,22 @@ fn a_lost_folder_is_said_once_and_served_again_when_it_is_back() {
     let error = TableError::NoFolder { path: path.clone() };
     assert_eq!(beat(1), Some(Notice::NotRestored { error }));
     assert_eq!(beat(2), None);
-    fs::create_dir(&place).expect("writable");
+    fs::create_dir(&directory).expect("writable");
     assert_eq!(beat(3), Some(Notice::Restored { path: path.clone() }));
     assert_eq!(beat(4), None);
     let reader = Reader::open(&path).expect("it is there again");
-    assert_eq!(reader.get(b"a", 1).entry(), Some(entry(1)));
+    assert_eq!(reader.get(b"a", 1).entry(), Some(numbered_entry(1)));
 }
 
 #[test]
-fn a_writer_whose_place_another_one_took_leaves_it_alone() {
-    let folder = folder();
+fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut first = Writer::open(&path, &options(64), 1).expect("writable");
+    let mut first = Writer::open(&path, &writer_options(64), 1).expect("writable");
     fs::remove_file(&path).expect("writable");
     fs::remove_file(folder.path().join("table.lock")).expect("writable");
-    let mut second = Writer::open(&path, &options(64), 1).expect("nobody seems to be there");
-    second.set(b"a", &entry(2)).expect("it fits");
+    let mut second = Writer::open(&path, &writer_options(64), 1).expect("the lock file is gone");
+    second.set(b"a", &numbered_entry(2)).expect("it fits");
 
     first.heartbeat(1 + PATH_LOOK_NS);
     let error = TableError::SecondWriter {
@@ -181,25 +186,28 @@ fn a_writer_whose_place_another_one_took_leaves_it_alone() {
         pid: None,
     };
     assert_eq!(first.take_notice(), Some(Notice::NotRestored { error }));
-    let refusal = (0..1_000_u64).find_map(|n| first.set(&n.to_le_bytes(), &entry(n)).err());
+    let open_error =
+        (0..1_000_u64).find_map(|n| first.set(&n.to_le_bytes(), &numbered_entry(n)).err());
     assert!(
-        matches!(refusal, Some(TableError::SecondWriter { .. })),
-        "nor does it grow into the other's place: {refusal:?}"
+        matches!(open_error, Some(TableError::SecondWriter { .. })),
+        "the first writer must not replace the second writer's file: {open_error:?}"
     );
     second.heartbeat(1 + PATH_LOOK_NS);
     assert_eq!(second.take_notice(), None);
     let reader = Reader::open(&path).expect("the second's");
-    assert_eq!(reader.get(b"a", 1).entry(), Some(entry(2)));
+    assert_eq!(reader.get(b"a", 1).entry(), Some(numbered_entry(2)));
 }
 
 #[test]
 fn many_threads_follow_many_moves_through_one_handle() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     let name = |n: u64| format!("{n}-{}", "z".repeat((n % 90) as usize));
     for n in 0..40 {
-        writer.set(name(n).as_bytes(), &entry(n)).expect("it fits");
+        writer
+            .set(name(n).as_bytes(), &numbered_entry(n))
+            .expect("it fits");
     }
     let reader = Reader::open(&path).expect("a table");
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -209,11 +217,11 @@ fn many_threads_follow_many_moves_through_one_handle() {
                 let mut n = 0;
                 while !done.load(std::sync::atomic::Ordering::Relaxed) {
                     n = (n + 1) % 40;
-                    // A clock that stands still would let a reader that once
-                    // came too late wait for ever before it looks again.
+                    // Use the real clock. With a fixed time, a reader whose check for a new file
+                    // failed once would never check again.
                     let found = reader.get(name(n).as_bytes(), monotonic_ns()).entry();
                     let found = found.expect("these names are always in the table");
-                    assert!(common::is_whole(&found) && found.since_ms % 1_000 == n);
+                    assert!(common::is_untorn(&found) && found.since_ms % 1_000 == n);
                 }
             });
         }
@@ -221,12 +229,12 @@ fn many_threads_follow_many_moves_through_one_handle() {
             writer
                 .set(
                     name(round % 40).as_bytes(),
-                    &entry(round * 1_000 + round % 40),
+                    &numbered_entry(round * 1_000 + round % 40),
                 )
                 .expect("it fits");
             let passing = format!("passing-{round}");
             writer
-                .set(passing.as_bytes(), &entry(round))
+                .set(passing.as_bytes(), &numbered_entry(round))
                 .expect("it fits");
             assert!(writer.remove(passing.as_bytes()));
         }
@@ -240,79 +248,91 @@ fn many_threads_follow_many_moves_through_one_handle() {
 }
 
 #[test]
-fn missing_places_are_named() {
-    let folder = folder();
+fn errors_name_a_missing_table_or_directory() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("no").join("table");
     let missing = Reader::open(&path).expect_err("there is none");
     assert_eq!(missing, TableError::Missing { path: path.clone() });
-    let nowhere = Writer::open(&path, &options(64), 1).expect_err("there is no folder");
+    let nowhere = Writer::open(&path, &writer_options(64), 1).expect_err("there is no folder");
     assert_eq!(nowhere, TableError::NoFolder { path });
 }
 
 #[test]
 fn other_files_are_refused_and_left_alone() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     for foreign in [&b"short"[..], &[b'x'; 200_000]] {
         fs::write(&path, foreign).expect("writable");
-        for refusal in refusals(&path) {
-            assert_eq!(refusal, TableError::Foreign { path: path.clone() });
+        for open_error in open_errors(&path) {
+            assert_eq!(open_error, TableError::Foreign { path: path.clone() });
         }
     }
     fs::remove_file(&path).expect("writable");
     fs::create_dir(&path).expect("writable");
-    for refusal in refusals(&path) {
-        assert_eq!(refusal, TableError::NotAFile { path: path.clone() });
+    for open_error in open_errors(&path) {
+        assert_eq!(open_error, TableError::NotAFile { path: path.clone() });
     }
     let left = fs::read_dir(folder.path()).expect("a folder").count();
-    assert_eq!(left, 1, "no lock is left beside somebody else's file");
+    assert_eq!(left, 1, "no lock file is left beside a foreign file");
     fs::remove_dir(&path).expect("writable");
     let target = folder.path().join("target");
     write_table(&target);
     symlink(&target, &path).expect("writable");
-    for refusal in refusals(&path) {
-        assert_eq!(refusal, TableError::NotAFile { path: path.clone() });
+    for open_error in open_errors(&path) {
+        assert_eq!(open_error, TableError::NotAFile { path: path.clone() });
     }
 }
 
 #[test]
-fn a_file_that_says_nothing_keeps_no_agent_from_starting() {
-    let folder = folder();
+fn an_empty_file_is_replaced() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     for bytes in [0, 100, 1 << 20] {
         let cut = fs::File::create(&path).expect("writable");
         cut.set_len(bytes).expect("writable");
-        assert_eq!(damage_of(&path), "the file is empty", "{bytes}");
+        assert_eq!(
+            assert_rejected_and_replaced(&path),
+            "the file is empty",
+            "{bytes}"
+        );
         fs::write(&path, vec![0; 4096]).expect("writable");
-        assert_eq!(damage_of(&path), "the file is empty", "all of it zero");
+        assert_eq!(
+            assert_rejected_and_replaced(&path),
+            "the file is empty",
+            "all of it zero"
+        );
     }
 }
 
-/// The reader refuses this file as damaged; the writer sets it aside, makes a
-/// new table and says what was wrong.
-fn damage_of(path: &Path) -> String {
-    let refusal = Reader::open(path).expect_err("the reader refuses");
-    assert!(matches!(refusal, TableError::Corrupt { .. }), "{refusal}");
-    set_aside(path)
+/// Asserts that a reader rejects the file at `path` as damaged and that a writer replaces it.
+/// Returns the writer's description of the damage.
+fn assert_rejected_and_replaced(path: &Path) -> String {
+    let open_error = Reader::open(path).expect_err("the reader refuses");
+    assert!(
+        matches!(open_error, TableError::Corrupt { .. }),
+        "{open_error}"
+    );
+    assert_writer_replaces(path)
 }
 
-/// What the writer says was wrong with a table that it sets aside.
-fn set_aside(path: &Path) -> String {
+/// Asserts that a writer renames and replaces the damaged table at `path`. Returns the writer's
+/// description of the damage.
+fn assert_writer_replaces(path: &Path) -> String {
     let before = fs::read(path).expect("readable");
-    let mut writer = Writer::open(path, &options(64), 1).expect("it makes a new one");
+    let mut writer = Writer::open(path, &writer_options(64), 1).expect("it makes a new one");
     let Some(Notice::SetAside {
         path: at,
         aside,
         what,
     }) = writer.take_notice()
     else {
-        panic!("the writer says nothing of it");
+        panic!("the writer did not report the damaged table");
     };
     assert_eq!((at.as_path(), writer.take_notice()), (path, None));
     assert_eq!(aside, path.with_file_name("table.damaged"));
     assert!(
         fs::read(&aside).is_ok_and(|kept| kept == before),
-        "as it was"
+        "the renamed file is unchanged"
     );
     let mut files: Vec<_> = fs::read_dir(path.parent().expect("a folder"))
         .expect("readable")
@@ -321,40 +341,43 @@ fn set_aside(path: &Path) -> String {
     files.sort();
     assert_eq!(files, ["table", "table.damaged", "table.lock"]);
 
-    writer.set(b"new", &entry(5)).expect("it fits");
+    writer.set(b"new", &numbered_entry(5)).expect("it fits");
     let reader = Reader::open(path).expect("the new one");
-    assert_eq!(reader.get(b"new", 1).entry(), Some(entry(5)));
+    assert_eq!(reader.get(b"new", 1).entry(), Some(numbered_entry(5)));
     assert_eq!(reader.get(b"a", 1).entry(), None);
     drop(writer);
-    let mut again = Writer::open(path, &options(64), 1).expect("it adopts");
+    let mut again = Writer::open(path, &writer_options(64), 1).expect("it adopts");
     assert_eq!(again.take_notice(), None);
-    assert_eq!(again.get(b"new"), Some(entry(5)));
+    assert_eq!(again.get(b"new"), Some(numbered_entry(5)));
     what
 }
 
 #[test]
 fn damaged_tables_are_set_aside_by_the_next_writer() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let good = fs::read(&path).expect("readable");
-    // Cut short, at a page and in the header; grown; sizes that contradict.
+    // Test truncated files, an extended file and a corrupted header.
     for cut in [100, 4_096, good.len() - 4_096] {
         fs::write(&path, &good[..cut]).expect("writable");
-        assert!(damage_of(&path).contains("shorter"), "cut at {cut}");
+        assert!(
+            assert_rejected_and_replaced(&path).contains("shorter"),
+            "cut at {cut}"
+        );
     }
     fs::write(&path, [&good[..], &[0; 4_096]].concat()).expect("writable");
-    assert!(damage_of(&path).contains("longer"));
+    assert!(assert_rejected_and_replaced(&path).contains("longer"));
     let mut slots = good.clone();
     slots[24] ^= 1;
     fs::write(&path, &slots).expect("writable");
-    assert!(damage_of(&path).contains("checksum"));
-    // A sparse copy, which a full tmpfs could turn into a deadly one.
+    assert!(assert_rejected_and_replaced(&path).contains("checksum"));
+    // A sparse copy could cause SIGBUS in its readers when the tmpfs is full.
     let file = fs::File::create(&path).expect("writable");
     file.set_len(good.len() as u64).expect("writable");
     std::os::unix::fs::FileExt::write_all_at(&file, &good[..4_096], 0).expect("writable");
-    assert!(damage_of(&path).contains("sparse"));
-    // Damage inside: the writer looks at every slot, and `verify` does too.
+    assert!(assert_rejected_and_replaced(&path).contains("sparse"));
+    // Corrupt a name. Both the writer and `verify` check every slot.
     let at = good
         .windows(3)
         .rposition(|w| w == b"lll")
@@ -364,53 +387,52 @@ fn damaged_tables_are_set_aside_by_the_next_writer() {
     fs::write(&path, &name).expect("writable");
     let reader = Reader::open(&path).expect("the header is sound");
     assert_eq!(reader.verify().map(|v| v.problems.len()), Some(1));
-    assert!(set_aside(&path).contains("does not match its name"));
-    // A reader that was on it is led to the new one when it goes stale.
+    assert!(assert_writer_replaces(&path).contains("does not match its name"));
+    // A reader of the damaged file switches to the new file once the old one is stale.
     let late_ns = 100_000_000_000;
-    assert_eq!(reader.get(b"new", late_ns).entry(), Some(entry(5)));
+    assert_eq!(reader.get(b"new", late_ns).entry(), Some(numbered_entry(5)));
 }
 
 #[test]
 fn tables_of_another_layout_are_refused_and_left_alone() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let mut version = fs::read(&path).expect("readable");
     version[8] = 3;
     for length in [version.len(), 100] {
         fs::write(&path, &version[..length]).expect("writable");
-        for refusal in refusals(&path) {
+        for open_error in open_errors(&path) {
             let found = TableError::OtherVersion {
                 path: path.clone(),
                 found: 3,
             };
-            assert_eq!(refusal, found);
+            assert_eq!(open_error, found);
         }
     }
 }
 
 #[test]
 fn a_damaged_table_stays_where_it_is_until_there_is_room_for_another() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let good = fs::read(&path).expect("readable");
     fs::write(&path, &good[..4_096]).expect("writable");
-    // The new table's file would have too long a name.
+    // With this name, the name of the temporary file exceeds the filesystem's limit.
     let long = folder.path().join("t".repeat(240));
     fs::rename(&path, &long).expect("writable");
-    let refusal = Writer::open(&long, &options(64), 1).expect_err("no place for a new one");
-    assert!(matches!(refusal, TableError::Os { .. }), "{refusal}");
+    let open_error = Writer::open(&long, &writer_options(64), 1).expect_err("the name is too long");
+    assert!(matches!(open_error, TableError::Os { .. }), "{open_error}");
     assert_eq!(fs::read(&long).expect("readable"), &good[..4_096]);
     fs::rename(&long, &path).expect("writable");
     fs::remove_file(long.with_extension("lock")).expect("writable");
-    assert!(damage_of(&path).contains("shorter"));
+    assert!(assert_rejected_and_replaced(&path).contains("shorter"));
 }
 
 #[test]
 fn a_disk_is_refused_unless_allowed() {
-    // The build folder is on a disk wherever the sources are; elsewhere there
-    // is nothing to refuse.
+    // The build directory is normally on a disk. If it is on a tmpfs, there is nothing to test.
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("writable");
     let path = folder.path().join("table");
     fs::write(folder.path().join("of-the-operator"), b"").expect("writable");
@@ -419,21 +441,21 @@ fn a_disk_is_refused_unless_allowed() {
         eprintln!("skipped: the build folder is in memory");
         return;
     }
-    let refusal = Writer::open(&path, &options(64), 1).expect_err("a disk");
-    assert_eq!(refusal, TableError::NotInMemory { path: path.clone() });
+    let open_error = Writer::open(&path, &writer_options(64), 1).expect_err("a disk");
+    assert_eq!(open_error, TableError::NotInMemory { path: path.clone() });
     let left = fs::read_dir(folder.path()).expect("a folder").count();
     assert_eq!(left, 1, "nothing is left beside the operator's file");
     let anywhere = WriterOptions {
         any_filesystem: true,
-        ..options(64)
+        ..writer_options(64)
     };
-    drop(Writer::open(&path, &anywhere, 1).expect("a wish"));
+    drop(Writer::open(&path, &anywhere, 1).expect("any filesystem is allowed"));
     assert!(Reader::open(&path).is_ok());
 }
 
-/// Runs this test again in a mount namespace of its own, where it mounts what
-/// it likes; `script` gets the folder as `$1`. Says whether it could.
-fn again_in_a_namespace(test: &str, folder: &Path, script: &str) -> bool {
+/// Runs `test` again in a new mount namespace, after `script` has set up its mounts. The script
+/// receives `folder` as `$1`. Returns `false` if namespaces are unavailable.
+fn rerun_in_mount_namespace(test: &str, folder: &Path, script: &str) -> bool {
     let me = std::env::current_exe().expect("this program");
     let status = Command::new("unshare")
         .args(["--map-root-user", "--mount", "sh", "-c"])
@@ -460,88 +482,98 @@ fn again_in_a_namespace(test: &str, folder: &Path, script: &str) -> bool {
 #[test]
 fn a_full_filesystem_is_refused_and_nothing_is_lost() {
     let test = "a_full_filesystem_is_refused_and_nothing_is_lost";
-    let Some(place) = std::env::var_os("WATCHFIRE_TABLE_FOLDER") else {
-        let folder = folder();
-        again_in_a_namespace(
+    let Some(directory) = std::env::var_os("WATCHFIRE_TABLE_FOLDER") else {
+        let folder = tmpfs_dir();
+        rerun_in_mount_namespace(
             test,
             folder.path(),
             "mount -t tmpfs -o size=256k none \"$1\"",
         );
         return;
     };
-    let path = Path::new(&place).join("table");
-    let refusal = Writer::open(&path, &options(10_000), 1).expect_err("it takes megabytes");
+    let path = Path::new(&directory).join("table");
+    let open_error =
+        Writer::open(&path, &writer_options(10_000), 1).expect_err("it takes megabytes");
     assert!(
         matches!(
-            refusal,
+            open_error,
             TableError::FilesystemFull {
                 needed_bytes: 2_000_000..,
                 free_bytes: ..=262_144,
                 ..
             }
         ),
-        "{refusal}"
+        "{open_error}"
     );
-    let left: Vec<_> = fs::read_dir(&place).expect("a folder").flatten().collect();
+    let left: Vec<_> = fs::read_dir(&directory)
+        .expect("a folder")
+        .flatten()
+        .collect();
     assert_eq!(left.len(), 1, "nothing but the lock is left: {left:?}");
 
-    let mut writer = Writer::open(&path, &options(300), 1).expect("a small one fits");
+    let mut writer = Writer::open(&path, &writer_options(300), 1).expect("a small one fits");
     let reader = Reader::open(&path).expect("a table");
     let mut names = 0_u64;
-    let refusal = loop {
-        match writer.set(&names.to_le_bytes(), &entry(names)) {
+    let open_error = loop {
+        match writer.set(&names.to_le_bytes(), &numbered_entry(names)) {
             Ok(()) => names += 1,
-            Err(refusal) => break refusal,
+            Err(open_error) => break open_error,
         }
     };
     assert!(
-        matches!(refusal, TableError::FilesystemFull { .. }),
-        "{refusal}"
+        matches!(open_error, TableError::FilesystemFull { .. }),
+        "{open_error}"
     );
     assert!(names >= 300);
     for n in 0..names {
-        assert_eq!(reader.get(&n.to_le_bytes(), 1).entry(), Some(entry(n)));
+        assert_eq!(
+            reader.get(&n.to_le_bytes(), 1).entry(),
+            Some(numbered_entry(n))
+        );
     }
     writer
-        .set(&0_u64.to_le_bytes(), &entry(9))
+        .set(&0_u64.to_le_bytes(), &numbered_entry(9))
         .expect("known names are still written");
-    assert_eq!(reader.get(&0_u64.to_le_bytes(), 1).entry(), Some(entry(9)));
+    assert_eq!(
+        reader.get(&0_u64.to_le_bytes(), 1).entry(),
+        Some(numbered_entry(9))
+    );
 }
 
 #[test]
 fn a_read_only_filesystem_and_a_forbidden_folder_are_named() {
     let test = "a_read_only_filesystem_and_a_forbidden_folder_are_named";
-    let Some(place) = std::env::var_os("WATCHFIRE_TABLE_FOLDER") else {
-        let folder = folder();
-        again_in_a_namespace(test, folder.path(), "mount -t tmpfs -o ro none \"$1\"");
+    let Some(directory) = std::env::var_os("WATCHFIRE_TABLE_FOLDER") else {
+        let folder = tmpfs_dir();
+        rerun_in_mount_namespace(test, folder.path(), "mount -t tmpfs -o ro none \"$1\"");
         return;
     };
-    let path = Path::new(&place).join("table");
-    let refusal = Writer::open(&path, &options(64), 1).expect_err("read-only");
+    let path = Path::new(&directory).join("table");
+    let open_error = Writer::open(&path, &writer_options(64), 1).expect_err("read-only");
     assert!(
-        matches!(refusal, TableError::ReadOnlyFilesystem { .. }),
-        "{refusal}"
+        matches!(open_error, TableError::ReadOnlyFilesystem { .. }),
+        "{open_error}"
     );
 }
 
-/// What a stranger finds; run by the test below as another user.
+/// Reads the table as a child process. The next test runs this one as another user.
 #[test]
-fn strangers_read() {
+fn child_process_reads_table() {
     let Some(path) = std::env::var_os("WATCHFIRE_TABLE_OF_ANOTHER") else {
         return;
     };
     match Reader::open(Path::new(&path)) {
-        Ok(reader) => assert_eq!(reader.get(b"a", 1).entry(), Some(entry(1))),
+        Ok(reader) => assert_eq!(reader.get(b"a", 1).entry(), Some(numbered_entry(1))),
         Err(TableError::NotPermitted { doing: "read", .. }) => std::process::exit(13),
-        Err(refusal) => panic!("{refusal}"),
+        Err(open_error) => panic!("{open_error}"),
     }
 }
 
 #[test]
-fn the_group_may_read_and_others_are_told_that_they_may_not() {
+fn the_group_may_read_and_others_get_a_permission_error() {
     const NOBODY: u32 = 65_534;
     const GROUP: u32 = 54_321;
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("own");
     if !nix::unistd::geteuid().is_root() {
@@ -550,12 +582,12 @@ fn the_group_may_read_and_others_are_told_that_they_may_not() {
     }
     let grouped = WriterOptions {
         group: Some(GROUP),
-        ..options(64)
+        ..writer_options(64)
     };
     let mut writer = Writer::open(&path, &grouped, 1).expect("the folder is writable");
-    writer.set(b"a", &entry(1)).expect("it fits");
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
     assert_eq!(fs::metadata(&path).expect("it was made").gid(), GROUP);
-    // The program lies where only its builder may look, so a copy is run.
+    // Other users may be unable to access the build directory, so run a copy of the program.
     let program = folder.path().join("program");
     fs::copy(std::env::current_exe().expect("this program"), &program).expect("room");
     for (group, expected) in [(GROUP, 0), (NOBODY, 13)] {
@@ -563,7 +595,7 @@ fn the_group_may_read_and_others_are_told_that_they_may_not() {
             .args([format!("--reuid={NOBODY}"), format!("--regid={group}")])
             .arg("--clear-groups")
             .arg(&program)
-            .args(["--exact", "strangers_read"])
+            .args(["--exact", "child_process_reads_table"])
             .env("WATCHFIRE_TABLE_OF_ANOTHER", &path)
             .output()
             .expect("setpriv is part of every Linux")

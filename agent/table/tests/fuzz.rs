@@ -1,20 +1,19 @@
-//! Arbitrary bytes in place of a table: no panic, no hang, no read out of
-//! bounds. The words lie on the heap, and everything that reads them is safe
-//! code, so a read out of bounds would be a panic.
+//! Tests that a table of arbitrary bytes causes no panic, hang or out-of-bounds read. The table is
+//! on the heap and only safe code reads it, so an out-of-bounds read would panic.
 
 mod common;
 
 use std::time::{Duration, Instant};
 
-use common::{count, folder, mangle, small_table};
+use common::{corrupt_randomly, env_count, small_table_bytes, tmpfs_dir};
 use watchfire_table::layout::LayoutError;
 use watchfire_table::limits::{NAME_BYTES, PROBLEMS};
 use watchfire_table::sync::AtomicU64;
 use watchfire_table::{Stat, Verification, View};
 use watchfire_testkit::SeededRng;
 
-/// Reads everything that can be read; what opening said.
-fn read_everything(bytes: &[u8]) -> Result<(), LayoutError> {
+/// Runs every read operation on the table in `bytes`. Fails if its header is rejected.
+fn run_all_read_operations(bytes: &[u8]) -> Result<(), LayoutError> {
     let words: Vec<AtomicU64> = bytes
         .as_chunks()
         .0
@@ -45,17 +44,17 @@ fn read_everything(bytes: &[u8]) -> Result<(), LayoutError> {
 
 #[test]
 fn a_reader_survives_any_bytes() {
-    let files = count("WATCHFIRE_FUZZ_FILES", 3_000);
-    let folder = folder();
-    let good = small_table(folder.path());
-    assert_eq!(read_everything(&good), Ok(()));
+    let files = env_count("WATCHFIRE_FUZZ_FILES", 3_000);
+    let folder = tmpfs_dir();
+    let good = small_table_bytes(folder.path());
+    assert_eq!(run_all_read_operations(&good), Ok(()));
     let mut random = SeededRng::new(0xfeed_f00d);
     let mut opened = 0;
     let mut longest = Duration::ZERO;
     for _ in 0..files {
-        let bytes = mangle(&good, &mut random);
+        let bytes = corrupt_randomly(&good, &mut random);
         let start = Instant::now();
-        opened += u64::from(read_everything(&bytes).is_ok());
+        opened += u64::from(run_all_read_operations(&bytes).is_ok());
         longest = longest.max(start.elapsed());
     }
     println!("{opened} of {files} opened; the longest took {longest:?}");
@@ -67,11 +66,11 @@ fn a_reader_survives_any_bytes() {
 }
 
 #[test]
-fn sizes_that_contradict_are_refused_with_any_checksum() {
-    let folder = folder();
-    let good = small_table(folder.path());
+fn inconsistent_sizes_are_rejected_despite_a_valid_checksum() {
+    let folder = tmpfs_dir();
+    let good = small_table_bytes(folder.path());
     let mut random = SeededRng::new(99);
-    // All but the seed, which may be anything.
+    // Test the file size, arena size and capacity. The seed is skipped, because any value is valid.
     for field in [2, 4, 5] {
         for _ in 0..500 {
             let mut bytes = good.clone();
@@ -88,7 +87,7 @@ fn sizes_that_contradict_are_refused_with_any_checksum() {
             let checksum = watchfire_table::layout::hash_name(0, &bytes[..56]);
             bytes[56..64].copy_from_slice(&checksum.to_le_bytes());
             assert!(matches!(
-                read_everything(&bytes),
+                run_all_read_operations(&bytes),
                 Err(LayoutError::Corrupt(_))
             ));
         }

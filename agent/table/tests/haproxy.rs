@@ -1,5 +1,5 @@
-//! Real HAProxy obeys the table through its agent-check, with the example's
-//! configuration and the example's server.
+//! Tests that a real HAProxy follows the table through its agent-check, using the example
+//! configuration and the example server.
 
 mod common;
 
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::{folder, fresh_writer};
+use common::{open_fresh_writer, tmpfs_dir};
 use watchfire_table::{Entry, Reader, TableVerdict, WhenStale};
 use watchfire_testkit::{ProxyProcess, has_haproxy, program};
 use watchfire_wire::Cause;
@@ -26,7 +26,7 @@ const MAINT: [&str; 2] = ["0", "1"];
 const DRAIN_BY_HAND: [&str; 2] = ["2", "8"];
 const ORIGINS: [&str; 4] = ["origin-a", "origin-b", "origin-c", "origin-d"];
 
-/// HAProxy with the example's configuration.
+/// An HAProxy process that runs the example configuration.
 struct Haproxy {
     _process: ProxyProcess,
     socket: PathBuf,
@@ -53,9 +53,9 @@ impl Haproxy {
         Self { _process, socket }
     }
 
-    /// Each server's state: operational ("0" stopped, "2" running) and
-    /// administrative ("0" ready, "8" draining), as HAProxy numbers them.
-    fn states(&self) -> Option<HashMap<String, [String; 2]>> {
+    /// Returns each server's operational state ("0" stopped, "2" running) and administrative state
+    /// ("0" ready, "8" draining), as HAProxy encodes them.
+    fn server_states(&self) -> Option<HashMap<String, [String; 2]>> {
         let mut socket = UnixStream::connect(&self.socket).ok()?;
         socket.write_all(b"show servers state origins\n").ok()?;
         let mut table = String::new();
@@ -68,8 +68,8 @@ impl Haproxy {
         Some(servers.map(state).collect())
     }
 
-    /// Gives a command as an operator does, and returns the answer.
-    fn command(&self, command: &str) -> String {
+    /// Sends `command` to HAProxy's runtime API, as an operator would, and returns the response.
+    fn send_command(&self, command: &str) -> String {
         let mut socket = UnixStream::connect(&self.socket).expect("haproxy runs");
         writeln!(socket, "{command}").expect("haproxy reads");
         let mut answer = String::new();
@@ -77,11 +77,11 @@ impl Haproxy {
         answer
     }
 
-    /// Waits until a server has this weight, of a first one of 1.
+    /// Waits until the server `name` has the `expected` weight. Its initial weight is 1.
     fn await_weight(&self, name: &str, expected: &str) {
         let start = Instant::now();
         loop {
-            let weight = self.command(&format!("get weight origins/{name}"));
+            let weight = self.send_command(&format!("get weight origins/{name}"));
             if weight.starts_with(expected) {
                 return;
             }
@@ -93,11 +93,11 @@ impl Haproxy {
         }
     }
 
-    /// Waits until a server is in this state.
+    /// Waits until the server `name` has the `expected` operational and administrative states.
     fn await_state(&self, name: &str, expected: [&str; 2]) {
         let start = Instant::now();
         loop {
-            let states = self.states();
+            let states = self.server_states();
             let state = states.as_ref().and_then(|states| states.get(name));
             if state.is_some_and(|state| state == &expected) {
                 return;
@@ -116,9 +116,9 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     if !has_haproxy() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = fresh_writer(&path);
+    let mut writer = open_fresh_writer(&path);
     let mut set = |name: &str, verdict| {
         let entry = Entry {
             verdict,
@@ -153,12 +153,12 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     haproxy.await_state("origin-b", UP);
     haproxy.await_weight("origin-b", "1 ");
 
-    // What an operator sets by hand stays, whatever the verdict.
+    // A state that an operator has set manually is preserved, whatever the verdict.
     for (word, up, down) in [
         ("maint", MAINT, MAINT),
         ("drain", DRAIN_BY_HAND, ["0", "8"]),
     ] {
-        haproxy.command(&format!("set server origins/origin-b state {word}"));
+        haproxy.send_command(&format!("set server origins/origin-b state {word}"));
         for (verdict, state) in [
             (TableVerdict::Up, up),
             (TableVerdict::Down, down),
@@ -170,7 +170,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
             std::thread::sleep(Duration::from_millis(200));
             haproxy.await_state("origin-b", state);
         }
-        haproxy.command("set server origins/origin-b state ready");
+        haproxy.send_command("set server origins/origin-b state ready");
         haproxy.await_state("origin-b", UP);
     }
 }
@@ -180,7 +180,7 @@ fn haproxy_accepts_the_example_as_printed() {
     if !has_haproxy() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proxies/haproxy/haproxy.cfg");
     let check = Command::new(program("haproxy"))
         .current_dir(folder.path())
@@ -189,11 +189,11 @@ fn haproxy_accepts_the_example_as_printed() {
         .arg(example)
         .output()
         .expect("haproxy is installed");
-    let said = String::from_utf8_lossy(&check.stderr);
-    assert!(check.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&check.stderr);
+    assert!(check.status.success(), "{stderr}");
 }
 
-/// In a network of its own, where the example's ports are free.
+/// Runs HAProxy in its own network namespace, where the example's ports are free.
 #[test]
 fn haproxy_starts_with_the_example_as_printed() {
     let own_network = Command::new("unshare").args(["--net", "true"]).output();
@@ -201,7 +201,7 @@ fn haproxy_starts_with_the_example_as_printed() {
         eprintln!("skipped: no haproxy, or no right to a network namespace");
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let mut command = Command::new("unshare");
     command
         .current_dir(folder.path())

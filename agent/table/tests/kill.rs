@@ -1,7 +1,7 @@
-//! The writer dies at random instructions, again and again: the table always
-//! opens, each entry is old or new, and the next writer adopts it.
+//! Kills the writer repeatedly at random points. The table must always open, each entry must have
+//! its old or new value, and the next writer must adopt the table.
 //!
-//! `WATCHFIRE_KILLS=10000` for the long run.
+//! Set `WATCHFIRE_KILLS=10000` for a long run.
 
 mod common;
 
@@ -9,58 +9,60 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{count, entry, folder, is_whole, options};
+use common::{env_count, is_untorn, numbered_entry, tmpfs_dir, writer_options};
 use watchfire_table::{Entry, Lookup, Reader, Writer, monotonic_ns};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::NodeId;
 
-/// Names that are always in the table once the first writer has set them.
-const STEADY: u64 = 40;
+/// The number of names that always stay in the table after the first writer has set them.
+const PERMANENT_NAMES: u64 = 40;
 
-/// Where the doomed writer finds its table.
-const PLACE: &str = "WATCHFIRE_DOOMED_TABLE";
+/// The environment variable that passes the table's path to the child process.
+const TABLE_PATH_VARIABLE: &str = "WATCHFIRE_DOOMED_TABLE";
 
-fn steady(n: u64) -> String {
-    format!("steady-{}", n % STEADY)
+fn permanent_name(n: u64) -> String {
+    format!("steady-{}", n % PERMANENT_NAMES)
 }
 
-/// The doomed writer's life: adopts the table, then writes, grows, removes and
-/// moves until it is killed. Run by the test below as another process.
+/// Adopts the table, then keeps writing, removing names and moving to new files until it is killed.
+/// The next test runs this one as a child process.
 #[test]
-fn doomed_writer() {
-    let Some(path) = std::env::var_os(PLACE) else {
+fn child_process_writes_until_killed() {
+    let Some(path) = std::env::var_os(TABLE_PATH_VARIABLE) else {
         return;
     };
     let path = Path::new(&path);
-    // The one before may not be buried yet; its lock falls at any moment.
+    // The previous writer may still be exiting, so retry until its lock is released.
     let mut writer = loop {
-        match Writer::open(path, &options(64), monotonic_ns()) {
+        match Writer::open(path, &writer_options(64), monotonic_ns()) {
             Ok(writer) => break writer,
             Err(watchfire_table::TableError::SecondWriter { .. }) => {
                 std::thread::sleep(Duration::from_micros(100));
             }
-            Err(refusal) => panic!("{refusal}"),
+            Err(open_error) => panic!("{open_error}"),
         }
     };
-    // What its predecessors had not come to removing; else the table would grow
-    // with each death and move ever more rarely.
+    // Remove the temporary names that earlier writers left behind. Otherwise the table would grow
+    // with each kill and move less and less often.
     for name in writer.names() {
         if name.starts_with(b"passing") {
             writer.remove(&name);
         }
     }
     let start = writer
-        .get(steady(0).as_bytes())
-        .map_or(0, |e| e.since_ms + STEADY);
-    let mut n = start - start % STEADY;
+        .get(permanent_name(0).as_bytes())
+        .map_or(0, |e| e.since_ms + PERMANENT_NAMES);
+    let mut n = start - start % PERMANENT_NAMES;
     loop {
         let written = Entry {
             owner: Some(NodeId(n % 300 + 1)),
-            ..entry(n)
+            ..numbered_entry(n)
         };
-        writer.set(steady(n).as_bytes(), &written).expect("it fits");
-        // Passing names of all lengths fill slots and the arena and make the
-        // table move every few dozen writes.
+        writer
+            .set(permanent_name(n).as_bytes(), &written)
+            .expect("it fits");
+        // Temporary names of varying length fill the slots and the arena, which makes the table
+        // move every few dozen writes.
         let passing = |n: u64| format!("passing-{n}-{}", "x".repeat((n % 97) as usize));
         writer
             .set(passing(n).as_bytes(), &written)
@@ -73,32 +75,36 @@ fn doomed_writer() {
     }
 }
 
-fn doom(path: &Path) -> Child {
+fn spawn_writer_process(path: &Path) -> Child {
     let me = std::env::current_exe().expect("this program");
     Command::new(me)
-        .args(["--exact", "doomed_writer", "--nocapture"])
-        .env(PLACE, path)
+        .args([
+            "--exact",
+            "child_process_writes_until_killed",
+            "--nocapture",
+        ])
+        .env(TABLE_PATH_VARIABLE, path)
         .stdout(Stdio::null())
         .spawn()
-        .expect("a process more")
+        .expect("the child process starts")
 }
 
 #[test]
-fn a_writer_killed_anywhere_leaves_a_whole_table() {
-    let kills = count("WATCHFIRE_KILLS", 150);
-    let folder = folder();
+fn a_writer_killed_at_any_point_leaves_a_valid_table() {
+    let kills = env_count("WATCHFIRE_KILLS", 150);
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut random = SeededRng::new(count("WATCHFIRE_SEED", 0xdead));
-    // All steady names are there before the first death.
-    let mut writer = Writer::open(&path, &options(64), monotonic_ns()).expect("writable");
-    for n in 0..STEADY {
+    let mut random = SeededRng::new(env_count("WATCHFIRE_SEED", 0xdead));
+    // Insert all permanent names before the first kill.
+    let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");
+    for n in 0..PERMANENT_NAMES {
         writer
-            .set(steady(n).as_bytes(), &entry(n))
+            .set(permanent_name(n).as_bytes(), &numbered_entry(n))
             .expect("it fits");
     }
     drop(writer);
     let follower = Reader::open(&path).expect("a table");
-    let mut highest = vec![0; STEADY as usize];
+    let mut highest = vec![0; PERMANENT_NAMES as usize];
     let mut moves = 0;
     for kill in 0..kills {
         let writes = || Reader::open(&path).ok()?.stat(0).map(|s| s.writes);
@@ -106,29 +112,33 @@ fn a_writer_killed_anywhere_leaves_a_whole_table() {
         // below is too short for the table to move on a slow or emulated processor.
         let head_start = (kill % 2) * random.below(1_000);
         let before = writes().map(|writes| writes + head_start);
-        let mut child = doom(&path);
-        // From before its first word into the midst of its work.
-        let patience = Instant::now();
-        while kill % 8 != 0 && writes() <= before && patience.elapsed() < Duration::from_secs(20) {
+        let mut child = spawn_writer_process(&path);
+        // Vary the time of the kill, from before the first write to the middle of the work.
+        let wait_started = Instant::now();
+        while kill % 8 != 0
+            && writes() <= before
+            && wait_started.elapsed() < Duration::from_secs(20)
+        {
             std::hint::spin_loop();
         }
         std::thread::sleep(Duration::from_micros(random.below(1_500)));
-        child.kill().expect("it lives until now");
-        child.wait().expect("an own child");
+        child.kill().expect("the child is running");
+        child.wait().expect("the child can be reaped");
 
         let reader = Reader::open(&path).expect("the table always opens");
-        let checked = reader.verify().expect("nobody moves it now");
+        let checked = reader.verify().expect("no writer is running");
         assert_eq!(checked.problems, Vec::<String>::new(), "after kill {kill}");
         moves = reader.stat(0).map_or(moves, |s| s.generation);
-        for n in 0..STEADY {
-            let Lookup::Found { entry: found, .. } = reader.get(steady(n).as_bytes(), 1) else {
-                panic!("{} is lost after kill {kill}", steady(n));
+        for n in 0..PERMANENT_NAMES {
+            let Lookup::Found { entry: found, .. } = reader.get(permanent_name(n).as_bytes(), 1)
+            else {
+                panic!("{} is lost after kill {kill}", permanent_name(n));
             };
             assert!(
-                is_whole(&found) && found.since_ms % STEADY == n,
+                is_untorn(&found) && found.since_ms % PERMANENT_NAMES == n,
                 "{found:?}"
             );
-            // Old or new, but never older than what was seen before.
+            // An entry may be old or new, but never older than a value that was already seen.
             let seen = &mut highest[n as usize];
             assert!(found.since_ms >= *seen, "{found:?} after {seen}");
             *seen = found.since_ms;
@@ -136,15 +146,16 @@ fn a_writer_killed_anywhere_leaves_a_whole_table() {
     }
     println!(
         "{kills} kills, {moves} files, {} writes of each name",
-        highest[0] / STEADY
+        highest[0] / PERMANENT_NAMES
     );
     assert!(
         moves > kills / 4 && highest[0] > kills,
         "the writer worked: {moves} {highest:?}"
     );
-    // A handle from before the first death is led to the last file.
+    // A handle that was opened before the first kill must reach the last file.
     follower.refresh().expect("a table");
     assert_eq!(follower.stat(0).map(|s| s.generation), Some(moves));
-    let writer = Writer::open(&path, &options(64), monotonic_ns()).expect("the next adopts it");
-    assert!(writer.len() >= STEADY as usize);
+    let writer =
+        Writer::open(&path, &writer_options(64), monotonic_ns()).expect("the next adopts it");
+    assert!(writer.len() >= PERMANENT_NAMES as usize);
 }

@@ -1,5 +1,4 @@
-//! Whose files are believed, and what a former layout, a crowd of names and the
-//! POP's state come to.
+//! Tests file ownership checks, migration from the previous layout, hash seeding and the POP state.
 
 mod common;
 
@@ -8,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
-use common::{entry, folder, options};
+use common::{numbered_entry, tmpfs_dir, writer_options};
 use watchfire_table::{
     Condition, Notice, PopState, Reader, TableError, Verification, Writer, layout,
 };
@@ -16,8 +15,8 @@ use watchfire_table::{
 const NOBODY: u32 = 65_534;
 
 fn write_table(path: &Path) {
-    let mut writer = Writer::open(path, &options(64), 1).expect("the folder is writable");
-    writer.set(b"a", &entry(1)).expect("it fits");
+    let mut writer = Writer::open(path, &writer_options(64), 1).expect("the folder is writable");
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
 }
 
 fn is_root() -> bool {
@@ -28,7 +27,7 @@ fn is_root() -> bool {
     is_root
 }
 
-fn refused(path: &Path, owner: u32) -> TableError {
+fn other_owner_error(path: &Path, owner: u32) -> TableError {
     TableError::OtherOwner {
         path: path.to_owned(),
         owner,
@@ -41,22 +40,22 @@ fn a_table_or_a_lock_of_another_owner_is_refused_and_left_alone() {
     if !is_root() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     chown(&path, Some(NOBODY), None).expect("the superuser may");
     let before = fs::metadata(&path).expect("it is there");
-    let writer = Writer::open(&path, &options(64), 1).expect_err("nobody's");
-    assert_eq!(writer, refused(&path, NOBODY));
+    let writer = Writer::open(&path, &writer_options(64), 1).expect_err("nobody's");
+    assert_eq!(writer, other_owner_error(&path, NOBODY));
     assert!(writer.to_string().contains("/run/watchfire"), "{writer}");
     let reader = Reader::open(&path).expect_err("nobody's");
-    assert_eq!(reader, refused(&path, NOBODY));
+    assert_eq!(reader, other_owner_error(&path, NOBODY));
     assert_eq!(
         fs::metadata(&path).expect("it is there").mode(),
         before.mode()
     );
 
-    // The owner of the folder could put there what he likes.
+    // Readers trust the owner of the directory, who could replace the file anyway.
     chown(folder.path(), Some(NOBODY), None).expect("the superuser may");
     assert!(Reader::open(&path).is_ok());
     chown(folder.path(), Some(0), None).expect("the superuser may");
@@ -64,44 +63,44 @@ fn a_table_or_a_lock_of_another_owner_is_refused_and_left_alone() {
     fs::remove_file(&path).expect("writable");
     let lock = folder.path().join("table.lock");
     chown(&lock, Some(NOBODY), None).expect("the superuser may");
-    let locked = Writer::open(&path, &options(64), 1).expect_err("nobody's lock");
-    assert_eq!(locked, refused(&lock, NOBODY));
+    let locked = Writer::open(&path, &writer_options(64), 1).expect_err("nobody's lock");
+    assert_eq!(locked, other_owner_error(&lock, NOBODY));
     fs::remove_file(&lock).expect("writable");
     write_table(&path);
 }
 
-/// An attacker puts his own table where a reader will look next.
+/// Simulates an attacker who puts another table at the path that the reader will reopen.
 #[test]
 fn a_reader_does_not_follow_to_another_owners_file() {
     if !is_root() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     let reader = Reader::open(&path).expect("a table");
     fs::remove_file(&path).expect("writable");
-    drop(Writer::open(&path, &options(64), 1).expect("writable"));
+    drop(Writer::open(&path, &writer_options(64), 1).expect("writable"));
     chown(&path, Some(NOBODY), None).expect("the superuser may");
     let late_ns = 1 << 60;
-    assert_eq!(reader.refresh(), Err(refused(&path, NOBODY)));
-    assert_eq!(reader.get(b"a", late_ns).entry(), Some(entry(1)));
+    assert_eq!(reader.refresh(), Err(other_owner_error(&path, NOBODY)));
+    assert_eq!(reader.get(b"a", late_ns).entry(), Some(numbered_entry(1)));
 }
 
 #[test]
-fn who_may_write_a_table_may_cut_it_short_so_readers_want_none_but_the_owner() {
-    let folder = folder();
+fn readers_reject_a_table_that_others_can_write() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     write_table(&path);
     for mode in [0o660, 0o602] {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("own");
-        let refusal = Reader::open(&path).expect_err("others may write");
+        let open_error = Reader::open(&path).expect_err("others may write");
         let path = path.clone();
-        assert_eq!(refusal, TableError::WritableByOthers { path, mode });
+        assert_eq!(open_error, TableError::WritableByOthers { path, mode });
     }
     let generous = watchfire_table::WriterOptions {
         mode: 0o666,
-        ..options(64)
+        ..writer_options(64)
     };
     drop(Writer::open(&path, &generous, 1).expect("it adopts"));
     let mode = fs::metadata(&path).expect("it is there").mode();
@@ -109,33 +108,35 @@ fn who_may_write_a_table_may_cut_it_short_so_readers_want_none_but_the_owner() {
     assert!(Reader::open(&path).is_ok());
 }
 
-/// The finding: nobody could stop start and growth in a folder that everybody
-/// writes, by the names that files were made at.
+/// In a world-writable directory, another user must not be able to block the table's growth by
+/// creating a file with the name of the writer's temporary file.
 #[test]
-fn nobody_can_be_in_the_way_of_growth() {
+fn another_user_cannot_block_table_growth() {
     if !is_root() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o1777)).expect("own");
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     let theirs = folder.path().join("table.new");
     fs::write(&theirs, b"in the way").expect("writable");
     chown(&theirs, Some(NOBODY), None).expect("the superuser may");
     for n in 0..1_000_u64 {
-        writer.set(&n.to_le_bytes(), &entry(n)).expect("it grows");
+        writer
+            .set(&n.to_le_bytes(), &numbered_entry(n))
+            .expect("it grows");
     }
     assert!(writer.view().generation() > 3);
-    assert!(theirs.exists(), "it is not the writer's");
-    // Nor does anybody see the next name beforehand.
+    assert!(theirs.exists(), "another user's file is not removed");
+    // No temporary file remains that would reveal the next file's name.
     let names = fs::read_dir(folder.path()).expect("a folder").count();
     assert_eq!(names, 3, "the table, its lock and theirs");
 }
 
-/// Rewrites a table as its former layout had it.
-fn as_former(path: &Path) {
-    let mut writer = Writer::open(path, &options(64), 1).expect("writable");
+/// Rewrites the table at `path` in layout version 1.
+fn rewrite_as_layout_1(path: &Path) {
+    let mut writer = Writer::open(path, &writer_options(64), 1).expect("writable");
     let mut bytes = fs::read(path).expect("readable");
     let entries = writer.entries();
     for (name, _) in &entries {
@@ -168,47 +169,47 @@ fn as_former(path: &Path) {
 }
 
 #[test]
-fn a_table_of_the_former_layout_is_taken_over_with_all_it_says() {
-    let folder = folder();
+fn a_layout_1_table_is_migrated_with_all_entries() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     for n in 0..60_u64 {
         writer
-            .set(format!("origin-{n}").as_bytes(), &entry(n))
+            .set(format!("origin-{n}").as_bytes(), &numbered_entry(n))
             .expect("it fits");
     }
     drop(writer);
-    as_former(&path);
-    let refusal = Reader::open(&path).expect_err("readers read their own layout");
+    rewrite_as_layout_1(&path);
+    let open_error = Reader::open(&path).expect_err("readers read their own layout");
     let found = TableError::OtherVersion {
         path: path.clone(),
         found: 1,
     };
-    assert_eq!(refusal, found);
-    let mut writer = Writer::open(&path, &options(64), 1).expect("it takes over");
+    assert_eq!(open_error, found);
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("it takes over");
     let expected = Notice::TakenOver { path: path.clone() };
     assert_eq!(writer.take_notice(), Some(expected));
     let reader = Reader::open(&path).expect("a table of this layout");
     for n in 0..60_u64 {
         let found = reader.get(format!("origin-{n}").as_bytes(), 1).entry();
-        assert_eq!(found, Some(entry(n)), "{n}");
+        assert_eq!(found, Some(numbered_entry(n)), "{n}");
     }
     assert_eq!(writer.view().generation(), 2);
     assert!(Verification::of(&writer.view()).problems.is_empty());
 }
 
-/// The finding: names with one home slot in every table of every POP.
+/// Each table has its own hash seed, so no set of names can collide in every table.
 #[test]
-fn where_names_lie_differs_from_table_to_table() {
-    let folder = folder();
+fn slot_positions_differ_between_tables() {
+    let folder = tmpfs_dir();
     let slots: Vec<Vec<usize>> = ["one", "two"]
         .iter()
         .map(|table| {
             let path = folder.path().join(table);
-            let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
+            let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
             let names: Vec<_> = (0..40_u64).map(u64::to_le_bytes).collect();
             for name in &names {
-                writer.set(name, &entry(1)).expect("it fits");
+                writer.set(name, &numbered_entry(1)).expect("it fits");
             }
             let view = writer.view();
             let at = |name: &[u8; 8]| {
@@ -233,9 +234,9 @@ fn where_names_lie_differs_from_table_to_table() {
 
 #[test]
 fn the_state_of_the_pop_is_read_and_survives_a_move() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     let reader = Reader::open(&path).expect("a table");
     assert_eq!(reader.pop_state(), PopState::default());
     let braked = PopState {
@@ -245,36 +246,39 @@ fn the_state_of_the_pop_is_read_and_survives_a_move() {
     writer.set_pop_state(braked);
     assert_eq!(reader.pop_state(), braked);
     for n in 0..200_u64 {
-        writer.set(&n.to_le_bytes(), &entry(n)).expect("it grows");
+        writer
+            .set(&n.to_le_bytes(), &numbered_entry(n))
+            .expect("it grows");
     }
     assert_eq!(Reader::open(&path).expect("moved").pop_state(), braked);
     drop(writer);
-    let writer = Writer::open(&path, &options(64), 1).expect("it adopts");
+    let writer = Writer::open(&path, &writer_options(64), 1).expect("it adopts");
     assert_eq!(reader.refresh(), Ok(true));
     assert_eq!(
         reader.pop_state(),
         PopState::default(),
-        "another agent's life"
+        "a new writer resets the state"
     );
     drop(writer);
 }
 
-/// Runs as another user what `strangers_make` does.
+/// Creates a table as a child process. The next test runs this one as another user.
 #[test]
-fn strangers_make() {
+fn child_process_creates_table() {
     let Some(path) = std::env::var_os("WATCHFIRE_TABLE_TO_MAKE") else {
         return;
     };
     write_table(Path::new(&path));
 }
 
-/// In a folder that everybody writes, whoever comes first makes the table.
+/// In a world-writable directory, another user can create the table first. Neither readers nor the
+/// writer may trust that table.
 #[test]
-fn a_table_that_a_stranger_made_first_is_nobodys_word() {
+fn a_table_created_by_another_user_is_rejected() {
     if !is_root() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o1777)).expect("own");
     let path = folder.path().join("table");
     let program = folder.path().join("program");
@@ -283,15 +287,15 @@ fn a_table_that_a_stranger_made_first_is_nobodys_word() {
         .args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")])
         .arg("--clear-groups")
         .arg(&program)
-        .args(["--exact", "strangers_make"])
+        .args(["--exact", "child_process_creates_table"])
         .env("WATCHFIRE_TABLE_TO_MAKE", &path)
         .output()
         .expect("setpriv is part of every Linux");
     assert!(made.status.success(), "{made:?}");
     assert_eq!(
         Reader::open(&path).expect_err("theirs"),
-        refused(&path, NOBODY)
+        other_owner_error(&path, NOBODY)
     );
-    let refusal = Writer::open(&path, &options(64), 1).expect_err("theirs");
-    assert_eq!(refusal, refused(&path, NOBODY));
+    let open_error = Writer::open(&path, &writer_options(64), 1).expect_err("theirs");
+    assert_eq!(open_error, other_owner_error(&path, NOBODY));
 }

@@ -1,56 +1,62 @@
-//! A table that the last release wrote: this build's readers and writers take it.
+//! Tests that this build's readers and writers accept a table that the last release wrote.
 //!
-//! `released.txt` holds its words that are not zero, by their place. A release is recorded
-//! with `WATCHFIRE_RECORD=1 cargo test -p watchfire-table --test released`.
+//! `released.txt` holds the table's non-zero words with their offsets. To record a release, run
+//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-table --test released`.
 
 mod common;
 
 use std::fs;
 
-use common::{entry, folder, options};
+use common::{numbered_entry, tmpfs_dir, writer_options};
 use watchfire_table::{Entry, Reader, Writer};
 use watchfire_wire::NodeId;
 
 const RECORD: &str = include_str!("released.txt");
 
-/// Names of every manner, with what the table says of them.
-fn all() -> impl Iterator<Item = (String, Entry)> {
+/// Returns the short and long names in the recorded table, with their entries.
+fn expected_entries() -> impl Iterator<Item = (String, Entry)> {
     (1..8).map(|n| {
         let name = format!("origin-{n}{}", "-long".repeat((n % 3 * 9) as usize));
         let owner = Some(NodeId(n % 3 + 1));
-        (name, Entry { owner, ..entry(n) })
+        (
+            name,
+            Entry {
+                owner,
+                ..numbered_entry(n)
+            },
+        )
     })
 }
 
-/// The recorded bytes. The first line says how many words there are.
-fn recorded() -> Vec<u8> {
+/// Returns the bytes of the recorded table. The first line of the record is its length in words.
+fn recorded_table_bytes() -> Vec<u8> {
     let mut lines = RECORD.lines();
     let words: usize = lines.next().and_then(|it| it.parse().ok()).expect("a size");
     let mut bytes = vec![0; words * 8];
     for line in lines {
-        let (place, word) = line.split_once(' ').expect("a place and a word");
-        let place: usize = place.parse().expect("a place");
+        let (offset, word) = line.split_once(' ').expect("an offset and a word");
+        let offset: usize = offset.parse().expect("an offset");
         let word = u64::from_str_radix(word, 16).expect("a word");
-        bytes[place * 8..][..8].copy_from_slice(&word.to_le_bytes());
+        bytes[offset * 8..][..8].copy_from_slice(&word.to_le_bytes());
     }
     bytes
 }
 
-fn record() {
-    let folder = folder();
+fn record_table() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(16), 1).expect("the folder is writable");
-    for (name, entry) in all() {
+    let mut writer = Writer::open(&path, &writer_options(16), 1).expect("the folder is writable");
+    for (name, entry) in expected_entries() {
         writer.set(name.as_bytes(), &entry).expect("it fits");
     }
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
     let words = bytes.chunks_exact(8);
     let mut text = format!("{}\n", words.len());
-    for (place, word) in words.enumerate() {
+    for (offset, word) in words.enumerate() {
         let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
         if word != 0 {
-            text.push_str(&format!("{place} {word:x}\n"));
+            text.push_str(&format!("{offset} {word:x}\n"));
         }
     }
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
@@ -58,24 +64,24 @@ fn record() {
 }
 
 #[test]
-fn a_table_of_the_last_release_is_read_and_taken_over() {
+fn a_table_of_the_last_release_is_read_and_adopted() {
     if std::env::var_os("WATCHFIRE_RECORD").is_some() {
-        return record();
+        return record_table();
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    fs::write(&path, recorded()).expect("the folder is writable");
+    fs::write(&path, recorded_table_bytes()).expect("the folder is writable");
     fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640))
         .expect("it is ours");
     let holds_all = |reader: &Reader| {
         let found = reader.entries();
-        for (name, entry) in all() {
+        for (name, entry) in expected_entries() {
             let found = found.iter().find(|(it, _)| **it == *name.as_bytes());
             assert_eq!(found.map(|(_, it)| *it), Some(entry), "{name}");
         }
     };
     holds_all(&Reader::open(&path).expect("this build reads it"));
-    let mut writer = Writer::open(&path, &options(16), 1).expect("this build takes it over");
+    let mut writer = Writer::open(&path, &writer_options(16), 1).expect("this build takes it over");
     holds_all(&Reader::open(&path).expect("it is a table still"));
-    writer.set(b"new", &entry(1)).expect("it fits");
+    writer.set(b"new", &numbered_entry(1)).expect("it fits");
 }

@@ -1,12 +1,12 @@
-//! The one rule, held to the cases that hold the C library and the Lua files.
+//! Tests the routing rule with the same cases as the C library and the Lua reader.
 
 mod common;
 
-use common::{folder, rule_cases, rule_table};
+use common::{rule_cases, tmpfs_dir, write_rule_table};
 use watchfire_table::rule;
 use watchfire_table::{PoolRule, Reader, Usage, WhenStale};
 
-fn when_stale(word: &str) -> WhenStale {
+fn parse_when_stale(word: &str) -> WhenStale {
     match word {
         "static" => WhenStale::Static,
         "open" => WhenStale::Open,
@@ -14,7 +14,7 @@ fn when_stale(word: &str) -> WhenStale {
     }
 }
 
-fn usage_of(word: &str) -> Usage {
+fn parse_usage(word: &str) -> Usage {
     match word {
         "use" => Usage::Use,
         "last" => Usage::TryLast,
@@ -24,10 +24,10 @@ fn usage_of(word: &str) -> Usage {
 }
 
 #[test]
-fn each_case_of_the_rule() {
-    let folder = folder();
+fn the_routing_rule_passes_every_shared_case() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    rule_table(&path);
+    write_rule_table(&path);
     let reader = Reader::open(&path).expect("a table");
     for case in rule_cases() {
         let words: Vec<_> = case.split_whitespace().collect();
@@ -36,13 +36,13 @@ fn each_case_of_the_rule() {
             "stale" => Some(common::RULE_STALE_NS),
             _ => None,
         };
-        let when = when_stale(words[2]);
+        let when = parse_when_stale(words[2]);
         if words[0] == "one" {
             let found = match now_ns {
                 Some(now_ns) => reader.usage(words[3].as_bytes(), now_ns, when),
                 None => rule::usage(None, when),
             };
-            assert_eq!(found, usage_of(words[4]), "{case}");
+            assert_eq!(found, parse_usage(words[4]), "{case}");
             continue;
         }
         let pool_rule = PoolRule {
@@ -53,7 +53,7 @@ fn each_case_of_the_rule() {
         let (names, expected): (Vec<_>, Vec<_>) = words[6..]
             .iter()
             .map(|word| word.split_once('=').expect("NAME=USAGE"))
-            .map(|(name, usage)| (name.as_bytes(), usage_of(usage)))
+            .map(|(name, usage)| (name.as_bytes(), parse_usage(usage)))
             .unzip();
         let mut found = vec![Usage::default(); names.len()];
         let panic = match now_ns {

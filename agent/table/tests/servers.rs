@@ -1,16 +1,16 @@
-//! Matching a proxy's servers to origins, and detecting changes to the table.
+//! Tests the matching of a proxy's servers to origins, and the detection of changes to the table.
 
 mod common;
 
 use std::collections::HashSet;
 
-use common::{entry, folder, fresh_writer, options};
+use common::{numbered_entry, open_fresh_writer, tmpfs_dir, writer_options};
 use watchfire_table::{PoolRule, Reader, Server, Usage, Writer, monotonic_ns};
 
 const UP: u64 = 1;
 const DOWN: u64 = 2;
 
-fn candidates([pool, name, address, origin]: [&str; 4]) -> String {
+fn candidate_names([pool, name, address, origin]: [&str; 4]) -> String {
     let server = Server::new(pool.as_bytes(), name.as_bytes(), address.as_bytes());
     let server = server.with_origin(origin.as_bytes());
     let names = server.candidates();
@@ -31,17 +31,19 @@ fn candidates_run_from_the_most_specific_name_to_the_address() {
         (["p", "", "", ""], ""),
         ([&long, "s", "a:1", ""], "a:1"),
     ] {
-        assert_eq!(candidates(server), expected, "{server:?}");
+        assert_eq!(candidate_names(server), expected, "{server:?}");
     }
 }
 
 #[test]
 fn a_pool_uses_unmatched_servers_and_prefers_the_verdict_of_an_address() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = fresh_writer(&path);
+    let mut writer = open_fresh_writer(&path);
     for (name, verdict) in [("p/s", UP), ("p/s/a:1", DOWN), ("c:1", DOWN)] {
-        writer.set(name.as_bytes(), &entry(verdict)).unwrap();
+        writer
+            .set(name.as_bytes(), &numbered_entry(verdict))
+            .unwrap();
     }
     let reader = Reader::open(&path).unwrap();
     let servers = [
@@ -68,32 +70,32 @@ fn a_pool_uses_unmatched_servers_and_prefers_the_verdict_of_an_address() {
 #[test]
 fn the_version_changes_exactly_when_a_lookup_may() {
     const SECOND: u64 = 1_000_000_000;
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), SECOND).unwrap();
+    let mut writer = Writer::open(&path, &writer_options(64), SECOND).unwrap();
     let reader = Reader::open(&path).unwrap();
     let mut seen = HashSet::from([0]);
     let mut is_new = |now| seen.insert(reader.version(now));
     assert!(is_new(SECOND));
-    writer.set(b"a", &entry(UP)).unwrap();
+    writer.set(b"a", &numbered_entry(UP)).unwrap();
     assert!(is_new(SECOND), "an insertion");
-    writer.set(b"a", &entry(UP)).unwrap();
+    writer.set(b"a", &numbered_entry(UP)).unwrap();
     writer.heartbeat(SECOND + 1);
     assert!(!is_new(SECOND + 1), "a heartbeat and an unchanged entry");
-    writer.set(b"a", &entry(DOWN)).unwrap();
+    writer.set(b"a", &numbered_entry(DOWN)).unwrap();
     assert!(is_new(SECOND + 1), "an update");
     writer.remove(b"a");
     assert!(is_new(SECOND + 1), "a removal");
     assert!(is_new(100 * SECOND), "staleness");
     drop(writer);
-    let mut writer = Writer::open(&path, &options(64), 101 * SECOND).unwrap();
+    let mut writer = Writer::open(&path, &writer_options(64), 101 * SECOND).unwrap();
     assert!(is_new(101 * SECOND), "a new writer");
     for number in 0..200 {
         writer
-            .set(number.to_string().as_bytes(), &entry(UP))
+            .set(number.to_string().as_bytes(), &numbered_entry(UP))
             .unwrap();
     }
     assert!(is_new(101 * SECOND), "a larger file");
-    writer.set(b"0", &entry(DOWN)).unwrap();
+    writer.set(b"0", &numbered_entry(DOWN)).unwrap();
     assert!(is_new(101 * SECOND), "a write to that file");
 }

@@ -1,10 +1,10 @@
-//! What a table promises, over the heap and over files alike.
+//! Tests the table's guarantees with both heap and file storage.
 
 mod common;
 
 use std::collections::HashMap;
 
-use common::{entry, folder, options};
+use common::{numbered_entry, tmpfs_dir, writer_options};
 use proptest::prelude::*;
 use watchfire_table::limits::{NAME_BYTES, OWNERS};
 use watchfire_table::{
@@ -12,25 +12,26 @@ use watchfire_table::{
 };
 use watchfire_wire::NodeId;
 
-/// Looks a name up at a time.
-type Read = Box<dyn FnMut(&[u8], u64) -> Lookup>;
+/// A function that looks up a name at a given time in nanoseconds.
+type LookupFn = Box<dyn FnMut(&[u8], u64) -> Lookup>;
 
-/// A place for a table and a reader of it.
-trait Place {
+/// A storage backend on which a test can open writers and readers.
+trait Storage {
     type Home: Home;
-    fn writer(&self, capacity: usize, now_ns: u64) -> Writer<Self::Home>;
-    /// Opens a reader on the table as it is now.
-    fn reader(&self) -> Read;
+    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<Self::Home>;
+    /// Opens a reader on the current table.
+    fn open_reader(&self) -> LookupFn;
 }
 
 struct Heap(HeapHome);
 
-impl Place for Heap {
+impl Storage for Heap {
     type Home = HeapHome;
-    fn writer(&self, capacity: usize, now_ns: u64) -> Writer<HeapHome> {
-        Writer::open_in(self.0.clone(), &options(capacity), now_ns).expect("the heap has room")
+    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<HeapHome> {
+        Writer::open_in(self.0.clone(), &writer_options(capacity), now_ns)
+            .expect("the heap has room")
     }
-    fn reader(&self) -> Read {
+    fn open_reader(&self) -> LookupFn {
         let mut reader = HeapReader::open(&self.0).expect("a table is there");
         Box::new(move |name, now_ns| reader.get(name, now_ns))
     }
@@ -38,43 +39,47 @@ impl Place for Heap {
 
 struct Files(tempfile::TempDir);
 
-impl Place for Files {
+impl Storage for Files {
     type Home = watchfire_table::FileHome;
-    fn writer(&self, capacity: usize, now_ns: u64) -> Writer {
-        Writer::open(&self.0.path().join("table"), &options(capacity), now_ns)
-            .expect("the folder is writable")
+    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer {
+        Writer::open(
+            &self.0.path().join("table"),
+            &writer_options(capacity),
+            now_ns,
+        )
+        .expect("the folder is writable")
     }
-    fn reader(&self) -> Read {
+    fn open_reader(&self) -> LookupFn {
         let reader = Reader::open(&self.0.path().join("table")).expect("a table is there");
         Box::new(move |name, now_ns| reader.get(name, now_ns))
     }
 }
 
-/// Runs one test over both kinds of place.
-macro_rules! over_both {
+/// Runs each named test with both heap and file storage.
+macro_rules! test_both_storages {
     ($($name:ident)*) => {
         mod heap {
             $(#[test] fn $name() { super::$name(&super::Heap(Default::default())); })*
         }
         mod files {
-            $(#[test] fn $name() { super::$name(&super::Files(super::folder())); })*
+            $(#[test] fn $name() { super::$name(&super::Files(super::tmpfs_dir())); })*
         }
     };
 }
 
-over_both! {
-    names_of_any_bytes_are_told_apart
+test_both_storages! {
+    names_of_any_bytes_are_distinguished
     removed_names_are_gone_and_come_back
-    growth_leaves_no_gap
-    churn_leaves_the_size_where_it_was
+    entries_stay_readable_during_growth
+    churn_keeps_the_file_size_bounded
     an_adopted_table_keeps_its_verdicts
     more_owners_than_fit_are_compacted
     freshness_is_the_heartbeats_age
     refused_names_change_nothing
 }
 
-fn names_of_any_bytes_are_told_apart(place: &impl Place) {
-    let mut writer = place.writer(4_096, 1);
+fn names_of_any_bytes_are_distinguished(storage: &impl Storage) {
+    let mut writer = storage.open_writer(4_096, 1);
     let mut names: Vec<Vec<u8>> = Vec::new();
     for length in [1, 2, 7, 8, 9, 15, 16, 71, 72, 73, 80, 254, NAME_BYTES] {
         names.push(vec![0; length]);
@@ -85,11 +90,17 @@ fn names_of_any_bytes_are_told_apart(place: &impl Place) {
         names.push(last);
     }
     for (n, name) in names.iter().enumerate() {
-        writer.set(name, &entry(n as u64)).expect("it fits");
+        writer
+            .set(name, &numbered_entry(n as u64))
+            .expect("it fits");
     }
-    let mut get = place.reader();
+    let mut get = storage.open_reader();
     for (n, name) in names.iter().enumerate() {
-        assert_eq!(get(name, 1).entry(), Some(entry(n as u64)), "{name:?}");
+        assert_eq!(
+            get(name, 1).entry(),
+            Some(numbered_entry(n as u64)),
+            "{name:?}"
+        );
     }
     for absent in [&b""[..], b"aab", &[b'a'; 70], &[0; 300]] {
         assert!(matches!(get(absent, 1), Lookup::NotInTable { .. }));
@@ -101,37 +112,39 @@ fn names_of_any_bytes_are_told_apart(place: &impl Place) {
     );
 }
 
-fn removed_names_are_gone_and_come_back(place: &impl Place) {
-    let mut writer = place.writer(64, 1);
-    let mut get = place.reader();
-    writer.set(b"a", &entry(1)).expect("it fits");
-    writer.set(b"b", &entry(2)).expect("it fits");
+fn removed_names_are_gone_and_come_back(storage: &impl Storage) {
+    let mut writer = storage.open_writer(64, 1);
+    let mut get = storage.open_reader();
+    writer.set(b"a", &numbered_entry(1)).expect("it fits");
+    writer.set(b"b", &numbered_entry(2)).expect("it fits");
     assert!(writer.remove(b"a"));
     assert!(!writer.remove(b"a"));
     assert!(!writer.remove(b"never"));
     assert_eq!(
         (get(b"a", 1).entry(), get(b"b", 1).entry()),
-        (None, Some(entry(2)))
+        (None, Some(numbered_entry(2)))
     );
     assert_eq!(writer.names(), [b"b"]);
-    writer.set(b"a", &entry(3)).expect("it fits");
-    assert_eq!(get(b"a", 1).entry(), Some(entry(3)));
+    writer.set(b"a", &numbered_entry(3)).expect("it fits");
+    assert_eq!(get(b"a", 1).entry(), Some(numbered_entry(3)));
     assert_eq!(writer.len(), 2);
 }
 
-fn growth_leaves_no_gap(place: &impl Place) {
-    let mut writer = place.writer(64, 1);
-    let mut get = place.reader();
+fn entries_stay_readable_during_growth(storage: &impl Storage) {
+    let mut writer = storage.open_writer(64, 1);
+    let mut get = storage.open_reader();
     let name = |n: u64| match n % 3 {
         0 => format!("origin-{n}-{}", "x".repeat(100)),
         _ => format!("origin-{n}"),
     };
     for n in 0..3_000 {
-        writer.set(name(n).as_bytes(), &entry(n)).expect("it grows");
-        // The newest, the oldest and one between, at every step.
+        writer
+            .set(name(n).as_bytes(), &numbered_entry(n))
+            .expect("it grows");
+        // At every step, check the newest name, the oldest name and one in between.
         for old in [n, 0, n / 2] {
             let found = get(name(old).as_bytes(), 1);
-            assert_eq!(found.entry(), Some(entry(old)), "{old} of {n}");
+            assert_eq!(found.entry(), Some(numbered_entry(old)), "{old} of {n}");
         }
     }
     assert!(writer.view().generation() > 5);
@@ -147,14 +160,14 @@ fn growth_leaves_no_gap(place: &impl Place) {
     assert_eq!((stat.live, stat.used), (3_000, 3_000));
 }
 
-fn churn_leaves_the_size_where_it_was(place: &impl Place) {
-    let mut writer = place.writer(256, 1);
+fn churn_keeps_the_file_size_bounded(storage: &impl Storage) {
+    let mut writer = storage.open_writer(256, 1);
     let file_bytes = |writer: &Writer<_>| Stat::of(&writer.view(), 0).file_bytes;
     let before = file_bytes(&writer);
     for n in 0..20_000_u64 {
         let name = |n: u64| format!("{n}-{}", "y".repeat((n % 90) as usize));
         writer
-            .set(name(n).as_bytes(), &entry(n))
+            .set(name(n).as_bytes(), &numbered_entry(n))
             .expect("there is room");
         if n >= 40 {
             assert!(writer.remove(name(n - 40).as_bytes()));
@@ -165,33 +178,41 @@ fn churn_leaves_the_size_where_it_was(place: &impl Place) {
     assert!(writer.view().generation() > 50);
 }
 
-fn an_adopted_table_keeps_its_verdicts(place: &impl Place) {
-    let mut writer = place.writer(64, 1);
+fn an_adopted_table_keeps_its_verdicts(storage: &impl Storage) {
+    let mut writer = storage.open_writer(64, 1);
     for n in 0..50_u64 {
-        writer.set(&n.to_le_bytes(), &entry(n)).expect("it fits");
+        writer
+            .set(&n.to_le_bytes(), &numbered_entry(n))
+            .expect("it fits");
     }
     writer.remove(&3_u64.to_le_bytes());
-    let mut get = place.reader();
+    let mut get = storage.open_reader();
     drop(writer);
-    let mut writer = place.writer(64, 5_000);
+    let mut writer = storage.open_writer(64, 5_000);
     assert_eq!(writer.len(), 49);
-    assert_eq!(writer.get(&4_u64.to_le_bytes()), Some(entry(4)));
+    assert_eq!(writer.get(&4_u64.to_le_bytes()), Some(numbered_entry(4)));
     writer
-        .set(&4_u64.to_le_bytes(), &entry(400))
+        .set(&4_u64.to_le_bytes(), &numbered_entry(400))
         .expect("it fits");
-    // A reader that was open all the while sees the new writer's words.
-    assert_eq!(get(&4_u64.to_le_bytes(), 5_000).entry(), Some(entry(400)));
+    // A reader that stayed open throughout sees the new writer's updates.
+    assert_eq!(
+        get(&4_u64.to_le_bytes(), 5_000).entry(),
+        Some(numbered_entry(400))
+    );
     drop(writer);
-    // A wish for more room is granted on adoption.
-    let writer = place.writer(5_000, 6_000);
+    // A writer that requests a larger capacity grows the table when it adopts it.
+    let writer = storage.open_writer(5_000, 6_000);
     assert_eq!(Stat::of(&writer.view(), 0).capacity, 5_000);
-    assert_eq!(get(&5_u64.to_le_bytes(), 6_000).entry(), Some(entry(5)));
+    assert_eq!(
+        get(&5_u64.to_le_bytes(), 6_000).entry(),
+        Some(numbered_entry(5))
+    );
     assert_eq!(writer.len(), 49);
 }
 
-fn more_owners_than_fit_are_compacted(place: &impl Place) {
-    let mut writer = place.writer(64, 1);
-    let mut get = place.reader();
+fn more_owners_than_fit_are_compacted(storage: &impl Storage) {
+    let mut writer = storage.open_writer(64, 1);
+    let mut get = storage.open_reader();
     for n in 1..=3 * OWNERS as u64 {
         let owner = NodeId(n);
         writer
@@ -199,7 +220,7 @@ fn more_owners_than_fit_are_compacted(place: &impl Place) {
             .expect("it moves");
         let written = Entry {
             owner: Some(owner),
-            ..entry(n)
+            ..numbered_entry(n)
         };
         writer.set(b"origin", &written).expect("it fits");
         assert_eq!(get(b"origin", 1).entry(), Some(written));
@@ -214,10 +235,10 @@ fn more_owners_than_fit_are_compacted(place: &impl Place) {
     assert_eq!(view.owner_name(NodeId(1), &mut name), None);
 }
 
-fn freshness_is_the_heartbeats_age(place: &impl Place) {
+fn freshness_is_the_heartbeats_age(storage: &impl Storage) {
     const S: u64 = 1_000_000_000;
-    let mut writer = place.writer(64, 100 * S);
-    let mut get = place.reader();
+    let mut writer = storage.open_writer(64, 100 * S);
+    let mut get = storage.open_reader();
     let mut fresh = |now_ns| {
         let found = get(b"absent", now_ns).freshness();
         (found.fresh, found.age_ns)
@@ -229,16 +250,20 @@ fn freshness_is_the_heartbeats_age(place: &impl Place) {
     assert_eq!(fresh(105 * S), (true, S));
     // The reader's clock was read a moment before the heartbeat.
     assert_eq!(fresh(104 * S - 5), (true, 0));
-    // A heartbeat of an earlier boot.
+    // A heartbeat that is far in the future dates from an earlier boot.
     assert_eq!(fresh(7 * S), (false, u64::MAX));
 }
 
-fn refused_names_change_nothing(place: &impl Place) {
-    let mut writer = place.writer(64, 1);
-    assert!(writer.set(b"", &entry(1)).is_err());
-    assert!(writer.set(&[1; NAME_BYTES + 1], &entry(1)).is_err());
+fn refused_names_change_nothing(storage: &impl Storage) {
+    let mut writer = storage.open_writer(64, 1);
+    assert!(writer.set(b"", &numbered_entry(1)).is_err());
+    assert!(
+        writer
+            .set(&[1; NAME_BYTES + 1], &numbered_entry(1))
+            .is_err()
+    );
     assert!(writer.is_empty());
-    assert!(writer.set(&[1; NAME_BYTES], &entry(1)).is_ok());
+    assert!(writer.set(&[1; NAME_BYTES], &numbered_entry(1)).is_ok());
 }
 
 #[derive(Clone, Debug)]
@@ -248,7 +273,7 @@ enum Step {
     Reopen,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (any::<u8>(), any::<u64>()).prop_map(|(name, n)| Step::Set(name, n)),
         4 => any::<u8>().prop_map(Step::Remove),
@@ -259,19 +284,19 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is done to it, a table says what a map says.
+    /// After any sequence of operations, a table has the same contents as a `HashMap`.
     #[test]
-    fn a_table_is_a_map(steps in prop::collection::vec(step(), 1..400)) {
-        let place = Heap(HeapHome::new());
-        let mut writer = place.writer(64, 1);
-        let mut get = place.reader();
+    fn a_table_is_a_map(steps in prop::collection::vec(step_strategy(), 1..400)) {
+        let storage = Heap(HeapHome::new());
+        let mut writer = storage.open_writer(64, 1);
+        let mut get = storage.open_reader();
         let mut model: HashMap<Vec<u8>, Entry> = HashMap::new();
         let name = |n: u8| vec![n; 1 + usize::from(n % 100)];
         for step in steps {
             match step {
                 Step::Set(n, value) => {
-                    writer.set(&name(n), &entry(value)).expect("it fits");
-                    model.insert(name(n), entry(value));
+                    writer.set(&name(n), &numbered_entry(value)).expect("it fits");
+                    model.insert(name(n), numbered_entry(value));
                 }
                 Step::Remove(n) => {
                     let was_there = writer.remove(&name(n));
@@ -279,7 +304,7 @@ proptest! {
                 }
                 Step::Reopen => {
                     drop(writer);
-                    writer = place.writer(64, 1);
+                    writer = storage.open_writer(64, 1);
                 }
             }
             prop_assert_eq!(writer.len(), model.len());

@@ -3,8 +3,8 @@
 //! The header is the contract, and a test compiles it and compares it with this crate. No function
 //! unwinds into C: lookups cannot panic, and a panic in an `extern "C"` function aborts.
 
-// Pointers from C are only as good as the caller's word. Each block names
-// which word it takes.
+// The validity of pointers from C depends on the caller. Each unsafe block states which of the
+// caller's guarantees it relies on.
 #![allow(unsafe_code)]
 
 pub mod report;
@@ -22,7 +22,8 @@ use watchfire_table::{Cursor, Lookup, Moved, PoolRule, Reader, Server, Usage, Wh
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
-/// Opens a table.
+/// Opens the table at `path` and stores its handle in `table`. Returns 0, or a negative errno with
+/// a message in `error`.
 ///
 /// # Safety
 /// `path` must be a NUL-terminated string, `table` must be writable, and `error` must point to
@@ -34,39 +35,39 @@ pub unsafe extern "C" fn watchfire_open(
     error: *mut c_char,
     error_bytes: usize,
 ) -> c_int {
-    // SAFETY: `path` is a string by the caller's word.
+    // SAFETY: The caller guarantees that `path` is NUL-terminated.
     let path = unsafe { CStr::from_ptr(path) };
     let path = Path::new(OsStr::from_bytes(path.to_bytes()));
     let (reader, code) = match Reader::open(path) {
         Ok(reader) => (Box::into_raw(Box::new(reader)), 0),
-        Err(refusal) => {
+        Err(open_error) => {
             if error_bytes > 0 {
-                let words = refusal.to_string();
-                let kept = words.len().min(error_bytes - 1);
-                // SAFETY: `error` has `error_bytes` writable bytes by the
-                // caller's word, and `kept` is less.
+                let message = open_error.to_string();
+                let copied = message.len().min(error_bytes - 1);
+                // SAFETY: The caller guarantees that `error` has `error_bytes` writable bytes, and
+                // `copied` is less than `error_bytes`, so the text and its NUL both fit.
                 unsafe {
-                    error.copy_from_nonoverlapping(words.as_ptr().cast(), kept);
-                    error.add(kept).write(0);
+                    error.copy_from_nonoverlapping(message.as_ptr().cast(), copied);
+                    error.add(copied).write(0);
                 }
             }
-            (std::ptr::null_mut(), -refusal.errno())
+            (std::ptr::null_mut(), -open_error.errno())
         }
     };
-    // SAFETY: `table` may be written by the caller's word.
+    // SAFETY: The caller guarantees that `table` is writable.
     unsafe { table.write(reader) };
     code
 }
 
-/// Closes a handle.
+/// Closes a table handle and frees its memory.
 ///
 /// # Safety
 /// `table` must be null or come from [`watchfire_open`], and must not be used afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_close(table: *mut Reader) {
     if !table.is_null() {
-        // SAFETY: it came from `Box::into_raw` in `watchfire_open`, and the
-        // caller gives it up.
+        // SAFETY: The pointer came from `Box::into_raw` in `watchfire_open`, and the caller no
+        // longer uses it.
         drop(unsafe { Box::from_raw(table) });
     }
 }
@@ -84,12 +85,12 @@ pub unsafe extern "C" fn watchfire_lookup(
     now_ns: u64,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: by the caller's word.
-    let name = unsafe { bytes(name, name_bytes) };
-    // SAFETY: `table` is open by the caller's word.
+    // SAFETY: The caller guarantees that `name` points to `name_bytes` readable bytes.
+    let name = unsafe { bytes_from_raw(name, name_bytes) };
+    // SAFETY: The caller guarantees that `table` is open.
     let found = unsafe { &*table }.get(name, now_ns);
-    // SAFETY: by the caller's word.
-    unsafe { give(found.into(), answer) }
+    // SAFETY: The caller guarantees that `answer` is writable or null.
+    unsafe { write_answer(found.into(), answer) }
 }
 
 /// Looks a name up like [`watchfire_lookup`].
@@ -98,7 +99,7 @@ pub unsafe extern "C" fn watchfire_lookup(
 /// advance cannot locate the name.
 ///
 /// # Safety
-/// As for [`watchfire_lookup`].
+/// The requirements of [`watchfire_lookup`] apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_lookup_hashed(
     table: *const Reader,
@@ -108,7 +109,7 @@ pub unsafe extern "C" fn watchfire_lookup_hashed(
     now_ns: u64,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: the caller meets the requirements of `watchfire_lookup`.
+    // SAFETY: The caller meets the requirements of `watchfire_lookup`.
     unsafe { watchfire_lookup(table, name, name_bytes, now_ns, answer) }
 }
 
@@ -118,8 +119,8 @@ pub unsafe extern "C" fn watchfire_lookup_hashed(
 /// `name` must point to `name_bytes` readable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_hash(name: *const c_void, name_bytes: usize) -> u64 {
-    // SAFETY: the caller guarantees that these bytes are readable.
-    hash_name(0, unsafe { bytes(name, name_bytes) })
+    // SAFETY: The caller guarantees that these bytes are readable.
+    hash_name(0, unsafe { bytes_from_raw(name, name_bytes) })
 }
 
 /// Returns whether to use an origin.
@@ -135,14 +136,14 @@ pub unsafe extern "C" fn watchfire_use(
     when_stale: c_int,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: by the caller's word.
-    let name = unsafe { bytes(name, name_bytes) };
-    // SAFETY: `table` is open or null by the caller's word.
+    // SAFETY: The caller guarantees that `name` points to `name_bytes` readable bytes.
+    let name = unsafe { bytes_from_raw(name, name_bytes) };
+    // SAFETY: The caller guarantees that `table` is open or null.
     let table = unsafe { table.as_ref() };
     let found = table.map(|table| table.get(name, now_ns));
-    let usage = rule::usage(found.as_ref(), stale_choice(when_stale));
-    // SAFETY: by the caller's word.
-    unsafe { give(found.map_or(NO_TABLE, Answer::from), answer) };
+    let usage = rule::usage(found.as_ref(), when_stale_from_c(when_stale));
+    // SAFETY: The caller guarantees that `answer` is writable or null.
+    unsafe { write_answer(found.map_or(NO_TABLE, Answer::from), answer) };
     c_int::from(usage as u8)
 }
 
@@ -160,13 +161,13 @@ pub unsafe extern "C" fn watchfire_pool(
     pool_rule: *const Rule,
     usages: *mut u8,
 ) -> c_int {
-    let look = |table: &Reader, at: usize| {
-        // SAFETY: `at` is less than `count`, and the caller guarantees so many valid names.
-        let name = unsafe { bytes((*names.add(at)).bytes, (*names.add(at)).length) };
+    let lookup_at = |table: &Reader, at: usize| {
+        // SAFETY: `at` is less than `count`, and the caller guarantees `count` valid names.
+        let name = unsafe { bytes_from_raw((*names.add(at)).bytes, (*names.add(at)).length) };
         Some(table.get(name, now_ns))
     };
-    // SAFETY: the caller meets the same requirements.
-    unsafe { decide_pool(table, count, pool_rule, usages, look) }
+    // SAFETY: The caller's guarantees include the requirements of `apply_pool_rule`.
+    unsafe { apply_pool_rule(table, count, pool_rule, usages, lookup_at) }
 }
 
 /// Finds the origin that a proxy's server matches.
@@ -182,18 +183,20 @@ pub unsafe extern "C" fn watchfire_match(
     name: *mut c_char,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: the caller guarantees that both are valid for the duration of this call.
-    let (table, server) = unsafe { (table.as_ref(), (*server).read()) };
+    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
+    // are valid for the duration of this call.
+    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
     let found = table.and_then(|table| table.find(&server, now_ns));
     let missing = |table: &Reader| Lookup::NotInTable {
         freshness: table.freshness(now_ns),
     };
     let lookup = found.map(|it| it.1).or_else(|| table.map(missing));
     let origin = found.as_ref().map_or(&[][..], |it| it.0.as_bytes());
-    // SAFETY: the caller guarantees the space for any origin name, and a valid `answer`.
+    // SAFETY: The caller guarantees that `name` has space for any origin name, and that `answer` is
+    // writable or null.
     unsafe {
         name.copy_from_nonoverlapping(origin.as_ptr().cast(), origin.len());
-        give(lookup.map_or(NO_TABLE, Answer::from), answer);
+        write_answer(lookup.map_or(NO_TABLE, Answer::from), answer);
     }
     origin.len() as c_int
 }
@@ -211,38 +214,39 @@ pub unsafe extern "C" fn watchfire_route(
     pool_rule: *const Rule,
     usages: *mut u8,
 ) -> c_int {
-    let look = |table: &Reader, at: usize| {
-        // SAFETY: `at` is less than `count`, and the caller guarantees so many valid servers.
-        let server = unsafe { (*servers.add(at)).read() };
+    let lookup_at = |table: &Reader, at: usize| {
+        // SAFETY: `at` is less than `count`, and the caller guarantees `count` valid servers.
+        let server = unsafe { (*servers.add(at)).as_server() };
         Some(table.find(&server, now_ns)?.1)
     };
-    // SAFETY: the caller meets the same requirements.
-    unsafe { decide_pool(table, count, pool_rule, usages, look) }
+    // SAFETY: The caller's guarantees include the requirements of `apply_pool_rule`.
+    unsafe { apply_pool_rule(table, count, pool_rule, usages, lookup_at) }
 }
 
-/// Applies the pool rule to `count` origins, which `look` looks up by index.
+/// Applies the pool rule to `count` origins, which `lookup_at` looks up by index.
 ///
 /// # Safety
-/// `table` must be open or null. Unless `count` is 0, `pool_rule` must be readable and `usages` must
-/// point to `count` writable bytes.
-unsafe fn decide_pool(
+/// `table` must be open or null. Unless `count` is 0, `pool_rule` must be readable and `usages`
+/// must point to `count` writable bytes.
+unsafe fn apply_pool_rule(
     table: *const Reader,
     count: usize,
     pool_rule: *const Rule,
     usages: *mut u8,
-    look: impl Fn(&Reader, usize) -> Option<Lookup>,
+    lookup_at: impl Fn(&Reader, usize) -> Option<Lookup>,
 ) -> c_int {
     if count == 0 {
         return 0;
     }
-    // SAFETY: the caller guarantees the pointers. A `Usage` is one byte, and zero is one of its
-    // values, so the zeroed bytes are a valid slice.
+    // SAFETY: The caller guarantees that `table` is open or null, `pool_rule` is readable, and
+    // `usages` has `count` writable bytes. A `Usage` is one byte, and zero is one of its values, so
+    // the zeroed bytes are a valid slice.
     let (table, pool_rule, usages) = unsafe {
         usages.write_bytes(0, count);
         let usages = slice::from_raw_parts_mut(usages.cast::<Usage>(), count);
-        (table.as_ref(), (*pool_rule).read(), usages)
+        (table.as_ref(), (*pool_rule).to_pool_rule(), usages)
     };
-    c_int::from(rule::pool(&pool_rule, |at| look(table?, at), usages))
+    c_int::from(rule::pool(&pool_rule, |at| lookup_at(table?, at), usages))
 }
 
 /// Returns a value that changes whenever the result of a lookup may have changed.
@@ -251,7 +255,7 @@ unsafe fn decide_pool(
 /// `table` must be open or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_version(table: *const Reader, now_ns: u64) -> u64 {
-    // SAFETY: the caller guarantees that `table` is open or null.
+    // SAFETY: The caller guarantees that `table` is open or null.
     unsafe { table.as_ref() }.map_or(0, |table| table.version(now_ns))
 }
 
@@ -261,10 +265,10 @@ pub unsafe extern "C" fn watchfire_version(table: *const Reader, now_ns: u64) ->
 /// `table` must be open, and `since_ms` must be writable or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_pop_state(table: *const Reader, since_ms: *mut u64) -> c_int {
-    // SAFETY: `table` is open by the caller's word.
+    // SAFETY: The caller guarantees that `table` is open.
     let state = unsafe { &*table }.pop_state();
     if !since_ms.is_null() {
-        // SAFETY: it is not null, and then the caller vouches that it can be written.
+        // SAFETY: The caller guarantees that a non-null `since_ms` is writable.
         unsafe { since_ms.write(state.since_ms) };
     }
     c_int::from(state.condition as u8)
@@ -280,10 +284,10 @@ pub unsafe extern "C" fn watchfire_fresh(
     now_ns: u64,
     age_ns: *mut u64,
 ) -> c_int {
-    // SAFETY: `table` is open by the caller's word.
+    // SAFETY: The caller guarantees that `table` is open.
     let freshness = unsafe { &*table }.freshness(now_ns);
     if !age_ns.is_null() {
-        // SAFETY: it is not null, and then the caller vouches that it can be written.
+        // SAFETY: The caller guarantees that a non-null `age_ns` is writable.
         unsafe { age_ns.write(freshness.age_ns) };
     }
     c_int::from(freshness.fresh)
@@ -303,7 +307,7 @@ pub unsafe extern "C" fn watchfire_next(
     name_bytes: *mut usize,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: both by the caller's word.
+    // SAFETY: The caller guarantees that `table` is open and `cursor` is readable and writable.
     let (reader, cursor) = unsafe { (&*table, &mut *cursor) };
     let freshness = reader.freshness(now_ns);
     let mut found = [0; NAME_BYTES];
@@ -311,8 +315,8 @@ pub unsafe extern "C" fn watchfire_next(
         Err(Moved) => -(Errno::EAGAIN as c_int),
         Ok(None) => 0,
         Ok(Some((length, entry))) => {
-            // SAFETY: `name` has room for the longest name and the others may
-            // be written, by the caller's word.
+            // SAFETY: The caller guarantees that `name` has space for the longest origin name, and
+            // that `name_bytes` and `answer` are writable.
             unsafe {
                 name.copy_from_nonoverlapping(found.as_ptr().cast(), length);
                 name_bytes.write(length);
@@ -334,10 +338,10 @@ pub unsafe extern "C" fn watchfire_node_name(
     name: *mut c_char,
 ) -> c_int {
     let mut found = [0; NODE_NAME_BYTES];
-    // SAFETY: `table` is open by the caller's word.
+    // SAFETY: The caller guarantees that `table` is open.
     let length = unsafe { &*table }.owner_name_into(NodeId(node), &mut found);
     let length = length.unwrap_or(0);
-    // SAFETY: `name` has room for the longest node name.
+    // SAFETY: The caller guarantees that `name` has space for the longest member name.
     unsafe { name.copy_from_nonoverlapping(found.as_ptr().cast(), length) };
     length as c_int
 }
@@ -345,7 +349,7 @@ pub unsafe extern "C" fn watchfire_node_name(
 /// Returns the description of a reason code.
 #[unsafe(no_mangle)]
 pub extern "C" fn watchfire_reason(reason: u8) -> *const c_char {
-    reasons::WORDS[usize::from(reason)].as_ptr()
+    reasons::DESCRIPTIONS[usize::from(reason)].as_ptr()
 }
 
 /// Switches to the agent's current table file.
@@ -354,7 +358,7 @@ pub extern "C" fn watchfire_reason(reason: u8) -> *const c_char {
 /// `table` must be open.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_refresh(table: *const Reader) -> c_int {
-    // SAFETY: `table` is open by the caller's word.
+    // SAFETY: The caller guarantees that `table` is open.
     match unsafe { &*table }.refresh() {
         Ok(moved) => c_int::from(moved),
         Err(error) => -error.errno(),
@@ -367,7 +371,7 @@ pub extern "C" fn watchfire_now_ns() -> u64 {
     watchfire_table::monotonic_ns()
 }
 
-/// The name of one origin in a pool: `watchfire_name`.
+/// A name as a pointer and a length. This is `watchfire_name` in the C header.
 #[derive(Debug)]
 #[repr(C)]
 pub struct Name {
@@ -377,7 +381,8 @@ pub struct Name {
     pub length: usize,
 }
 
-/// A server as a proxy knows it: `watchfire_server`.
+/// The names by which a proxy identifies one of its servers. This is `watchfire_server` in the C
+/// header.
 #[derive(Debug)]
 #[repr(C)]
 pub struct ServerNames {
@@ -392,17 +397,20 @@ pub struct ServerNames {
 }
 
 impl ServerNames {
+    /// Borrows these names as a [`Server`].
+    ///
     /// # Safety
     /// Each name must point to as many readable bytes as its length states.
-    unsafe fn read(&self) -> Server<'_> {
+    unsafe fn as_server(&self) -> Server<'_> {
         let names = [&self.pool, &self.name, &self.address, &self.origin];
-        // SAFETY: the caller guarantees these bytes.
-        let [pool, name, address, origin] = names.map(|it| unsafe { bytes(it.bytes, it.length) });
+        // SAFETY: The caller guarantees that each name points to `length` readable bytes.
+        let [pool, name, address, origin] =
+            names.map(|it| unsafe { bytes_from_raw(it.bytes, it.length) });
         Server::new(pool, name, address).with_origin(origin)
     }
 }
 
-/// The thresholds for a pool's panic mode: `watchfire_rule`.
+/// The thresholds for a pool's panic mode. This is `watchfire_rule` in the C header.
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
 pub struct Rule {
@@ -417,17 +425,18 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn read(self) -> PoolRule {
+    fn to_pool_rule(self) -> PoolRule {
         PoolRule {
             at_least: self.at_least,
             share_percent: self.share_percent,
-            when_stale: stale_choice(self.when_stale.into()),
+            when_stale: when_stale_from_c(self.when_stale.into()),
         }
     }
 }
 
-/// Anything but the one number is the default.
-const fn stale_choice(number: c_int) -> WhenStale {
+/// Converts the C value `number` to a [`WhenStale`]. Every value other than that of `Open` selects
+/// the default, `Static`.
+const fn when_stale_from_c(number: c_int) -> WhenStale {
     if number == WhenStale::Open as c_int {
         WhenStale::Open
     } else {
@@ -435,7 +444,7 @@ const fn stale_choice(number: c_int) -> WhenStale {
     }
 }
 
-/// The answer where there is no table.
+/// The lookup result for a null table handle.
 const NO_TABLE: Answer = Answer {
     since_ms: 0,
     owner: 0,
@@ -447,42 +456,43 @@ const NO_TABLE: Answer = Answer {
     fresh: 0,
 };
 
-/// The caller's bytes; none for a length of zero, whatever the pointer.
+/// Returns the `length` bytes at `start`. If `length` is zero, the pointer is ignored.
 ///
 /// # Safety
-/// Where the length is not zero, so many bytes from `start` on can be read, and
-/// do not change while the answer is in use.
+/// Unless `length` is zero, `start` must point to `length` readable bytes that do not change while
+/// the returned slice is in use.
 #[inline]
-unsafe fn bytes<'a>(start: *const c_void, length: usize) -> &'a [u8] {
+unsafe fn bytes_from_raw<'a>(start: *const c_void, length: usize) -> &'a [u8] {
     if length == 0 {
         return &[];
     }
-    // SAFETY: the caller vouches for these bytes; of no bytes it was not asked.
+    // SAFETY: `length` is not zero here, so the caller guarantees that these bytes are readable and
+    // do not change.
     unsafe { slice::from_raw_parts(start.cast(), length) }
 }
 
-/// Hands an answer out and says its verdict.
+/// Writes `found` to `answer` unless that is null, and returns the verdict code.
 ///
 /// # Safety
-/// `answer` is null, or an aligned answer can be written there.
+/// `answer` must be null, or aligned and writable.
 #[inline]
-unsafe fn give(found: Answer, answer: *mut Answer) -> c_int {
+unsafe fn write_answer(found: Answer, answer: *mut Answer) -> c_int {
     if !answer.is_null() {
-        // SAFETY: it is not null, and then the caller vouches that it can be written.
+        // SAFETY: The caller guarantees that a non-null `answer` is aligned and writable.
         unsafe { answer.write(found) };
     }
     c_int::from(found.verdict)
 }
 
 mod reasons {
-    //! Every reason's words as a C string, made once.
+    //! The description of every reason code as a C string, built on first use.
 
     use std::ffi::CString;
     use std::sync::LazyLock;
 
     use watchfire_table::Cause;
 
-    pub(super) static WORDS: LazyLock<Vec<CString>> = LazyLock::new(|| {
+    pub(super) static DESCRIPTIONS: LazyLock<Vec<CString>> = LazyLock::new(|| {
         (0..=u8::MAX)
             .map(|code| CString::new(Cause::from_code(code).words()).unwrap_or_default())
             .collect()

@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use watchfire_table::Reporter;
 
-use super::bytes;
+use super::bytes_from_raw;
 
 /// Creates a reporter.
 ///
@@ -18,13 +18,13 @@ pub unsafe extern "C" fn watchfire_reporter_open(
     path: *const c_char,
     reporter: *mut *mut Reporter,
 ) -> c_int {
-    // SAFETY: the caller guarantees that `path` is NUL-terminated.
+    // SAFETY: The caller guarantees that `path` is NUL-terminated.
     let path = unsafe { CStr::from_ptr(path) };
     let (handle, code) = match Reporter::open(Path::new(OsStr::from_bytes(path.to_bytes()))) {
         Ok(opened) => (Box::into_raw(Box::new(opened)), 0),
         Err(error) => (std::ptr::null_mut(), -error.errno()),
     };
-    // SAFETY: the caller guarantees that `reporter` is writable.
+    // SAFETY: The caller guarantees that `reporter` is writable.
     unsafe { reporter.write(handle) };
     code
 }
@@ -37,7 +37,7 @@ pub unsafe extern "C" fn watchfire_reporter_open(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_reporter_close(reporter: *mut Reporter) {
     if !reporter.is_null() {
-        // SAFETY: the pointer came from `Box::into_raw`, and the caller no longer uses it.
+        // SAFETY: The pointer came from `Box::into_raw`, and the caller no longer uses it.
         drop(unsafe { Box::from_raw(reporter) });
     }
 }
@@ -52,12 +52,12 @@ pub unsafe extern "C" fn watchfire_report(
     name: *const c_void,
     name_bytes: usize,
 ) -> c_int {
-    // SAFETY: the caller guarantees that `reporter` is null or open.
+    // SAFETY: The caller guarantees that `reporter` is null or open.
     let Some(reporter) = (unsafe { reporter.as_ref() }) else {
         return -(Errno::EBADF as c_int);
     };
-    // SAFETY: the caller guarantees that these bytes are readable.
-    let name = unsafe { bytes(name, name_bytes) };
+    // SAFETY: The caller guarantees that these bytes are readable.
+    let name = unsafe { bytes_from_raw(name, name_bytes) };
     match reporter.report(name) {
         Ok(()) => 0,
         Err(error) => -error.errno(),

@@ -1,5 +1,5 @@
-//! The C header against the library: compiled by the system's C compiler,
-//! linked with the static and the shared library that this build made.
+//! Tests the C header against the library. The system's C compiler builds the test programs and
+//! links them with this build's static and shared libraries.
 
 #[path = "../../tests/common/mod.rs"]
 mod common;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::{count, entry, folder, options};
+use common::{env_count, numbered_entry, tmpfs_dir, writer_options};
 use watchfire_table::answer::{Answer, BUSY, NOT_IN_TABLE};
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
@@ -21,15 +21,15 @@ use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 use watchfire_wire::{Cause, NodeId};
 
-/// How to link.
+/// The form of the library that a test program is linked with.
 #[derive(Clone, Copy)]
 enum Link {
     Static,
     Shared,
 }
 
-/// Compiles one of the C programs; the finished program's path.
-fn compile(folder: &Path, program: &str, link: Link, flags: &[&str]) -> PathBuf {
+/// Compiles the C test `program` into `folder`, and returns the path of the executable.
+fn compile_c_program(folder: &Path, program: &str, link: Link, flags: &[&str]) -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let out = folder.join(program.replace('/', "-"));
     let mut cc = Command::new("cc");
@@ -57,29 +57,29 @@ fn compile(folder: &Path, program: &str, link: Link, flags: &[&str]) -> PathBuf 
             .arg(format!("-Wl,-rpath,{}", libraries.display())),
     };
     cc.args(["-lpthread", "-ldl", "-lm"]);
-    let compiled = cc.output().expect("a C compiler is needed to build anyway");
-    let words = String::from_utf8_lossy(&compiled.stderr);
-    assert!(compiled.status.success(), "{program}: {words}");
+    let compiled = cc.output().expect("a C compiler is installed");
+    let stderr = String::from_utf8_lossy(&compiled.stderr);
+    assert!(compiled.status.success(), "{program}: {stderr}");
     out
 }
 
-/// A successful run's standard output.
-fn words(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let complained = String::from_utf8_lossy(&output.stderr);
+/// Asserts that a program exited successfully, and returns its standard output.
+fn stdout_of_success(output: &Output) -> String {
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
-        "{}: {said}{complained}",
+        "{}: {stdout}{stderr}",
         output.status
     );
-    said
+    stdout
 }
 
 #[test]
-fn the_headers_numbers_are_the_librarys() {
-    let folder = folder();
-    let program = compile(folder.path(), "layout", Link::Static, &[]);
-    let said = words(&Command::new(program).output().expect("it runs"));
+fn header_constants_match_the_library() {
+    let folder = tmpfs_dir();
+    let program = compile_c_program(folder.path(), "layout", Link::Static, &[]);
+    let stdout = stdout_of_success(&Command::new(program).output().expect("it runs"));
     let numbers = [
         NAME_BYTES,
         NODE_NAME_BYTES,
@@ -106,8 +106,8 @@ fn the_headers_numbers_are_the_librarys() {
         2 * size_of::<usize>(),
         8,
     ];
-    assert_eq!(said.trim(), numbers.map(|n| n.to_string()).join(" "));
-    // The header's own assertions fix the offsets; these are the library's.
+    assert_eq!(stdout.trim(), numbers.map(|n| n.to_string()).join(" "));
+    // The header asserts the same offsets for the C structure.
     assert_eq!(std::mem::offset_of!(Answer, since_ms), 0);
     assert_eq!(std::mem::offset_of!(Answer, owner), 8);
     assert_eq!(std::mem::offset_of!(Answer, age_ns), 16);
@@ -120,27 +120,27 @@ fn the_headers_numbers_are_the_librarys() {
 
 #[test]
 fn c_matches_servers_to_origins() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = common::fresh_writer(&path);
-    writer.set(b"p/s", &entry(2)).expect("it fits");
-    let program = compile(folder.path(), "servers", Link::Shared, &[]);
-    words(&Command::new(program).arg(path).output().expect("it runs"));
+    let mut writer = common::open_fresh_writer(&path);
+    writer.set(b"p/s", &numbered_entry(2)).expect("it fits");
+    let program = compile_c_program(folder.path(), "servers", Link::Shared, &[]);
+    stdout_of_success(&Command::new(program).arg(path).output().expect("it runs"));
 }
 
 #[test]
 fn c_reports_without_blocking_across_restarts_forks_and_threads() {
-    let folder = folder();
-    let program = compile(folder.path(), "report", Link::Shared, &[]);
+    let folder = tmpfs_dir();
+    let program = compile_c_program(folder.path(), "report", Link::Shared, &[]);
     let output = Command::new(program).arg(folder.path()).output();
-    words(&output.expect("it runs"));
+    stdout_of_success(&output.expect("it runs"));
 }
 
 #[test]
 fn c_reads_what_rust_wrote() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1_000).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
     let owner = NodeId::of_name("edge-7");
     writer.name_node(owner, "edge-7").expect("it fits");
     for (name, verdict, flags) in [
@@ -175,27 +175,27 @@ absent 4 0 0 0 0 1 1000  the origin answered as expected
     for link in [Link::Static, Link::Shared] {
         // `layout1/` holds an unchanged program and header from the time of table layout 1.
         for source in ["behaviour", "layout1/behaviour"] {
-            let program = compile(folder.path(), source, link, &[]);
+            let program = compile_c_program(folder.path(), source, link, &[]);
             let output = Command::new(program).arg(&path).output().expect("it runs");
-            assert_eq!(words(&output), expected, "{source}");
+            assert_eq!(stdout_of_success(&output), expected, "{source}");
         }
     }
 }
 
 #[test]
 fn a_hashed_lookup_ignores_its_hash() {
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), 1_000).expect("writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
     let down = Entry {
         verdict: TableVerdict::Down,
-        ..entry(0)
+        ..numbered_entry(0)
     };
     writer.set(b"shop", &down).expect("it fits");
-    let program = compile(folder.path(), "hashed", Link::Shared, &[]);
+    let program = compile_c_program(folder.path(), "hashed", Link::Shared, &[]);
     let run = |name| {
         let output = Command::new(&program).arg(&path).arg(name).output();
-        words(&output.expect("it runs"))
+        stdout_of_success(&output.expect("it runs"))
     };
     // The first number is XXH3-64 of no bytes with seed 0.
     assert_eq!(run("shop"), "2d06800538d394c2 2 2 2");
@@ -204,41 +204,46 @@ fn a_hashed_lookup_ignores_its_hash() {
 
 #[test]
 fn a_linked_program_needs_the_library_by_its_soname() {
-    let folder = folder();
-    let program = compile(folder.path(), "hashed", Link::Shared, &[]);
+    let folder = tmpfs_dir();
+    let program = compile_c_program(folder.path(), "hashed", Link::Shared, &[]);
     let readelf = Command::new("readelf").arg("-d").arg(program).output();
-    let dynamic = words(&readelf.expect("binutils come with the C compiler"));
+    let dynamic = stdout_of_success(&readelf.expect("binutils come with the C compiler"));
     assert!(dynamic.contains("[libwatchfire_table.so.0]"), "{dynamic}");
 }
 
-/// Every case of the rule, asked through the header.
+/// Runs every test case of the routing rule through the C API.
 #[test]
-fn c_follows_the_one_rule() {
-    let folder = folder();
+fn c_follows_the_routing_rule() {
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    common::rule_table(&path);
+    common::write_rule_table(&path);
     let cases = folder.path().join("cases");
     let lines: Vec<_> = common::rule_cases().collect();
     fs::write(&cases, lines.join("\n") + "\n").expect("writable");
-    let program = compile(folder.path(), "rule", Link::Shared, &[]);
+    let program = compile_c_program(folder.path(), "rule", Link::Shared, &[]);
     let output = Command::new(program)
         .args([&path, &cases])
         .output()
         .expect("it runs");
-    assert_eq!(words(&output), format!("{} cases\n", lines.len()));
+    assert_eq!(
+        stdout_of_success(&output),
+        format!("{} cases\n", lines.len())
+    );
 }
 
 #[test]
 fn c_threads_never_see_a_torn_entry() {
     const NAMES: u64 = 8;
-    let reads = count("WATCHFIRE_C_READS", 4_000_000);
-    let folder = folder();
+    let reads = env_count("WATCHFIRE_C_READS", 4_000_000);
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let program = compile(folder.path(), "hunt", Link::Static, &[]);
-    let mut writer = Writer::open(&path, &options(64), monotonic_ns()).expect("writable");
+    let program = compile_c_program(folder.path(), "hunt", Link::Static, &[]);
+    let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");
     let name = |n: u64| format!("origin-{}", n % NAMES);
     for n in 0..NAMES {
-        writer.set(name(n).as_bytes(), &entry(n)).expect("it fits");
+        writer
+            .set(name(n).as_bytes(), &numbered_entry(n))
+            .expect("it fits");
     }
     let done = AtomicBool::new(false);
     let (output, writes) = std::thread::scope(|scope| {
@@ -248,12 +253,12 @@ fn c_threads_never_see_a_torn_entry() {
             let mut n = NAMES;
             while !done.load(Ordering::Relaxed) {
                 let name = names[(n % NAMES) as usize].as_bytes();
-                writer.set(name, &entry(n)).expect("it fits");
+                writer.set(name, &numbered_entry(n)).expect("it fits");
                 n += 1;
-                // Now and then the table moves under the readers.
+                // Add and remove a name periodically, so that the table moves while readers use it.
                 if n.is_multiple_of(1 << 14) {
                     let passing = n.to_le_bytes();
-                    writer.set(&passing, &entry(n)).expect("it fits");
+                    writer.set(&passing, &numbered_entry(n)).expect("it fits");
                     writer.remove(&passing);
                 }
             }
@@ -267,35 +272,35 @@ fn c_threads_never_see_a_torn_entry() {
         done.store(true, Ordering::Relaxed);
         (output.expect("it runs"), writing.join().expect("it wrote"))
     });
-    let said = words(&output);
-    println!("reads, torn, busy from C: {said}beside {writes} writes");
-    let numbers: Vec<u64> = said
+    let stdout = stdout_of_success(&output);
+    println!("reads, torn, busy from C: {stdout}beside {writes} writes");
+    let numbers: Vec<u64> = stdout
         .split_whitespace()
         .map(|n| n.parse().expect("a number"))
         .collect();
     assert_eq!(numbers[..2], [reads, 0]);
-    // An exhausted retry is allowed, but it must stay a rarity.
-    assert!(numbers[2] * 1_000 < reads, "{said}");
+    // A lookup may exhaust its retries and return "busy", but only rarely.
+    assert!(numbers[2] * 1_000 < reads, "{stdout}");
 }
 
 #[test]
 fn the_address_sanitizer_sees_no_bad_read_whatever_the_bytes() {
-    let files = count("WATCHFIRE_ASAN_FILES", 400);
-    let folder = folder();
-    let program = compile(
+    let files = env_count("WATCHFIRE_ASAN_FILES", 400);
+    let folder = tmpfs_dir();
+    let program = compile_c_program(
         folder.path(),
         "fuzz",
         Link::Static,
         &["-fsanitize=address,undefined"],
     );
-    let good = common::small_table(folder.path());
+    let good = common::small_table_bytes(folder.path());
     let mut random = SeededRng::new(0x5eed);
     let mut opened = 0;
     for batch in 0..files.div_ceil(50) {
         let paths: Vec<PathBuf> = (0..50)
             .map(|file| {
                 let path = folder.path().join(format!("fuzz-{file}"));
-                fs::write(&path, common::mangle(&good, &mut random)).expect("writable");
+                fs::write(&path, common::corrupt_randomly(&good, &mut random)).expect("writable");
                 path
             })
             .collect();
@@ -303,7 +308,10 @@ fn the_address_sanitizer_sees_no_bad_read_whatever_the_bytes() {
             .args(&paths)
             .output()
             .expect("it runs");
-        opened += words(&output).trim().parse::<u64>().expect("a number");
+        opened += stdout_of_success(&output)
+            .trim()
+            .parse::<u64>()
+            .expect("a number");
         assert!(batch == 0 || Reader::open(&folder.path().join("table")).is_ok());
     }
     assert!(

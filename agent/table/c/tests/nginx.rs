@@ -1,5 +1,4 @@
-//! Real nginx obeys the table: the example's configuration, in front of real
-//! sockets.
+//! Tests that a real nginx with the example configuration routes requests according to the table.
 
 #[path = "../../tests/common/mod.rs"]
 mod common;
@@ -12,7 +11,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use common::{folder, fresh_writer, options};
+use common::{open_fresh_writer, tmpfs_dir, writer_options};
 use watchfire_table::{Entry, TableVerdict, Writer, WriterOptions, monotonic_ns};
 use watchfire_testkit::{
     ProxyProcess, free_port, has_nginx_with_lua, nginx_lua_config, nginx_user,
@@ -20,7 +19,7 @@ use watchfire_testkit::{
 
 const ORIGINS: [&str; 4] = ["origin-a", "origin-b", "origin-c", "origin-d"];
 
-/// nginx with the example's configuration on a port of its own.
+/// An nginx process that runs the example configuration on a free port.
 struct Nginx {
     _process: ProxyProcess,
     port: u16,
@@ -53,13 +52,13 @@ impl Nginx {
             assert!(configuration.contains(&from));
             configuration = configuration.replace(&from, &format!("port = {to}"));
         }
-        // The test's folder belongs to its user alone, and so must the worker.
+        // Only the test's user can access the directory, so the worker must run as that user.
         configuration.insert_str(0, &nginx_user());
-        Self::run(folder, &configuration, port)
+        Self::start_with_config(folder, &configuration, port)
     }
 
-    /// nginx in this folder with this configuration, once it listens.
-    fn run(folder: &Path, configuration: &str, port: u16) -> Self {
+    /// Starts nginx in `folder` with `configuration`, and waits until it listens on `port`.
+    fn start_with_config(folder: &Path, configuration: &str, port: u16) -> Self {
         let mut process = ProxyProcess::nginx(folder, configuration).expect("nginx starts");
         process.await_port(port).expect("nginx listens");
         Self {
@@ -68,8 +67,9 @@ impl Nginx {
         }
     }
 
-    /// Which origin answers a request.
-    fn ask(&self, path: &str) -> String {
+    /// Requests `path` and returns the response body, which is the name of the origin that served
+    /// it.
+    fn get_body(&self, path: &str) -> String {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port)).expect("nginx listens");
         write!(socket, "GET {path} HTTP/1.0\r\n\r\n").expect("nginx reads");
         let mut answer = String::new();
@@ -79,18 +79,18 @@ impl Nginx {
         body.to_owned()
     }
 
-    /// How many of so many requests each origin answers.
-    fn share(&self, path: &str, requests: usize) -> HashMap<String, usize> {
+    /// Requests `path` a total of `requests` times, and returns how many each origin served.
+    fn count_by_origin(&self, path: &str, requests: usize) -> HashMap<String, usize> {
         let mut share = HashMap::new();
         for _ in 0..requests {
-            *share.entry(self.ask(path)).or_default() += 1;
+            *share.entry(self.get_body(path)).or_default() += 1;
         }
         share
     }
 }
 
-/// An origin that answers every request with its name.
-fn origin(name: &'static str) -> u16 {
+/// Starts an HTTP origin that answers every request with `name`, and returns its port.
+fn spawn_origin(name: &'static str) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();
     std::thread::spawn(move || {
@@ -107,7 +107,7 @@ fn origin(name: &'static str) -> u16 {
     port
 }
 
-fn only_a_is_down(writer: &mut Writer) {
+fn mark_only_a_down(writer: &mut Writer) {
     for name in ORIGINS {
         let verdict = if name == "origin-a" {
             TableVerdict::Down
@@ -132,9 +132,9 @@ fn nginx_obeys_the_table_within_one_request() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = fresh_writer(&path);
+    let mut writer = open_fresh_writer(&path);
     let mut set = |name: &str, verdict, since_ms| {
         let entry = Entry {
             verdict,
@@ -147,66 +147,86 @@ fn nginx_obeys_the_table_within_one_request() {
     for name in ORIGINS {
         set(name, TableVerdict::Up, long_ago);
     }
-    let ports = ORIGINS.map(origin);
+    let ports = ORIGINS.map(spawn_origin);
     let nginx = Nginx::start(folder.path(), &path, &ports);
 
-    assert_eq!(nginx.share("/", 200).len(), 4, "all are up and used");
+    assert_eq!(
+        nginx.count_by_origin("/", 200).len(),
+        4,
+        "all are up and used"
+    );
 
-    // Within one request, again and again.
+    // Each new verdict must take effect with the very next request.
     for round in 0..50 {
         let down = ORIGINS[round % 4];
         set(down, TableVerdict::Down, now_ms());
-        assert_ne!(nginx.ask("/"), down, "the request after the verdict");
-        assert_eq!(nginx.share("/", 5).get(down), None);
+        assert_ne!(nginx.get_body("/"), down, "the request after the verdict");
+        assert_eq!(nginx.count_by_origin("/", 5).get(down), None);
         set(down, TableVerdict::Up, long_ago);
     }
 
-    // An origin that has just come up gets less than its share; later all.
+    // Slow start gives a newly Up origin less than its share at first, and its full share later.
     set("origin-a", TableVerdict::Up, now_ms());
-    let early = nginx.share("/", 300).get("origin-a").copied().unwrap_or(0);
+    let early = nginx
+        .count_by_origin("/", 300)
+        .get("origin-a")
+        .copied()
+        .unwrap_or(0);
     set("origin-a", TableVerdict::Up, long_ago);
-    let late = nginx.share("/", 300).get("origin-a").copied().unwrap_or(0);
+    let late = nginx
+        .count_by_origin("/", 300)
+        .get("origin-a")
+        .copied()
+        .unwrap_or(0);
     assert!(
         early * 2 < late,
         "slow start: {early} of 300 at first, {late} later"
     );
 
-    // Below the panic threshold all are used, but for what drains.
+    // Below the panic threshold, all origins except the draining one are used.
     set("origin-a", TableVerdict::Down, long_ago);
     set("origin-b", TableVerdict::Down, long_ago);
     assert_eq!(
-        nginx.share("/", 100).len(),
+        nginx.count_by_origin("/", 100).len(),
         2,
-        "half of the pool still stands"
+        "half of the pool is still up"
     );
     set("origin-c", TableVerdict::Down, long_ago);
     set("origin-d", TableVerdict::Draining, long_ago);
-    let panic = nginx.share("/", 200);
+    let panic = nginx.count_by_origin("/", 200);
     assert_eq!((panic.len(), panic.get("origin-d")), (3, None), "{panic:?}");
 }
 
 #[test]
-fn a_stale_table_fails_static_or_open_as_the_pool_says() {
+fn a_stale_table_fails_static_or_open_per_pool() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
     let options = WriterOptions {
         stale_after_ms: 1,
-        ..options(64)
+        ..writer_options(64)
     };
     let mut writer = Writer::open(&path, &options, monotonic_ns()).expect("writable");
-    only_a_is_down(&mut writer);
-    let ports = ORIGINS.map(origin);
+    mark_only_a_down(&mut writer);
+    let ports = ORIGINS.map(spawn_origin);
     let nginx = Nginx::start(folder.path(), &path, &ports);
-    // Nobody has written a heartbeat since; the agent is gone.
+    // The writer exits without another heartbeat, so the table becomes stale.
     drop(writer);
-    assert_eq!(nginx.share("/", 200).len(), 3, "the last verdicts hold");
-    assert_eq!(nginx.share("/open/", 200).len(), 4, "every origin is used");
+    assert_eq!(
+        nginx.count_by_origin("/", 200).len(),
+        3,
+        "the last verdicts hold"
+    );
+    assert_eq!(
+        nginx.count_by_origin("/open/", 200).len(),
+        4,
+        "every origin is used"
+    );
 
-    // The agent is back, with a larger table in another file, and alive: both
-    // obey it, through the handle that they opened before.
+    // The agent restarts and moves to a larger, fresh table. Both pools must follow it through the
+    // handle that they opened earlier.
     let options = WriterOptions {
         capacity: 10_000,
         stale_after_ms: 60_000,
@@ -215,19 +235,23 @@ fn a_stale_table_fails_static_or_open_as_the_pool_says() {
     let writer = Writer::open(&path, &options, monotonic_ns()).expect("it adopts");
     assert_eq!(writer.view().generation(), 2);
     for path in ["/", "/open/"] {
-        assert_eq!(nginx.share(path, 200).get("origin-a"), None, "{path}");
+        assert_eq!(
+            nginx.count_by_origin(path, 200).get("origin-a"),
+            None,
+            "{path}"
+        );
     }
 }
 
-/// Every case of the rule, asked through the Lua files.
+/// Runs every test case of the routing rule through the Lua reader.
 #[test]
-fn lua_follows_the_one_rule() {
+fn lua_follows_the_routing_rule() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    common::rule_table(&path);
+    common::write_rule_table(&path);
     let cases = folder.path().join("cases");
     let lines: Vec<_> = common::rule_cases().collect();
     fs::write(&cases, lines.join("\n") + "\n").expect("writable");
@@ -245,8 +269,8 @@ fn lua_follows_the_one_rule() {
         cases.display(),
         here.join("tests/lua_rule.lua").display(),
     );
-    let nginx = Nginx::run(folder.path(), &nginx_lua_config(&http), port);
-    assert_eq!(nginx.ask("/"), format!("{} cases", lines.len()));
+    let nginx = Nginx::start_with_config(folder.path(), &nginx_lua_config(&http), port);
+    assert_eq!(nginx.get_body("/"), format!("{} cases", lines.len()));
 }
 
 #[test]
@@ -254,36 +278,40 @@ fn nginx_may_start_before_the_agent() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let ports = ORIGINS.map(origin);
+    let ports = ORIGINS.map(spawn_origin);
     let nginx = Nginx::start(folder.path(), &path, &ports);
     for pool in ["/", "/open/"] {
-        assert_eq!(nginx.share(pool, 200).len(), 4, "{pool}: all are used");
-    }
-    let mut writer = fresh_writer(&path);
-    only_a_is_down(&mut writer);
-    // It looks once a second, and nobody reloads it.
-    let appeared = Instant::now();
-    while nginx.share("/", 40).contains_key("origin-a") {
-        assert!(
-            appeared.elapsed() < Duration::from_secs(5),
-            "it never looks"
+        assert_eq!(
+            nginx.count_by_origin(pool, 200).len(),
+            4,
+            "{pool}: all are used"
         );
     }
-    assert_eq!(nginx.share("/open/", 100).get("origin-a"), None);
+    let mut writer = open_fresh_writer(&path);
+    mark_only_a_down(&mut writer);
+    // nginx retries opening the table once per second, without a reload.
+    let appeared = Instant::now();
+    while nginx.count_by_origin("/", 40).contains_key("origin-a") {
+        assert!(
+            appeared.elapsed() < Duration::from_secs(5),
+            "nginx never opened the table"
+        );
+    }
+    assert_eq!(nginx.count_by_origin("/open/", 100).get("origin-a"), None);
 }
 
-/// Who keeps a table's function alone has the library with it.
+/// A function of an opened table must keep the library loaded after the table object is collected.
 #[test]
-fn what_lua_collects_takes_no_function_along() {
+fn lua_functions_survive_garbage_collection() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = folder();
+    let folder = tmpfs_dir();
     let path = folder.path().join("table");
-    let mut writer = Writer::open(&path, &options(64), monotonic_ns()).expect("writable");
-    only_a_is_down(&mut writer);
+    let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");
+    mark_only_a_down(&mut writer);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proxies/nginx");
     fs::copy(
         example.join("watchfire.lua"),
@@ -310,8 +338,8 @@ fn what_lua_collects_takes_no_function_along() {
         path.display(),
         library::folder().join("libwatchfire_table.so").display(),
     );
-    let nginx = Nginx::run(folder.path(), &nginx_lua_config(&http), port);
+    let nginx = Nginx::start_with_config(folder.path(), &nginx_lua_config(&http), port);
     for _ in 0..3 {
-        assert_eq!(nginx.ask("/"), (TableVerdict::Down as u8).to_string());
+        assert_eq!(nginx.get_body("/"), (TableVerdict::Down as u8).to_string());
     }
 }

@@ -1,7 +1,7 @@
-//! Arbitrary bytes in place of a table: everything that a reader can do with
-//! them. The header is made to fit, or nearly nothing would get past it.
+//! Runs every read operation on a table that consists of arbitrary bytes. The target writes a valid
+//! header, because almost no input would pass validation otherwise.
 //!
-//! `cargo +nightly fuzz run read` in this crate's parent folder.
+//! Run `cargo +nightly fuzz run read` in this crate's parent directory.
 
 #![no_main]
 
@@ -15,7 +15,7 @@ fuzz_target!(|input: &[u8]| {
     let geometry = Geometry::for_names(CAPACITY_MIN, 0).expect("the smallest table");
     let mut bytes = vec![0; geometry.words() * WORD];
     let first = geometry.words() - geometry.arena - geometry.slots * 16;
-    // The slots and the arena first: that is where the pointers are.
+    // Fill the slots and the arena first, because they contain the offsets and lengths.
     let (directory, content) = bytes.split_at_mut(first * WORD);
     let cut = input.len().min(content.len());
     content[..cut].copy_from_slice(&input[..cut]);
@@ -27,7 +27,7 @@ fuzz_target!(|input: &[u8]| {
         u64::from_le_bytes(MAGIC),
         VERSION,
         (geometry.words() * WORD) as u64,
-        // Any seed will do.
+        // The hash seed is arbitrary.
         7,
         (geometry.arena * WORD) as u64,
         geometry.capacity as u64,
@@ -45,7 +45,7 @@ fuzz_target!(|input: &[u8]| {
         .iter()
         .map(|&word| AtomicU64::new(u64::from_le_bytes(word)))
         .collect();
-    let view = View::new(&words).expect("the header was made to fit");
+    let view = View::new(&words).expect("the header is valid");
     let mut name = [0; NAME_BYTES];
     for slot in 0..=view.slot_count() {
         if let Some((length, entry)) = view.entry_at(slot, &mut name) {

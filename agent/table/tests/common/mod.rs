@@ -1,21 +1,21 @@
-//! What the tests of the table share.
-#![allow(dead_code)] // Each test file uses its part.
+//! Helpers that the table's tests share.
+#![allow(dead_code)] // Each test file uses only some of the helpers.
 
 use tempfile::TempDir;
 use watchfire_table::{Entry, Flags, TableVerdict, Writer, WriterOptions, monotonic_ns};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, Cause, NodeId};
 
-/// A folder in memory, removed at the end.
-pub(crate) fn folder() -> TempDir {
+/// Creates a temporary directory on a tmpfs, which is removed on drop.
+pub(crate) fn tmpfs_dir() -> TempDir {
     tempfile::Builder::new()
         .prefix("watchfire-table-")
         .tempdir_in("/dev/shm")
-        .expect("a folder on the tmpfs that every Linux has")
+        .expect("/dev/shm is a writable tmpfs")
 }
 
-/// A writer for so many names.
-pub(crate) fn options(capacity: usize) -> WriterOptions {
+/// Returns writer options for a table of `capacity` names.
+pub(crate) fn writer_options(capacity: usize) -> WriterOptions {
     let actor = Actor {
         node: NodeId::of_name("n1"),
         epoch: 1,
@@ -27,17 +27,17 @@ pub(crate) fn options(capacity: usize) -> WriterOptions {
     }
 }
 
-/// A writer of a small table that stays fresh for a test's length without a heartbeat.
-pub(crate) fn fresh_writer(path: &std::path::Path) -> Writer {
+/// Opens the writer of a small table that stays fresh for a whole test without a heartbeat.
+pub(crate) fn open_fresh_writer(path: &std::path::Path) -> Writer {
     let options = WriterOptions {
         stale_after_ms: 60_000,
-        ..options(64)
+        ..writer_options(64)
     };
     Writer::open(path, &options, monotonic_ns()).expect("the folder is writable")
 }
 
-/// An entry all of whose fields follow from one number.
-pub(crate) fn entry(n: u64) -> Entry {
+/// Returns an entry whose fields are all derived from `n`.
+pub(crate) fn numbered_entry(n: u64) -> Entry {
     let verdicts = [
         TableVerdict::Unknown,
         TableVerdict::Up,
@@ -54,33 +54,35 @@ pub(crate) fn entry(n: u64) -> Entry {
     }
 }
 
-/// Whether an entry is one that [`entry`] makes; a torn one is not.
-pub(crate) fn is_whole(found: &Entry) -> bool {
-    let expected = entry(found.since_ms);
+/// Returns whether `found` is an entry that [`numbered_entry`] can produce. A torn entry fails this
+/// test.
+pub(crate) fn is_untorn(found: &Entry) -> bool {
+    let expected = numbered_entry(found.since_ms);
     Entry {
         owner: None,
         ..*found
     } == expected
 }
 
-/// A count from the environment, for longer runs by hand.
-pub(crate) fn count(variable: &str, otherwise: u64) -> u64 {
+/// Reads a number from the environment `variable`, for longer manual runs. Returns `otherwise` if
+/// the variable is not set.
+pub(crate) fn env_count(variable: &str, otherwise: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().expect("a count is a whole number"),
         Err(_) => otherwise,
     }
 }
 
-/// The bytes of a small table with short and long names, removed ones and
-/// owners.
-pub(crate) fn small_table(folder: &std::path::Path) -> Vec<u8> {
+/// Writes a small table with short names, long names, removed names and owners, and returns its
+/// bytes.
+pub(crate) fn small_table_bytes(folder: &std::path::Path) -> Vec<u8> {
     let path = folder.join("table");
-    let mut writer = Writer::open(&path, &options(64), 1).expect("the folder is writable");
+    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("the folder is writable");
     for n in 0..60_u64 {
         let name = format!("origin-{n}{}", "-long".repeat((n % 5 * 9) as usize));
         let written = Entry {
             owner: Some(NodeId(n % 3 + 1)),
-            ..entry(n)
+            ..numbered_entry(n)
         };
         writer.set(name.as_bytes(), &written).expect("it fits");
         if n.is_multiple_of(7) {
@@ -91,15 +93,15 @@ pub(crate) fn small_table(folder: &std::path::Path) -> Vec<u8> {
     std::fs::read(path).expect("it was written")
 }
 
-/// A damaged copy: some words overwritten with numbers that hurt, mostly where
-/// names and values lie; sometimes a whole region, sometimes the header with
-/// its checksum made right again, sometimes noise altogether.
-pub(crate) fn mangle(good: &[u8], random: &mut SeededRng) -> Vec<u8> {
+/// Returns a randomly damaged copy of the table `good`. Usually, some words in the slots and the
+/// arena are overwritten with extreme values. Sometimes a whole region is overwritten, the file is
+/// truncated, a header field is changed and the checksum recomputed, or all bytes are random.
+pub(crate) fn corrupt_randomly(good: &[u8], random: &mut SeededRng) -> Vec<u8> {
     use watchfire_table::layout;
     const SLOTS: u64 = 86_016;
     let mut bytes = good.to_vec();
     let words = (bytes.len() / 8) as u64;
-    let hurtful = |random: &mut SeededRng| match random.below(6) {
+    let extreme_value = |random: &mut SeededRng| match random.below(6) {
         0 => 0,
         1 => u64::MAX,
         2 => random.below(1 << 17),
@@ -122,27 +124,29 @@ pub(crate) fn mangle(good: &[u8], random: &mut SeededRng) -> Vec<u8> {
             for _ in 0..=random.below(40) {
                 let first = if random.below(4) == 0 { 64 } else { SLOTS / 8 };
                 let at = (first + random.below(words - first)) as usize * 8;
-                bytes[at..at + 8].copy_from_slice(&hurtful(random).to_le_bytes());
+                bytes[at..at + 8].copy_from_slice(&extreme_value(random).to_le_bytes());
             }
         }
     }
     if random.below(8) == 0 && bytes.len() >= 64 {
         let at = random.below(7) as usize * 8;
-        bytes[at..at + 8].copy_from_slice(&hurtful(random).to_le_bytes());
+        bytes[at..at + 8].copy_from_slice(&extreme_value(random).to_le_bytes());
         let checksum = layout::hash_name(0, &bytes[..56]);
         bytes[56..64].copy_from_slice(&checksum.to_le_bytes());
     }
     bytes
 }
 
-/// A time at which [`rule_table`] is fresh, and one at which it is stale.
+/// A time at which the table from [`write_rule_table`] is fresh.
 pub(crate) const RULE_FRESH_NS: u64 = 2_000;
+/// A time at which the table from [`write_rule_table`] is stale.
 pub(crate) const RULE_STALE_NS: u64 = 1 << 60;
 
-/// The table that `rule.txt` speaks of.
-pub(crate) fn rule_table(path: &std::path::Path) {
+/// Writes the table that the test cases in `rule.txt` refer to.
+pub(crate) fn write_rule_table(path: &std::path::Path) {
     use watchfire_table::TableVerdict::{Down, Draining, Unknown, Up};
-    let mut writer = Writer::open(path, &options(64), 1_000).expect("the folder is writable");
+    let mut writer =
+        Writer::open(path, &writer_options(64), 1_000).expect("the folder is writable");
     for (name, verdict, flags) in [
         ("up", Up, Flags::NONE),
         ("down", Down, Flags::NONE),
@@ -164,7 +168,7 @@ pub(crate) fn rule_table(path: &std::path::Path) {
     }
 }
 
-/// The cases of `rule.txt`, a line each.
+/// Returns the test cases in `rule.txt`, one per line.
 pub(crate) fn rule_cases() -> impl Iterator<Item = &'static str> {
     include_str!("../rule.txt")
         .lines()

@@ -1,7 +1,8 @@
-//! The table as a proxy in C reads it, by the functions of `watchfire.h`, for tools that have no
-//! unsafe code. The library is compiled in: no package can depend on a C library of another.
+//! A safe wrapper that reads the table through the C API in `watchfire.h`, as a C proxy does, for
+//! tools that contain no unsafe code. The library's source is included, because a Cargo package
+//! cannot depend on another package's C library.
 
-// The functions for C take raw pointers. Each block says why those that it passes are good.
+// The C API takes raw pointers. Each unsafe block states why its pointers are valid.
 #![allow(unsafe_code)]
 
 #[path = "../../src/lib.rs"]
@@ -16,45 +17,48 @@ use std::ptr::null_mut;
 use watchfire_table::Reader;
 use watchfire_table::answer::Answer;
 
-/// A table that is open until this is dropped.
+/// A table handle from the C API, which is closed on drop.
 #[derive(Debug)]
 pub struct CTable(*mut Reader);
 
 impl CTable {
-    /// `watchfire_open`.
+    /// Opens the table at `path` with `watchfire_open`.
     ///
     /// # Errors
-    /// The `errno` that it returns.
+    /// Returns the errno that `watchfire_open` reports.
     pub fn open(path: &Path) -> io::Result<Self> {
         let path = CString::new(path.as_os_str().as_bytes())?;
         let mut table = null_mut();
-        // SAFETY: `path` is a string, `table` may be written, and no error's text is asked for.
+        // SAFETY: `path` is NUL-terminated and `table` is writable. The error buffer has length 0,
+        // so its null pointer is not used.
         match unsafe { library::watchfire_open(path.as_ptr(), &raw mut table, null_mut(), 0) } {
             0 => Ok(Self(table)),
             code => Err(io::Error::from_raw_os_error(-code)),
         }
     }
 
-    /// `watchfire_lookup`, at this time of `CLOCK_MONOTONIC`.
+    /// Looks up the origin `name` with `watchfire_lookup`. `now_ns` is the `CLOCK_MONOTONIC` time.
     #[must_use]
     pub fn lookup(&self, name: &str, now_ns: u64) -> Answer {
         let (bytes, mut answer) = (name.as_ptr().cast(), Answer::default());
-        // SAFETY: the table is open, `name` has its bytes, and `answer` may be written.
+        // SAFETY: The table is open, `bytes` points to `name.len()` bytes, and `answer` is
+        // writable.
         unsafe { library::watchfire_lookup(self.0, bytes, name.len(), now_ns, &raw mut answer) };
         answer
     }
 
-    /// See [`Reader::writes`], for which C has no function.
+    /// Returns the writer's count of written values, for which the C API has no function. See
+    /// [`Reader::writes`].
     #[must_use]
     pub fn writes(&self) -> u64 {
-        // SAFETY: the handle of an open table points to its reader.
+        // SAFETY: The handle of an open table is a valid pointer to its `Reader`.
         unsafe { &*self.0 }.writes()
     }
 }
 
 impl Drop for CTable {
     fn drop(&mut self) {
-        // SAFETY: it came from `watchfire_open`, and nobody else has it.
+        // SAFETY: The handle came from `watchfire_open`, and `self` is its only owner.
         unsafe { library::watchfire_close(self.0) }
     }
 }

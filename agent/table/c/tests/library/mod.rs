@@ -1,20 +1,20 @@
-//! The C library, built for the tests that link it.
+//! Builds the C library for the tests that link against it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The folder with libwatchfire_table.a and .so, of this build's profile.
+/// Builds `libwatchfire_table.a` and `.so` with this build's profile, and returns their directory.
 pub(crate) fn folder() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
-        // TARGET/PROFILE/deps/THIS
+        // The test executable is in TARGET/PROFILE/deps/.
         let me = std::env::current_exe().expect("this program");
         let profile = me.ancestors().nth(2).expect("Cargo's folders");
         let target = profile.parent().expect("Cargo's folders");
         let mut cargo = Command::new(env!("CARGO"));
-        // Tests of the whole workspace have built it; where only some were asked for, this
-        // builds it with the same features, and so nothing twice.
+        // A test run of the whole workspace has already built the library. For a partial run,
+        // `--workspace` selects the same features, so that no dependency is compiled twice.
         cargo.args(["build", "--quiet", "--offline", "--workspace"]);
         cargo.args(["--example", "watchfire_table"]);
         if profile.ends_with("release") {

@@ -1,5 +1,5 @@
-//! The library itself, as an example: Cargo builds those for tests, but no library that
-//! tests cannot link as Rust.
+//! Compiles the C library as an example. `cargo test` builds examples, but not a library that Rust
+//! tests cannot link.
 
 #[path = "../../src/lib.rs"]
 pub mod library;
