@@ -17,49 +17,49 @@ use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_wire::Time;
 use watchfire_wire::frame::OVERHEAD_BYTES;
 
-use super::datagrams::plain;
+use super::datagrams::canonical_addr;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
     BULK_LIFETIME, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
     BULK_STREAMS_PER_ADDRESS,
 };
 
-/// Tokens from here on are streams'.
+/// The first mio token that is assigned to a stream. Lower tokens belong to the gossip loop.
 const FIRST_TOKEN: usize = 1_000;
 
 const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
-/// Bytes of a frame's length on the stream.
+/// The size of the length prefix of a frame.
 const LENGTH_BYTES: usize = 4;
 
-/// Pieces of [`PIECE_BYTES`] that one stream may read in one turn: a fast
-/// sender must not hold the loop.
-const PIECES_PER_TURN: usize = 64;
-const PIECE_BYTES: usize = 16 << 10;
+/// The maximum number of reads from one stream in one loop iteration, so that a fast sender cannot
+/// monopolize the gossip loop.
+const READS_PER_TURN: usize = 64;
+const READ_BYTES: usize = 16 << 10;
 
-/// What came of a stream.
+/// An event on a bulk stream that is passed to the core.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum StreamEvent {
-    /// A whole frame.
+    /// A complete frame was received.
     Frame(ConnId, Vec<u8>),
-    /// The end, whatever its cause.
+    /// The stream was closed by the peer, by an error or by a timeout.
     Closed(ConnId),
 }
 
-/// All bulk streams of one agent.
+/// The open TCP connections for bulk transfers, both accepted and outgoing.
 pub(crate) struct BulkStreams {
     by_token: BTreeMap<Token, Stream>,
     tokens: BTreeMap<u64, Token>,
     next_token: usize,
     next_accepted: u64,
-    /// Streams that are ready, or used up their turn and have more to read.
+    /// The streams that are ready for I/O, or that reached their read limit with data left.
     unread: BTreeSet<Token>,
-    /// A turn of accepting ended before the kernel had no more.
+    /// Whether accepting stopped at its limit per iteration, so more connections may be pending.
     unaccepted: bool,
-    /// Accepting failed (no descriptor was left): the kernel does not tell again
-    /// of those that wait already.
-    missed: bool,
-    /// Streams that were closed because of a limit.
+    /// Whether `accept` failed, for example for lack of file descriptors. It must be retried,
+    /// because the kernel does not signal the connections that are already pending again.
+    accept_failed: bool,
+    /// The number of streams that were refused because of a limit or an unanswered request.
     pub(crate) refused: u64,
 }
 
@@ -71,17 +71,17 @@ struct Stream {
     outbound: Vec<u8>,
     sent: usize,
     closing: bool,
-    /// Bytes went in or out since the deadline was last set.
-    moved: bool,
+    /// Whether bytes were sent or received since `deadline` was last set.
+    made_progress: bool,
     deadline: Time,
-    last_deadline: Time,
-    /// Until when the first frame of an accepted stream must be here.
+    hard_deadline: Time,
+    /// The deadline for the first frame of an accepted stream, until that frame has arrived.
     first_frame_by: Option<Time>,
-    /// While it is not connected, and another attempt is to be made.
+    /// The current connection attempt, if the stream is not connected and a retry is still allowed.
     handshake: Option<Handshake>,
 }
 
-/// One attempt to connect, see [`BULK_RECONNECTS`].
+/// A connection attempt that is retried at `until`, as scheduled by [`BULK_RECONNECTS`].
 #[derive(Clone, Copy)]
 struct Handshake {
     to: SocketAddr,
@@ -90,8 +90,9 @@ struct Handshake {
 }
 
 impl Handshake {
-    /// Nothing for the last attempt.
-    fn begun(to: SocketAddr, attempt: usize, now: Time) -> Option<Self> {
+    /// Starts timing connection attempt number `attempt`. Returns `None` for the last attempt,
+    /// which is not retried.
+    fn for_attempt(to: SocketAddr, attempt: usize, now: Time) -> Option<Self> {
         let until = now + *BULK_RECONNECTS.get(attempt)?;
         Some(Self { to, attempt, until })
     }
@@ -106,35 +107,35 @@ impl BulkStreams {
             next_accepted: ConnId::ACCEPTED,
             unread: BTreeSet::new(),
             unaccepted: false,
-            missed: false,
+            accept_failed: false,
             refused: 0,
         }
     }
 
-    /// Accepts some of those that wait, within the limits.
+    /// Accepts a limited number of pending connections, and drops those that exceed a stream limit.
     ///
-    /// `known` says whether a member is known at an address.
+    /// `is_member` returns whether an IP address belongs to a known member.
     pub(crate) fn accept(
         &mut self,
         listener: &TcpListener,
         registry: &Registry,
         now: Time,
-        known: &dyn Fn(IpAddr) -> bool,
+        is_member: &dyn Fn(IpAddr) -> bool,
     ) {
         self.unaccepted = false;
-        self.missed = false;
+        self.accept_failed = false;
         for _ in 0..BULK_ACCEPTS_PER_TURN {
             let (socket, peer) = match listener.accept() {
                 Ok(accepted) => accepted,
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Err(e) => {
-                    self.missed = e.kind() != ErrorKind::WouldBlock;
+                    self.accept_failed = e.kind() != ErrorKind::WouldBlock;
                     return;
                 }
             };
-            // One peer has one count, whichever family its address is shown in.
-            let peer = plain(peer).ip();
-            if !self.has_room_for(peer, known) {
+            // An IPv4 peer counts as one address, even if it appears as IPv4-mapped IPv6.
+            let peer = canonical_addr(peer).ip();
+            if !self.has_room_for(peer, is_member) {
                 self.refused += 1;
                 continue;
             }
@@ -151,20 +152,20 @@ impl BulkStreams {
         self.unaccepted = true;
     }
 
-    /// Whether there may be more to accept at once.
-    pub(crate) fn has_unaccepted(&self) -> bool {
+    /// Returns whether the last call to `accept` may have left connections pending.
+    pub(crate) fn has_pending_accepts(&self) -> bool {
         self.unaccepted
     }
 
-    /// Whether accepting is to be tried again though nobody tells so.
-    pub(crate) fn has_missed(&self) -> bool {
-        self.missed
+    /// Returns whether accepting failed and must be retried without a readiness event.
+    pub(crate) fn needs_accept_retry(&self) -> bool {
+        self.accept_failed
     }
 
-    /// Closes an accepted stream whose frame drew nothing from the core: it was
-    /// no good hello.
+    /// Closes the accepted stream `conn` if the core has not answered its frame, which means that
+    /// the frame was not a valid request.
     pub(crate) fn close_unanswered(&mut self, conn: ConnId, registry: &Registry) {
-        if let Some((&token, stream)) = self.stream_of(conn)
+        if let Some((&token, stream)) = self.find_stream(conn)
             && stream.is_accepted()
             && stream.is_unanswered()
         {
@@ -173,7 +174,7 @@ impl BulkStreams {
         }
     }
 
-    /// Connects to a peer; the hello goes out as soon as it is there.
+    /// Starts connecting to `to`, and queues the frame `hello` to be sent once connected.
     pub(crate) fn connect(
         &mut self,
         conn: ConnId,
@@ -190,26 +191,26 @@ impl BulkStreams {
             ));
         }
         let mut stream = Stream::new(conn, TcpStream::connect(to)?, to.ip(), now);
-        stream.handshake = Handshake::begun(to, 0, now);
-        stream.queue(hello);
+        stream.handshake = Handshake::for_attempt(to, 0, now);
+        stream.queue_frame(hello);
         self.insert(stream, registry)
     }
 
-    /// Queues a frame; what the socket takes goes out at once. A stream that
-    /// cannot take it is closed.
+    /// Queues `frame` on `conn` and writes as much as the socket accepts. Closes the stream if the
+    /// frame exceeds a limit or the write fails.
     pub(crate) fn send(&mut self, conn: ConnId, frame: &[u8], registry: &Registry) {
-        let Some((&token, stream)) = self.stream_of(conn) else {
+        let Some((&token, stream)) = self.find_stream(conn) else {
             return;
         };
-        if !stream.queue(frame) || stream.write().is_err() {
+        if !stream.queue_frame(frame) || stream.flush_outbound().is_err() {
             return self.remove(token, registry);
         }
-        stream.moved = true;
+        stream.made_progress = true;
     }
 
-    /// Closes a stream once all that was queued is out.
+    /// Closes the stream `conn` as soon as all queued data has been written.
     pub(crate) fn close(&mut self, conn: ConnId, registry: &Registry) {
-        if let Some((&token, stream)) = self.stream_of(conn) {
+        if let Some((&token, stream)) = self.find_stream(conn) {
             stream.closing = true;
             if stream.is_drained() {
                 self.remove(token, registry);
@@ -217,28 +218,30 @@ impl BulkStreams {
         }
     }
 
-    /// An event says that a stream is ready; [`resume`](Self::resume) sees to it. Only a hello goes
-    /// out at once, for the peer does not wait long for it.
-    pub(crate) fn note_ready(&mut self, token: Token) {
+    /// Marks a stream as ready for [`service_ready_streams`](Self::service_ready_streams). An
+    /// outgoing request is written immediately, because the peer only waits briefly for it.
+    pub(crate) fn mark_ready(&mut self, token: Token) {
         let Some(stream) = self.by_token.get_mut(&token) else {
             return;
         };
         if !stream.is_accepted() {
-            // A stream that has failed fails again when it is seen to.
-            let _ = stream.write();
+            // An error can be ignored here, because it recurs when the stream is serviced.
+            let _ = stream.flush_outbound();
         }
         self.unread.insert(token);
     }
 
-    /// Reads and writes what is ready.
-    fn ready(&mut self, token: Token, registry: &Registry, out: &mut Vec<StreamEvent>) {
+    /// Writes to and reads from one stream, and appends the resulting events to `out`.
+    fn service_stream(&mut self, token: Token, registry: &Registry, out: &mut Vec<StreamEvent>) {
         let Some(stream) = self.by_token.get_mut(&token) else {
             return;
         };
         let conn = stream.conn;
         let before = (stream.sent, stream.inbound.len(), out.len());
-        let alive = stream.write().and_then(|()| stream.read(out));
-        stream.moved |= before != (stream.sent, stream.inbound.len(), out.len());
+        let alive = stream
+            .flush_outbound()
+            .and_then(|()| stream.read_frames(out));
+        stream.made_progress |= before != (stream.sent, stream.inbound.len(), out.len());
         if matches!(alive, Ok(Progress::More)) {
             self.unread.insert(token);
         }
@@ -249,40 +252,49 @@ impl BulkStreams {
         }
     }
 
-    /// Reads and writes what is ready, or was left by the last turn. While
-    /// [`has_unread`](Self::has_unread) says so, the loop must not sleep: the
-    /// kernel tells of readiness once.
-    pub(crate) fn resume(&mut self, registry: &Registry, out: &mut Vec<StreamEvent>) {
+    /// Services all streams that are ready or have unread data, and appends their events to `out`.
+    /// Readiness is edge-triggered, so the loop must not wait for another readiness event while
+    /// [`has_unserviced_streams`](Self::has_unserviced_streams) returns `true`.
+    pub(crate) fn service_ready_streams(
+        &mut self,
+        registry: &Registry,
+        out: &mut Vec<StreamEvent>,
+    ) {
         for token in std::mem::take(&mut self.unread) {
-            self.ready(token, registry, out);
+            self.service_stream(token, registry, out);
         }
     }
 
-    /// No stream is open.
+    /// Returns `true` if no stream is open.
     pub(crate) fn is_empty(&self) -> bool {
         self.by_token.is_empty()
     }
 
-    pub(crate) fn has_unread(&self) -> bool {
+    pub(crate) fn has_unserviced_streams(&self) -> bool {
         !self.unread.is_empty()
     }
 
-    /// Ends the streams whose time is up: on which nothing moved, or that take
-    /// too long in all. Connects anew where a handshake was lost.
-    pub(crate) fn expire(&mut self, now: Time, registry: &Registry, out: &mut Vec<StreamEvent>) {
+    /// Closes the streams that are idle or have exceeded their maximum lifetime, and retries the
+    /// connection attempts that have timed out.
+    pub(crate) fn handle_timeouts(
+        &mut self,
+        now: Time,
+        registry: &Registry,
+        out: &mut Vec<StreamEvent>,
+    ) {
         for (&token, stream) in &mut self.by_token {
             if stream.reconnect_if_due(now, token, registry).is_err() {
-                (stream.deadline, stream.moved) = (now, false);
+                (stream.deadline, stream.made_progress) = (now, false);
             }
-            if stream.first_frame_by.is_none() && stream.deadline <= now && stream.moved {
-                stream.moved = false;
-                stream.deadline = (now + BULK_LIFETIME).min(stream.last_deadline);
+            if stream.first_frame_by.is_none() && stream.deadline <= now && stream.made_progress {
+                stream.made_progress = false;
+                stream.deadline = (now + BULK_LIFETIME).min(stream.hard_deadline);
             }
         }
         let late: Vec<_> = self
             .by_token
             .iter()
-            .filter(|(_, stream)| stream.ends_at() <= now)
+            .filter(|(_, stream)| stream.expires_at() <= now)
             .map(|(&token, stream)| (token, stream.conn))
             .collect();
         for (token, conn) in late {
@@ -291,18 +303,18 @@ impl BulkStreams {
         }
     }
 
-    /// When [`expire`](Self::expire) has something to do next.
+    /// Returns the time at which [`handle_timeouts`](Self::handle_timeouts) must next be called.
     pub(crate) fn next_deadline(&self) -> Time {
         self.by_token
             .values()
-            .map(Stream::due)
+            .map(Stream::next_deadline)
             .min()
             .unwrap_or(Time::NEVER)
     }
 
-    /// The last places are for members: strangers that hold theirs without a
-    /// word keep no member from pulling.
-    fn has_room_for(&self, peer: IpAddr, known: &dyn Fn(IpAddr) -> bool) -> bool {
+    /// Returns whether another stream from `peer` fits the limits. Some capacity is reserved for
+    /// members, so that idle connections from non-members cannot block replication.
+    fn has_room_for(&self, peer: IpAddr, is_member: &dyn Fn(IpAddr) -> bool) -> bool {
         let accepted = || self.by_token.values().filter(|stream| stream.is_accepted());
         let from_peer = accepted().filter(|stream| stream.peer == peer).count();
         let all = accepted().count();
@@ -310,8 +322,8 @@ impl BulkStreams {
             return false;
         }
         all < BULK_NON_MEMBERS
-            || known(peer)
-            || accepted().filter(|stream| !known(stream.peer)).count() < BULK_NON_MEMBERS
+            || is_member(peer)
+            || accepted().filter(|stream| !is_member(stream.peer)).count() < BULK_NON_MEMBERS
     }
 
     fn insert(&mut self, mut stream: Stream, registry: &Registry) -> Result<(), io::Error> {
@@ -323,7 +335,7 @@ impl BulkStreams {
         Ok(())
     }
 
-    fn stream_of(&mut self, conn: ConnId) -> Option<(&Token, &mut Stream)> {
+    fn find_stream(&mut self, conn: ConnId) -> Option<(&Token, &mut Stream)> {
         let token = self.tokens.get(&conn.0)?;
         Some((token, self.by_token.get_mut(token)?))
     }
@@ -338,11 +350,11 @@ impl BulkStreams {
     }
 }
 
-/// How a turn of reading ended.
+/// The reason why reading from a stream stopped.
 enum Progress {
-    /// All that was there was read.
+    /// All available data was read.
     Idle,
-    /// The turn is used up and more is there.
+    /// The read limit for this iteration was reached, and more data may be available.
     More,
 }
 
@@ -356,9 +368,9 @@ impl Stream {
             outbound: Vec::new(),
             sent: 0,
             closing: false,
-            moved: false,
+            made_progress: false,
             deadline: now + BULK_LIFETIME,
-            last_deadline: now + BULK_LIFETIME_MAX,
+            hard_deadline: now + BULK_LIFETIME_MAX,
             first_frame_by: None,
             handshake: None,
         }
@@ -369,21 +381,21 @@ impl Stream {
         else {
             return Ok(());
         };
-        // This thread may only be late to hear of it.
+        // The connection may be established although this thread has not seen the event yet.
         if self.socket.peer_addr().is_ok() {
             return Ok(());
         }
         self.socket = TcpStream::connect(to)?;
-        self.handshake = Handshake::begun(to, attempt + 1, now);
+        self.handshake = Handshake::for_attempt(to, attempt + 1, now);
         registry.register(&mut self.socket, token, INTEREST)
     }
 
-    fn due(&self) -> Time {
+    fn next_deadline(&self) -> Time {
         let reconnect_at = self.handshake.map_or(Time::NEVER, |it| it.until);
-        self.ends_at().min(reconnect_at)
+        self.expires_at().min(reconnect_at)
     }
 
-    fn ends_at(&self) -> Time {
+    fn expires_at(&self) -> Time {
         self.first_frame_by
             .unwrap_or(self.deadline)
             .min(self.deadline)
@@ -393,13 +405,13 @@ impl Stream {
         self.conn.0 & ConnId::ACCEPTED != 0
     }
 
-    /// Whether nothing was ever queued on it.
+    /// Returns `true` if neither a frame nor a close has been queued on this stream.
     fn is_unanswered(&self) -> bool {
         self.outbound.is_empty() && !self.closing
     }
 
-    /// Whether an accepted stream has said the one thing that it may say.
-    fn has_spoken(&self) -> bool {
+    /// Returns whether this is an accepted stream whose only permitted frame has arrived.
+    fn has_received_request(&self) -> bool {
         self.is_accepted() && self.first_frame_by.is_none()
     }
 
@@ -407,8 +419,8 @@ impl Stream {
         self.sent == self.outbound.len()
     }
 
-    /// Says whether the frame found room.
-    fn queue(&mut self, frame: &[u8]) -> bool {
+    /// Appends `frame` to the send buffer. Returns `false` if the frame or the buffer is too large.
+    fn queue_frame(&mut self, frame: &[u8]) -> bool {
         let waiting = self.outbound.len() - self.sent;
         if frame.len() > BULK_FRAME_BYTES || waiting + frame.len() > BULK_OUTBOUND_BYTES {
             return false;
@@ -423,7 +435,7 @@ impl Stream {
         true
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn flush_outbound(&mut self) -> io::Result<()> {
         while !self.is_drained() {
             match self.socket.write(&self.outbound[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
@@ -432,7 +444,7 @@ impl Stream {
                     self.handshake = None;
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                // Not connected yet is told by WouldBlock or NotConnected.
+                // A socket that is still connecting returns WouldBlock or NotConnected.
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::NotConnected) => {
                     return Ok(());
                 }
@@ -442,15 +454,15 @@ impl Stream {
         Ok(())
     }
 
-    /// Takes all whole frames that are there. The buffer grows with what
-    /// arrived, never with what a length claims.
-    fn read(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<Progress> {
-        let mut piece = [0; PIECE_BYTES];
-        for _ in 0..PIECES_PER_TURN {
-            let ended = match self.socket.read(&mut piece) {
+    /// Reads from the socket and appends all complete frames to `out`. The buffer grows with the
+    /// bytes received, never with a declared length.
+    fn read_frames(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<Progress> {
+        let mut chunk = [0; READ_BYTES];
+        for _ in 0..READS_PER_TURN {
+            let ended = match self.socket.read(&mut chunk) {
                 Ok(0) => true,
                 Ok(count) => {
-                    self.inbound.extend_from_slice(&piece[..count]);
+                    self.inbound.extend_from_slice(&chunk[..count]);
                     false
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
@@ -474,7 +486,7 @@ impl Stream {
             if !(OVERHEAD_BYTES..=BULK_FRAME_BYTES).contains(&length) {
                 return Err(io::Error::other("invalid frame length"));
             }
-            if self.has_spoken() {
+            if self.has_received_request() {
                 return Err(io::Error::other(
                     "the member sent more than one request on a single TCP connection",
                 ));

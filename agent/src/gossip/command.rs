@@ -19,17 +19,18 @@ use super::status::Snapshot;
 use super::why::Explanation;
 use crate::limits::COMMANDS;
 
-/// One thing asked of the gossip thread.
+/// A request to the gossip thread.
 pub(crate) enum Command {
-    /// The origins changed.
+    /// Applies a change of the configured origins.
     Origins(Box<OriginChange>),
-    /// Where all checks ask for more than the POP may send, each has a longer interval.
+    /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals
+    /// of those checks are lengthened.
     Crowds(Arc<Crowds>),
     /// The local proxy has reported failed requests to these origins.
     Failures(Vec<Box<str>>),
     /// The quotas for probes that failure reports trigger have changed.
     TriggerQuotas(BTreeMap<Tenant, TriggerQuota>),
-    /// The configured capacity changed.
+    /// Applies a new value of `node.capacity`.
     Capacity(u16),
     /// The names in `gossip.join` have resolved to other addresses.
     Seeds {
@@ -37,43 +38,44 @@ pub(crate) enum Command {
         /// False if `gossip.join` refers only to this agent.
         expects_peers: bool,
     },
-    /// The POP's keys changed.
+    /// Replaces the keys that encrypt and decrypt gossip.
     Keys(Sealing),
-    /// The certificates that checks trust changed.
+    /// Replaces the CA certificates that TLS checks trust.
     Trust(Trust),
-    /// Hand over all checks, or take part again.
+    /// Starts (`true`) or stops (`false`) draining. A draining agent hands over all its checks.
     Drain(bool),
-    /// What is there now.
+    /// Requests a snapshot of the agent's status and counters.
     Status(oneshot::Sender<Box<Snapshot>>),
-    /// Where the other members listen that are alive.
+    /// Requests the gossip addresses of the other members that are alive.
     Peers(oneshot::Sender<Vec<SocketAddr>>),
-    /// What a screen shows of the POP.
+    /// Requests the summary of the POP for the status page and `watchfire top`.
     Glance(oneshot::Sender<Box<Glance>>),
-    /// Which probe belongs to a check behind this origin name, in words.
+    /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is
+    /// unknown.
     Why(String, oneshot::Sender<Option<Explanation>>),
-    /// Answered by the recorder, once it has all that the table was told so far.
+    /// Requests a reply from the recorder thread once it has processed all table updates so far.
     Recorded(oneshot::Sender<()>),
-    /// How long ago the probe thread that has turned the least has turned.
-    Beat(oneshot::Sender<Duration>),
-    /// An operator decides. The answer comes with the names that this agent
-    /// does not know.
+    /// Requests the age of the oldest heartbeat of any probe thread.
+    Heartbeat(oneshot::Sender<Duration>),
+    /// Applies an operator's override. The reply also lists the requested origin names that are not
+    /// configured on this agent.
     Decide(
         DecisionRequest,
         oneshot::Sender<Result<(Decided, Vec<String>), DecisionError>>,
     ),
-    /// What operators decided: in force, or whatever is remembered.
+    /// Requests the active overrides. If the flag is `true`, the reply includes ended ones too.
     Overrides(bool, oneshot::Sender<Vec<OverrideStatus>>),
-    /// Every member looks at this origin's check, and its probe's outcome is told.
+    /// Makes every member probe the named origin's checks, and requests their results.
     Query(String, queries::Reply),
-    /// Members that operators put out.
+    /// Requests the active evictions of members.
     Evictions(oneshot::Sender<Vec<OverrideStatus>>),
-    /// The names of all origins that are configured.
+    /// Requests the names of all configured origins.
     Names(oneshot::Sender<Vec<String>>),
-    /// Say goodbye and end.
+    /// Leaves the POP gracefully and then ends the gossip thread.
     Leave,
 }
 
-/// The control thread's end.
+/// The sending side of the gossip thread's command queue.
 #[derive(Clone)]
 pub(crate) struct CommandSender {
     sender: Sender<Command>,
@@ -81,8 +83,8 @@ pub(crate) struct CommandSender {
 }
 
 impl CommandSender {
-    /// Hands over a command, waiting while the queue is full. Says whether the
-    /// gossip thread still lives.
+    /// Sends `command`, waiting while the queue is full. Returns `false` if the gossip thread has
+    /// exited.
     pub(crate) async fn send(&self, mut command: Command) -> bool {
         loop {
             match self.sender.try_send(command) {
@@ -96,16 +98,16 @@ impl CommandSender {
         }
     }
 
-    /// Hands over a command without waiting. Returns `false` if the queue is at least half full,
-    /// so that optional work never displaces other commands.
-    pub(crate) fn offer(&self, command: Command) -> bool {
+    /// Sends `command` without waiting. Drops it and returns `false` if the queue is at least half
+    /// full, so that optional work never displaces other commands.
+    pub(crate) fn try_send_low_priority(&self, command: Command) -> bool {
         self.sender.len() < COMMANDS / 2
             && self.sender.try_send(command).is_ok()
             && self.waker.wake().is_ok()
     }
 
-    /// Hands over a question, and waits for the answer; nothing if the gossip thread has
-    /// ended.
+    /// Sends the command that `question` builds around a reply channel, and waits for the reply.
+    /// Returns `None` if the gossip thread has exited.
     pub(crate) async fn ask<T>(
         &self,
         question: impl FnOnce(oneshot::Sender<T>) -> Command,
@@ -116,8 +118,8 @@ impl CommandSender {
     }
 }
 
-/// A bounded queue that wakes the gossip loop.
-pub(crate) fn queue(waker: Arc<Waker>) -> (CommandSender, Receiver<Command>) {
+/// Creates the bounded command queue. Each send wakes the gossip loop through `waker`.
+pub(crate) fn command_channel(waker: Arc<Waker>) -> (CommandSender, Receiver<Command>) {
     let (sender, receiver) = bounded(COMMANDS);
     (CommandSender { sender, waker }, receiver)
 }

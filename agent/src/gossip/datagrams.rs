@@ -14,46 +14,46 @@ use watchfire_wire::Time;
 
 use crate::clock;
 
-/// The gossip socket.
+/// The UDP socket for gossip.
 pub(super) struct Datagrams {
     pub(super) socket: UdpSocket,
-    /// It is an IPv6 socket, which knows IPv4 in IPv6's form only.
+    /// Whether this is an IPv6 socket, which requires IPv4 addresses in IPv4-mapped form.
     dual_stack: bool,
-    /// When it was last seen empty: what is read later came later.
-    emptied: Time,
+    /// The time at which the socket was last found empty. Any datagram read later arrived after it.
+    last_empty_at: Time,
     control: Vec<u8>,
-    /// Datagrams that the socket did not take.
+    /// The number of datagrams that could not be sent.
     pub(super) unsent: u64,
 }
 
-/// One datagram that was read.
+/// The size, source and queueing delay of a received datagram.
 pub(super) struct Received {
     pub(super) bytes: usize,
     pub(super) from: SocketAddr,
-    /// How long it waited in the socket.
+    /// The time that the datagram spent in the socket's receive buffer.
     pub(super) age: Duration,
 }
 
 impl Datagrams {
     pub(super) fn new(socket: UdpSocket) -> Self {
-        // Without it every age is what the socket's emptiness says: an upper
-        // bound.
+        // If kernel timestamps are unavailable, the age of a datagram falls back to an upper bound:
+        // the time since the socket was last empty.
         let _ = setsockopt(&socket, sockopt::ReceiveTimestampns, &true);
         let dual_stack = socket.local_addr().is_ok_and(|addr| addr.is_ipv6());
         Self {
             socket,
             dual_stack,
-            emptied: clock::now(),
+            last_empty_at: clock::now(),
             control: nix::cmsg_space!(TimeSpec),
             unsent: 0,
         }
     }
 
-    /// The next datagram; nothing if there is none.
+    /// Reads the next datagram into `buffer`. Returns `None` if no datagram is waiting.
     ///
     /// # Errors
-    /// An ICMP error of an earlier datagram, or another that the socket
-    /// survives.
+    /// Returns transient errors, such as an ICMP error caused by an earlier datagram. The socket
+    /// remains usable.
     pub(super) fn receive(&mut self, buffer: &mut [u8]) -> io::Result<Option<Received>> {
         let mut slices = [IoSliceMut::new(buffer)];
         let received = recvmsg::<SockaddrStorage>(
@@ -65,13 +65,13 @@ impl Datagrams {
         let message = match received {
             Ok(message) => message,
             Err(nix::Error::EAGAIN) => {
-                self.emptied = clock::now();
+                self.last_empty_at = clock::now();
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
         let bytes = message.bytes;
-        let from = message.address.as_ref().and_then(address);
+        let from = message.address.as_ref().and_then(to_socket_addr);
         let stamped = message.cmsgs().ok().and_then(|mut messages| {
             messages.find_map(|message| match message {
                 ControlMessageOwned::ScmTimestampns(at) => Some(Duration::from(at)),
@@ -81,15 +81,17 @@ impl Datagrams {
         let Some(from) = from else {
             return Err(io::Error::other("the datagram has no source address"));
         };
-        // The stamp is on the wall clock, which may be set; the monotonic one
-        // says how long it can have been at most.
-        let most = clock::now().since(self.emptied);
-        let age = stamped.map_or(most, |at| clock::wall().saturating_sub(at).min(most));
+        // The timestamp uses the wall clock, which can jump, so the age is capped by the monotonic
+        // time since the socket was last empty.
+        let max_age = clock::now().since(self.last_empty_at);
+        let age = stamped.map_or(max_age, |at| {
+            clock::since_unix_epoch().saturating_sub(at).min(max_age)
+        });
         Ok(Some(Received { bytes, from, age }))
     }
 
-    /// Sends one datagram, to whichever family this socket reaches it by. A full buffer
-    /// loses it like the network would; the core's protocols expect that.
+    /// Sends one datagram to `to`, mapping an IPv4 address to IPv6 if the socket requires it. If
+    /// the send buffer is full, the datagram is dropped; the gossip protocols tolerate loss.
     pub(super) fn send(&mut self, bytes: &[u8], to: SocketAddr) {
         let to = match to {
             SocketAddr::V4(v4) if self.dual_stack => {
@@ -103,20 +105,20 @@ impl Datagrams {
     }
 }
 
-fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {
+fn to_socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
     storage
         .as_sockaddr_in()
         .map(|addr| SocketAddr::V4((*addr).into()))
         .or_else(|| {
             storage
                 .as_sockaddr_in6()
-                .map(|addr| plain(SocketAddr::V6((*addr).into())))
+                .map(|addr| canonical_addr(SocketAddr::V6((*addr).into())))
         })
 }
 
-/// An address in the one form that members, joins and lists know: a socket on
-/// `[::]` shows IPv4 peers in IPv6's form.
-pub(super) fn plain(addr: SocketAddr) -> SocketAddr {
+/// Converts an IPv4-mapped IPv6 address to IPv4, the form used in member and seed lists. A socket
+/// bound to `[::]` reports IPv4 peers in the mapped form.
+pub(super) fn canonical_addr(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         ip if ip == addr.ip() => addr,
         ip => SocketAddr::new(ip, addr.port()),
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_of_both_families_knows_ipv4_by_its_plain_form() {
+    fn a_dual_stack_socket_reports_ipv4_peers_with_ipv4_addresses() {
         let (both, _listener) = crate::gossip::sockets::bind("[::]:0".parse().expect("valid"))
             .expect("a dual-stack host");
         let mut both = Datagrams::new(both);
@@ -156,7 +158,7 @@ mod tests {
         let mut buffer = [0; 64];
         assert!(two.receive(&mut buffer).expect("nothing yet").is_none());
         let to = two.socket.local_addr().expect("bound");
-        // The kernel begins to stamp a moment after it was asked to.
+        // The kernel starts timestamping shortly after the option is set, so retry until it does.
         let mut tries = 0;
         let (received, took) = loop {
             let before = clock::now();

@@ -8,30 +8,31 @@ use watchfire_core::overrides::{Decision, Op, POP, member_of};
 use watchfire_host::{Host, Trouble};
 use watchfire_table::FileHome;
 
-use super::members::name_of;
+use super::members::member_name;
 
-/// What the core tells of.
-pub(super) fn event(event: Event, host: &Host<FileHome>) {
+/// Logs an event that the core has emitted.
+pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
     let node = host.node();
     match event {
         Event::Joined(actor, addr) => {
-            let name = name_of(node, actor.node);
+            let name = member_name(node, actor.node);
             tracing::info!(member = name, %addr, epoch = actor.epoch, "member joined the POP");
         }
         Event::Suspected(actor) => {
-            let member = name_of(node, actor.node);
+            let member = member_name(node, actor.node);
             tracing::info!(member, "member is suspected of having failed");
         }
         Event::Refuted(actor) => {
-            let member = name_of(node, actor.node);
+            let member = member_name(node, actor.node);
             tracing::info!(member, "member is no longer suspected of having failed");
         }
         Event::Died(actor) => {
-            let member = name_of(node, actor.node);
+            let member = member_name(node, actor.node);
             tracing::warn!(member, "member was declared dead");
         }
         Event::Left(actor) => {
-            tracing::info!(member = name_of(node, actor.node), "member left the POP");
+            let member = member_name(node, actor.node);
+            tracing::info!(member, "member left the POP");
         }
         Event::EpochTaken(epoch) => tracing::info!(
             epoch,
@@ -39,7 +40,7 @@ pub(super) fn event(event: Event, host: &Host<FileHome>) {
              it from an earlier instance"
         ),
         Event::Implausible(actor, what) => tracing::warn!(
-            member = name_of(node, actor.node),
+            member = member_name(node, actor.node),
             epoch = actor.epoch,
             says = match what {
                 Implausible::Term => "verdict sequence numbers (terms) that are implausibly high",
@@ -49,10 +50,10 @@ pub(super) fn event(event: Event, host: &Host<FileHome>) {
              member with `watchfire member evict` or rotate the gossip key"
         ),
         Event::Repaired(actor) => tracing::warn!(
-            member = name_of(node, actor.node),
+            member = member_name(node, actor.node),
             "replicated state differed from another member's copy, so this agent pulled a repair"
         ),
-        // The recorder logs these.
+        // The recorder thread logs transitions and second opinions.
         Event::Transition(..) | Event::Opinions(..) => {}
         Event::Dissent(check) => {
             let origins: Vec<_> = host.catalogue().all_names_of(check).cloned().collect();
@@ -80,8 +81,8 @@ pub(super) fn event(event: Event, host: &Host<FileHome>) {
             because = describe_release(why),
             "brake released: failing origins can be marked Down again"
         ),
-        Event::Decided { decision, names } => decided(&decision, &names, node),
-        Event::DecisionEnded { decision, names } => ended(&decision, &names),
+        Event::Decided { decision, names } => log_override(&decision, &names, node),
+        Event::DecisionEnded { decision, names } => log_override_expiry(&decision, &names),
         Event::UnknownKey(id) => tracing::warn!(
             key = id,
             "received gossip that is encrypted with an unknown key; if the POP's keys were \
@@ -99,8 +100,8 @@ const fn describe_release(why: Released) -> &'static str {
     }
 }
 
-/// What the host could not do.
-pub(super) fn trouble(trouble: Trouble) {
+/// Logs a problem that the host had with the shared-memory table.
+pub(super) fn log_host_error(trouble: Trouble) {
     match trouble {
         Trouble::Write { origin, error } => {
             tracing::error!(
@@ -117,22 +118,22 @@ pub(super) fn trouble(trouble: Trouble) {
     }
 }
 
-/// What an agent that was put out says, at once and now and then.
-pub(super) fn evicted(decision: &Decision) {
+/// Logs that this agent was evicted from the POP. The caller repeats the message periodically.
+pub(super) fn log_own_eviction(decision: &Decision) {
     tracing::error!(
         who = &*decision.who,
         why = &*decision.why,
-        until = until_words(decision.until_ms),
+        until = format_expiry(decision.until_ms),
         "THIS AGENT WAS EVICTED from the POP: other members ignore it, and its table shows only \
          its own probe results; to readmit this agent, run `watchfire member forget` on another \
          member"
     );
 }
 
-fn of_members(decision: &Decision, members: &[&str], node: &Node) {
-    let by = name_of(node, decision.id.by.node);
+fn log_member_override(decision: &Decision, members: &[&str], node: &Node) {
+    let by = member_name(node, decision.id.by.node);
     let (who, why) = (&*decision.who, &*decision.why);
-    let until = until_words(decision.until_ms);
+    let until = format_expiry(decision.until_ms);
     let names = members.join(", ");
     if decision.op == Op::Evict {
         tracing::warn!(
@@ -156,14 +157,14 @@ fn of_members(decision: &Decision, members: &[&str], node: &Node) {
     }
 }
 
-/// Says who decided what.
-fn decided(decision: &Decision, names: &[Arc<str>], node: &Node) {
+/// Logs a new override, freeze or eviction, together with the operator who made it.
+fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
     let members: Vec<&str> = names.iter().filter_map(|name| member_of(name)).collect();
     if !members.is_empty() {
-        return of_members(decision, &members, node);
+        return log_member_override(decision, &members, node);
     }
-    let by = name_of(node, decision.id.by.node);
-    let until = until_words(decision.until_ms);
+    let by = member_name(node, decision.id.by.node);
+    let until = format_expiry(decision.until_ms);
     let (who, why) = (&*decision.who, &*decision.why);
     if names.iter().any(|name| &**name == POP) {
         if decision.op == Op::Freeze {
@@ -185,7 +186,7 @@ fn decided(decision: &Decision, names: &[Arc<str>], node: &Node) {
         }
         return;
     }
-    let origins = few(names);
+    let origins = format_name_list(names);
     let op = decision.op.as_str();
     // The removal of an override has no end time.
     let until = (decision.op != Op::Auto).then_some(until);
@@ -200,8 +201,8 @@ fn decided(decision: &Decision, names: &[Arc<str>], node: &Node) {
     );
 }
 
-/// Says that a decision has lasted for as long as it was meant to.
-fn ended(decision: &Decision, names: &[Arc<str>]) {
+/// Logs that an override, a freeze or an eviction has expired.
+fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
     let (who, why, op) = (&*decision.who, &*decision.why, decision.op.as_str());
     let members: Vec<&str> = names.iter().filter_map(|name| member_of(name)).collect();
     if !members.is_empty() {
@@ -222,7 +223,7 @@ fn ended(decision: &Decision, names: &[Arc<str>]) {
         );
         return;
     }
-    let origins = few(names);
+    let origins = format_name_list(names);
     tracing::info!(
         origins,
         op,
@@ -232,19 +233,23 @@ fn ended(decision: &Decision, names: &[Arc<str>]) {
     );
 }
 
-fn until_words(until_ms: Option<u64>) -> String {
+fn format_expiry(until_ms: Option<u64>) -> String {
     until_ms.map_or_else(
         || "an operator ends it".to_owned(),
         crate::clock::seconds_in_words,
     )
 }
 
-/// Names that a log line holds.
-const FEW: usize = 10;
+/// The maximum number of origin names in one log line.
+const NAMES_LOGGED_MAX: usize = 10;
 
-fn few(names: &[Arc<str>]) -> String {
-    let shown: Vec<&str> = names.iter().take(FEW).map(|name| &**name).collect();
-    match names.len().saturating_sub(FEW) {
+fn format_name_list(names: &[Arc<str>]) -> String {
+    let shown: Vec<&str> = names
+        .iter()
+        .take(NAMES_LOGGED_MAX)
+        .map(|name| &**name)
+        .collect();
+    match names.len().saturating_sub(NAMES_LOGGED_MAX) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }

@@ -9,23 +9,23 @@ use watchfire_wire::NodeId;
 
 use crate::clock;
 
-/// Those that are alive, or suspected.
-pub(super) fn living(node: &Node) -> impl Iterator<Item = &Member> {
+/// Returns the members that are alive or suspect.
+pub(super) fn living_members(node: &Node) -> impl Iterator<Item = &Member> {
     node.members().filter(|member| member.state.is_living())
 }
 
-/// Where the others listen that are alive.
-pub(super) fn peers(node: &Node) -> Vec<SocketAddr> {
+/// Returns the gossip addresses of the other members that are alive.
+pub(super) fn alive_peer_addrs(node: &Node) -> Vec<SocketAddr> {
     let alive = node.swim().members().filter(|it| it.state == State::Alive);
     alive.map(|member| member.profile.addr).collect()
 }
 
-/// All of them, by name.
-pub(super) fn members(node: &Node) -> Vec<MemberStatus> {
+/// Returns the status of every member, sorted by name.
+pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
     let clock = node.overrides().clock();
     let now = clock::now();
     let own = node.actor().node;
-    let heard = |id| clock.error_ms_of(id);
+    let clock_sample = |id| clock.error_ms_of(id);
     let mut members: Vec<_> = node
         .members()
         .map(|member| MemberStatus {
@@ -37,11 +37,11 @@ pub(super) fn members(node: &Node) -> Vec<MemberStatus> {
             braked: member.profile.braked.contains(&true),
             prober_healthy: member.profile.prober_healthy,
             epoch: member.actor.epoch,
-            clock_off_ms: match heard(member.actor.node) {
+            clock_off_ms: match clock_sample(member.actor.node) {
                 _ if member.actor.node == own => Some(clock.own_error_ms()),
-                heard => heard.map(|(off, _)| off),
+                clock_sample => clock_sample.map(|(off, _)| off),
             },
-            answered_ms_ago: heard(member.actor.node)
+            answered_ms_ago: clock_sample(member.actor.node)
                 .map(|(_, at)| now.since(at).as_millis() as u64),
         })
         .collect();
@@ -49,8 +49,8 @@ pub(super) fn members(node: &Node) -> Vec<MemberStatus> {
     members
 }
 
-/// A member's name, or its id where nothing is known of it any more.
-pub(super) fn name_of(node: &Node, id: NodeId) -> String {
+/// Returns the name of the member `id`, or the ID as text if the member is no longer known.
+pub(super) fn member_name(node: &Node, id: NodeId) -> String {
     node.member(id)
         .map_or_else(|| id.to_string(), |member| member.profile.name.clone())
 }

@@ -4,24 +4,24 @@
 //! and executes the resulting effects. The loop never blocks on files, DNS or clients; other
 //! threads handle those.
 
-mod act;
 mod bulk;
 pub(crate) mod command;
 mod datagrams;
+mod event_loop;
+mod executor;
 mod generations;
-mod glance;
 mod log;
 mod members;
 mod observer;
 mod overrides;
+mod periodic;
 mod queries;
 mod reports;
 mod shell;
 mod sockets;
 pub(crate) mod status;
+mod summary;
 pub(crate) mod timeout_advice;
-mod turn;
-mod upkeep;
 pub(crate) mod why;
 
 use std::sync::Arc;
@@ -40,16 +40,16 @@ use watchfire_wire::{CheckId, NodeId};
 use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
+use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
-pub(crate) use self::shell::Ending;
+pub(crate) use self::shell::ExitReason;
 use self::shell::Shell;
-use self::turn::WAKER;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
 use crate::limits::DEMAND_BATCHES;
 
-/// Why the gossip thread could not start. Nothing was left running.
+/// An error in starting the gossip thread. No thread is left running after this error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GossipError {
     #[error(transparent)]
@@ -65,30 +65,30 @@ pub(crate) enum GossipError {
     Io(#[from] std::io::Error),
 }
 
-/// The running gossip thread.
+/// The control thread's handle to the running gossip thread.
 pub(crate) struct Gossip {
-    /// What to ask of it.
+    /// The queue for commands to the gossip thread.
     pub(crate) commands: CommandSender,
-    /// The epoch that belongs on disk: a state, so that the last one wins.
+    /// The latest epoch, which the control thread must persist.
     pub(crate) epoch: watch::Receiver<u64>,
-    /// The decisions of operators that belong on disk.
+    /// The latest overrides, which the control thread must persist.
     pub(crate) kept: watch::Receiver<Arc<KeptOverrides>>,
-    /// Changes in which checks' names this member needs.
+    /// Changes in the set of checks whose host names this member must resolve.
     pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
-    /// What the probe threads did.
+    /// The statistics of the probe threads.
     pub(crate) statistics: Statistics,
-    /// How long news took.
+    /// The histograms of propagation delay, takeover time and loop iteration time.
     pub(crate) timings: Timings,
-    /// Tells that the thread has ended, and how.
-    pub(crate) ended: oneshot::Receiver<Ending>,
+    /// Receives the reason when the gossip thread exits.
+    pub(crate) ended: oneshot::Receiver<ExitReason>,
     thread: JoinHandle<()>,
 }
 
 impl Gossip {
-    /// Binds the sockets, starts the probe threads, makes the table and starts the
-    /// gossip thread, which knows its first set of origins before it joins: what a
-    /// member configures is part of how it introduces itself, and need not be spread
-    /// a moment later as news.
+    /// Binds the sockets, starts the probe threads, creates the table and starts the gossip thread.
+    ///
+    /// The initial origins in `first` are applied before the agent joins the POP. Its first profile
+    /// then already has the right configuration digest, which saves gossiping an update.
     pub(crate) fn start(
         config: &AgentConfig,
         node: Node,
@@ -101,15 +101,15 @@ impl Gossip {
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let prober = {
             let waker = waker.clone();
-            // A wake-up that fails (it cannot, short of a closed descriptor)
-            // costs the time until the next tick.
+            // Waking fails only if the descriptor is closed. A missed wake-up would merely delay
+            // the report until the next tick.
             Prober::start(config.probe.clone(), Arc::new(move || drop(waker.wake())))?
         };
         if let Some(why) = prober.fallback() {
             tracing::warn!("{why}");
         }
         let table = table().map_err(GossipError::Table)?;
-        let (commands, receiver) = command::queue(waker);
+        let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
         // Another thread allocates from another heap. In this thread's heap, the records would fill
         // the gaps between the parsed origins and keep their pages resident after they are freed.
@@ -119,7 +119,7 @@ impl Gossip {
                 .spawn_scoped(scope, configure)
                 .map(drop)
         })?;
-        // It lists every origin, and would otherwise be kept for the agent's life.
+        // `first` lists every origin, so free it now instead of when the agent exits.
         drop(first);
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
@@ -140,7 +140,7 @@ impl Gossip {
                     udp: Datagrams::new(udp),
                     listener,
                     streams: BulkStreams::new(),
-                    cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu()),
+                    cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu_time()),
                     prober,
                     host,
                     epoch: epoch_sender,
@@ -150,8 +150,8 @@ impl Gossip {
                     observer,
                     recorder: RecorderBatch::new(recorder),
                 };
-                // Nobody may be waiting any more; then nobody wants to know.
-                let _ = ending.send(turn::run(poll, shell, receiver));
+                // Sending fails only if the control thread no longer waits for the exit reason.
+                let _ = ending.send(event_loop::run_event_loop(poll, shell, receiver));
             })?;
         Ok(Self {
             commands,
@@ -165,9 +165,9 @@ impl Gossip {
         })
     }
 
-    /// Waits until the thread is gone, table lock and sockets with it.
+    /// Waits for the gossip thread to exit, which releases the table lock and the sockets.
     pub(crate) fn join(self) {
-        // A panic was reported by its own hook already.
+        // If the thread panicked, the panic hook has already reported it.
         let _ = self.thread.join();
     }
 }

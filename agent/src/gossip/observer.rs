@@ -10,29 +10,29 @@ use watchfire_core::io::{Event, Published};
 use watchfire_core::replica::CheckHasher;
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
-/// Upper bounds of the histograms' buckets, seconds.
+/// The upper bounds, in seconds, of the buckets for propagation delay and takeover time.
 const BUCKETS: [f64; 13] = [
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// The same for turns of the gossip thread, seconds.
+/// The upper bounds, in seconds, of the buckets for the duration of a gossip loop iteration.
 const TURN_BUCKETS: [f64; 10] = [
     0.0001, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5,
 ];
 
-/// A verdict that is older was not told late: it came with a join or a healed
-/// partition.
-const NEWS: Duration = Duration::from_secs(60);
+/// The age from which a verdict is excluded from the propagation delay. Such an old verdict arrives
+/// after a join or a healed partition, and not because gossip was slow.
+const PROPAGATION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// How long news took. Clones are one.
+/// The latency histograms of the gossip thread. Clones share the same histograms.
 #[derive(Clone, Debug)]
 pub(crate) struct Timings {
-    /// From a verdict's change, on its owner's wall clock, to this table.
+    /// The delay from a transition, by its owner's wall clock, to the update of the local table.
     pub(crate) transition_to_table: Histogram,
-    /// From the suspicion of a member that died to this agent's first word on a
-    /// check of its.
+    /// The delay from the suspicion of a member to this agent's first verdict for a check that the
+    /// member owned.
     pub(crate) takeover_gap: Histogram,
-    /// What one turn of the gossip thread took: for so long nobody is answered.
+    /// The duration of one gossip loop iteration, during which no new message is answered.
     pub(crate) turn: Histogram,
 }
 
@@ -46,41 +46,41 @@ impl Timings {
     }
 }
 
-/// What was last seen of each check and of members in doubt.
+/// Detects transitions and takeovers by tracking each check's last verdict and owner.
 pub(super) struct Observer {
     me: NodeId,
     timings: Timings,
-    /// By check that the POP holds something of: as many as are configured.
-    last: HashMap<Key, Last, BuildHasherDefault<CheckHasher>>,
-    /// Since when members have been suspected, until they are back: as many as
-    /// membership remembers.
+    /// The last published state of each check. There is at most one entry per configured check.
+    last: HashMap<Key, LastPublished, BuildHasherDefault<CheckHasher>>,
+    /// The time at which each member became suspect. An entry is removed when the member refutes
+    /// the suspicion, rejoins or leaves.
     suspected: HashMap<NodeId, Time>,
 }
 
 /// The prefix of a check's ID, which also identifies the check in gossip about configurations.
 type Key = [u8; 8];
 
-fn key(check: CheckId) -> Key {
+fn check_key(check: CheckId) -> Key {
     check.prefix().to_ne_bytes()
 }
 
 #[derive(Clone, Copy)]
-struct Last {
+struct LastPublished {
     verdict: Verdict,
     /// The owner's ID as bytes, which avoids seven bytes of padding per check.
     owner: [u8; 8],
 }
 
-/// What was new in what the table was told of a check.
+/// A notable change in the published state of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TableChange {
-    /// A change of verdict, as this agent saw it.
-    Turned {
-        /// What it was; nothing if it was seen for the first time.
+    /// The check's verdict changed in the local table.
+    Transition {
+        /// The previous verdict, or `None` if this is the first verdict seen for the check.
         from: Option<Verdict>,
         what: Published,
     },
-    /// This agent goes on for one that is suspected or has died.
+    /// This agent took over the check from a suspect or dead member.
     TookOver,
 }
 
@@ -94,13 +94,14 @@ impl Observer {
         }
     }
 
-    /// A turn of the gossip thread took so long.
-    pub(super) fn turn(&self, took: Duration) {
+    /// Records the duration `took` of one gossip loop iteration.
+    pub(super) fn record_iteration_time(&self, took: Duration) {
         self.timings.turn.observe(took.as_secs_f64());
     }
 
-    /// The table was told this. Gives what is new in it.
-    pub(super) fn published(
+    /// Records that `what` was written to the table for `check`. Returns the transition or takeover
+    /// that the update represents, if any.
+    pub(super) fn on_published(
         &mut self,
         now: Time,
         wall_ms: u64,
@@ -108,17 +109,20 @@ impl Observer {
         what: Option<Published>,
     ) -> Option<TableChange> {
         let Some(what) = what else {
-            self.last.remove(&key(check));
+            self.last.remove(&check_key(check));
             return None;
         };
-        // The table keeps its verdict while a new start of the check is undecided.
-        let shown = self.last.get(&key(check)).filter(|_| what.is_undecided());
+        // The table keeps its previous verdict until a restarted check has reached one.
+        let shown = self
+            .last
+            .get(&check_key(check))
+            .filter(|_| what.is_undecided());
         let (verdict, owner) = (shown.map_or(what.verdict, |it| it.verdict), what.owner);
-        let last = Last {
+        let last = LastPublished {
             verdict,
             owner: owner.0.to_ne_bytes(),
         };
-        let before = self.last.insert(key(check), last);
+        let before = self.last.insert(check_key(check), last);
         let mut took_over = false;
         if let Some(before) = before
             && owner == self.me
@@ -135,22 +139,22 @@ impl Observer {
             return took_over.then_some(TableChange::TookOver);
         }
         let age = Duration::from_millis(wall_ms.saturating_sub(what.since_ms));
-        if before.is_some() && age < NEWS {
+        if before.is_some() && age < PROPAGATION_AGE_MAX {
             let timing = &self.timings.transition_to_table;
             timing.observe(age.as_secs_f64());
         }
-        Some(TableChange::Turned { from, what })
+        Some(TableChange::Transition { from, what })
     }
 
-    /// These are no longer configured. Whoever is so again begins anew.
-    pub(super) fn forget(&mut self, checks: &[CheckId]) {
+    /// Forgets `checks`, which are no longer configured. A check that is added again counts as new.
+    pub(super) fn forget_checks(&mut self, checks: &[CheckId]) {
         for check in checks {
-            self.last.remove(&key(*check));
+            self.last.remove(&check_key(*check));
         }
     }
 
-    /// Something befell a member.
-    pub(super) fn event(&mut self, now: Time, event: &Event) {
+    /// Updates the set of suspect members from a membership `event`.
+    pub(super) fn on_event(&mut self, now: Time, event: &Event) {
         match event {
             Event::Suspected(actor) => {
                 self.suspected.entry(actor.node).or_insert(now);
@@ -174,7 +178,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
     const CHECK: CheckId = CheckId([7; 16]);
 
-    fn word(verdict: Verdict, owner: NodeId, since_ms: u64) -> Option<Published> {
+    fn published_verdict(verdict: Verdict, owner: NodeId, since_ms: u64) -> Option<Published> {
         Some(Published {
             verdict,
             reason: Cause::PASSED,
@@ -185,7 +189,7 @@ mod tests {
         })
     }
 
-    fn count(histogram: &Histogram) -> String {
+    fn encoded_count_line(histogram: &Histogram) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
         registry.register("h", "H", histogram.clone());
         let mut text = String::new();
@@ -195,29 +199,47 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_news_and_only_fresh_ones_are_timed() {
+    fn only_transitions_are_reported_and_only_recent_ones_are_timed() {
         let timings = Timings::new();
         let mut observer = Observer::new(ME, timings.clone());
-        let mut see = |wall_ms, what| observer.published(Time::ZERO, wall_ms, CHECK, what);
-        let first = see(1_000_000, word(Verdict::Up, OTHER, 500));
+        let mut see = |wall_ms, what| observer.on_published(Time::ZERO, wall_ms, CHECK, what);
+        let first = see(1_000_000, published_verdict(Verdict::Up, OTHER, 500));
         assert!(matches!(
             first,
-            Some(TableChange::Turned { from: None, .. })
+            Some(TableChange::Transition { from: None, .. })
         ));
-        assert_eq!(see(1_000_000, word(Verdict::Up, ME, 500)), None);
-        assert!(see(1_000_010, word(Verdict::Down, OTHER, 1_000_000)).is_some());
-        assert_eq!(count(&timings.transition_to_table), "h_count 1");
         assert_eq!(
-            see(1_000_020, word(Verdict::Unknown, OTHER, 1_000_020)),
+            see(1_000_000, published_verdict(Verdict::Up, ME, 500)),
             None
         );
-        // A partition healed: an old word that is new here.
-        assert!(see(9_000_000, word(Verdict::Up, OTHER, 1_100_000)).is_some());
-        assert_eq!(count(&timings.transition_to_table), "h_count 1");
+        assert!(
+            see(
+                1_000_010,
+                published_verdict(Verdict::Down, OTHER, 1_000_000)
+            )
+            .is_some()
+        );
+        assert_eq!(
+            encoded_count_line(&timings.transition_to_table),
+            "h_count 1"
+        );
+        assert_eq!(
+            see(
+                1_000_020,
+                published_verdict(Verdict::Unknown, OTHER, 1_000_020)
+            ),
+            None
+        );
+        // After a partition heals, an old verdict arrives. It is a transition but is not timed.
+        assert!(see(9_000_000, published_verdict(Verdict::Up, OTHER, 1_100_000)).is_some());
+        assert_eq!(
+            encoded_count_line(&timings.transition_to_table),
+            "h_count 1"
+        );
     }
 
     #[test]
-    fn a_takeover_is_timed_from_the_suspicion_of_who_died() {
+    fn a_takeover_is_timed_from_the_suspicion_of_the_previous_owner() {
         let timings = Timings::new();
         let mut observer = Observer::new(ME, timings.clone());
         let other = Actor {
@@ -226,16 +248,17 @@ mod tests {
             boot: 1,
         };
         let at = Time::from_millis;
-        observer.published(at(0), 0, CHECK, word(Verdict::Up, OTHER, 0));
-        observer.event(at(100), &Event::Suspected(other));
-        observer.event(at(150), &Event::Refuted(other));
-        observer.published(at(200), 0, CHECK, word(Verdict::Up, ME, 0));
-        assert_eq!(count(&timings.takeover_gap), "h_count 0");
-        observer.published(at(300), 0, CHECK, word(Verdict::Up, OTHER, 0));
-        observer.event(at(400), &Event::Suspected(other));
-        observer.event(at(900), &Event::Died(other));
-        let news = observer.published(at(950), 0, CHECK, word(Verdict::Up, ME, 0));
-        assert_eq!(news, Some(TableChange::TookOver));
-        assert_eq!(count(&timings.takeover_gap), "h_count 1");
+        observer.on_published(at(0), 0, CHECK, published_verdict(Verdict::Up, OTHER, 0));
+        observer.on_event(at(100), &Event::Suspected(other));
+        observer.on_event(at(150), &Event::Refuted(other));
+        observer.on_published(at(200), 0, CHECK, published_verdict(Verdict::Up, ME, 0));
+        assert_eq!(encoded_count_line(&timings.takeover_gap), "h_count 0");
+        observer.on_published(at(300), 0, CHECK, published_verdict(Verdict::Up, OTHER, 0));
+        observer.on_event(at(400), &Event::Suspected(other));
+        observer.on_event(at(900), &Event::Died(other));
+        let change =
+            observer.on_published(at(950), 0, CHECK, published_verdict(Verdict::Up, ME, 0));
+        assert_eq!(change, Some(TableChange::TookOver));
+        assert_eq!(encoded_count_line(&timings.takeover_gap), "h_count 1");
     }
 }

@@ -10,8 +10,8 @@ use watchfire_table::FileHome;
 use crate::clock;
 use crate::history::DecisionRecord;
 
-/// One that was in force once.
-pub(super) fn describe_past(name: &str, decided: &DecisionRecord) -> OverrideStatus {
+/// Converts the history record `decided` to the API status of an override that has ended.
+pub(super) fn describe_past_override(name: &str, decided: &DecisionRecord) -> OverrideStatus {
     OverrideStatus {
         name: name.to_owned(),
         op: decided.op.clone(),
@@ -24,7 +24,7 @@ pub(super) fn describe_past(name: &str, decided: &DecisionRecord) -> OverrideSta
     }
 }
 
-pub(super) fn describe(
+pub(super) fn describe_override(
     name: &str,
     decision: &Decision,
     in_force: bool,
@@ -42,16 +42,17 @@ pub(super) fn describe(
     }
 }
 
-/// Every origin's last decision, and the POP's, or those that are in force.
-pub(super) fn list(host: &Host<FileHome>, ended_too: bool) -> Vec<OverrideStatus> {
+/// Returns the active overrides of origins and any active freeze. If `include_expired` is set, the
+/// latest override of each name is returned even if it has ended.
+pub(super) fn list_overrides(host: &Host<FileHome>, include_expired: bool) -> Vec<OverrideStatus> {
     let all = host.node().overrides().map().all();
     all.filter(|(name, _, _)| member_of(name).is_none())
-        .filter(|(_, _, in_force)| ended_too || *in_force)
-        .map(|(name, decision, in_force)| describe(name, decision, in_force, host))
+        .filter(|(_, _, in_force)| include_expired || *in_force)
+        .map(|(name, decision, in_force)| describe_override(name, decision, in_force, host))
         .collect()
 }
 
-pub(super) fn in_short(host: &Host<FileHome>) -> OverridesStatus {
+pub(super) fn summarize_overrides(host: &Host<FileHome>) -> OverridesStatus {
     let overrides = host.node().overrides();
     let now = clock::now();
     let mut short = OverridesStatus {
@@ -72,7 +73,7 @@ pub(super) fn in_short(host: &Host<FileHome>) -> OverridesStatus {
         let oldest = short.oldest_ms.get_or_insert(decision.at_ms);
         *oldest = decision.at_ms.min(*oldest);
         if &**name == POP {
-            short.frozen = Some(describe(name, decision, true, host));
+            short.frozen = Some(describe_override(name, decision, true, host));
         } else {
             let count = short.in_force.entry(decision.op.as_str().to_owned());
             *count.or_default() += 1;
@@ -81,26 +82,26 @@ pub(super) fn in_short(host: &Host<FileHome>) -> OverridesStatus {
     short
 }
 
-/// The evictions of members that are in force.
-pub(super) fn evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
+/// Returns the active evictions of members.
+pub(super) fn active_evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
     let all = host.node().overrides().map().all();
     all.filter(|(_, decision, in_force)| *in_force && decision.op == Op::Evict)
         .filter_map(|(key, decision, _)| {
             let name = member_of(key)?;
-            Some(describe(name, decision, true, host))
+            Some(describe_override(name, decision, true, host))
         })
         .collect()
 }
 
-/// Who put this agent out of the POP, if somebody did.
+/// Returns the eviction of this agent, if an operator has evicted it.
 pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
     let decision = host.node().evictions().own()?;
     let own = &host.node().members().next()?.profile.name;
-    Some(describe(own, decision, true, host))
+    Some(describe_override(own, decision, true, host))
 }
 
-/// What is remembered of a decision; nothing of one about members.
-pub(super) fn to_remember(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
+/// Converts `decision` to a history record. Returns `None` if `names` refers only to members.
+pub(super) fn to_history_record(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
     let names = names.iter().filter(|name| member_of(name).is_none());
     let names: Vec<_> = names.map(ToString::to_string).collect();
     (!names.is_empty()).then(|| DecisionRecord {

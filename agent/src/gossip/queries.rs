@@ -11,32 +11,33 @@ use watchfire_host::OriginChecks;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Unmeasured};
 
-use super::members::name_of;
+use super::members::member_name;
 use super::shell::Shell;
 use crate::clock;
 
-/// Whom an answer goes to.
+/// The channel that receives the probe results of all members, or an error message.
 pub(crate) type Reply = oneshot::Sender<Result<Vec<Seen>, String>>;
 
-/// Those that are not over, by the core's numbers: as many as it allows.
+/// The unfinished queries, keyed by the core's query ID. The core limits their number.
 #[derive(Default)]
 pub(super) struct OpenQueries(HashMap<u64, Round>);
 
-/// Looks at the checks of one origin, one after the other.
+/// The state of one request, which queries the checks of an origin one after another.
 struct Round {
     reply: Reply,
-    /// Whose word on the check counts that is being looked at, and what it is called.
+    /// The member whose verdict applies to the current check.
     owner: Option<NodeId>,
-    called: Option<Arc<str>>,
-    /// Those that come after it.
-    rest: VecDeque<(CheckId, Option<Arc<str>>)>,
+    /// The name of the current check, if the origin has several checks.
+    label: Option<Arc<str>>,
+    /// The checks that have not been queried yet, with their names.
+    remaining_checks: VecDeque<(CheckId, Option<Arc<str>>)>,
     seen: Vec<Seen>,
 }
 
 impl OpenQueries {
-    /// Lets every member look at this origin's checks.
-    pub(super) fn begin(&mut self, name: &str, reply: Reply, shell: &mut Shell) {
-        let rest = match shell.host.catalogue().checks_of(name) {
+    /// Starts querying all members for the checks of the origin `name`. The results go to `reply`.
+    pub(super) fn start_round(&mut self, name: &str, reply: Reply, shell: &mut Shell) {
+        let remaining_checks = match shell.host.catalogue().checks_of(name) {
             Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),
             Some(OriginChecks::Several(several)) => {
                 let called = several.called.iter().cloned().map(Some);
@@ -50,29 +51,29 @@ impl OpenQueries {
         let round = Round {
             reply,
             owner: None,
-            called: None,
-            rest,
+            label: None,
+            remaining_checks,
             seen: Vec::new(),
         };
-        self.go_on(round, shell);
+        self.query_next_check(round, shell);
     }
 
-    fn go_on(&mut self, mut round: Round, shell: &mut Shell) {
-        // Whoever asked may be gone; then nobody reads the answer.
-        let Some((check, called)) = round.rest.pop_front() else {
+    fn query_next_check(&mut self, mut round: Round, shell: &mut Shell) {
+        // Sending the reply fails only if the requester has stopped waiting, which is harmless.
+        let Some((check, label)) = round.remaining_checks.pop_front() else {
             return drop(round.reply.send(Ok(round.seen)));
         };
         let winner = shell.host.node().winner(check);
         round.owner = winner.map(|winner| winner.owner);
-        round.called = called;
+        round.label = label;
         match shell.host.query(clock::now(), check) {
             Ok(query) => drop(self.0.insert(query, round)),
             Err(why) => drop(round.reply.send(Err(why.to_string()))),
         }
     }
 
-    /// A look is over.
-    pub(super) fn over(&mut self, query: u64, said: &Said, shell: &mut Shell) {
+    /// Stores the results of the finished `query`, then queries the next check or sends the reply.
+    pub(super) fn on_query_finished(&mut self, query: u64, said: &Said, shell: &mut Shell) {
         let Some(mut round) = self.0.remove(&query) else {
             return;
         };
@@ -80,18 +81,18 @@ impl OpenQueries {
         let mut seen: Vec<_> = said
             .iter()
             .map(|&(id, summary)| Seen {
-                check: round.called.as_ref().map(ToString::to_string),
+                check: round.label.as_ref().map(ToString::to_string),
                 decides: round.owner == Some(id),
-                ..of(name_of(node, id), summary)
+                ..describe_probe_result(member_name(node, id), summary)
             })
             .collect();
         seen.sort_by(|a, b| a.member.cmp(&b.member));
         round.seen.extend(seen);
-        self.go_on(round, shell);
+        self.query_next_check(round, shell);
     }
 }
 
-fn of(member: String, summary: Option<ProbeSummary>) -> Seen {
+fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> Seen {
     let outcome = summary.map(|summary| summary.cause.outcome_key());
     let because = match summary {
         None => {

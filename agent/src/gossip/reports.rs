@@ -6,31 +6,31 @@ use watchfire_host::Host;
 use watchfire_table::FileHome;
 use watchfire_wire::{CheckId, Time, Verdict};
 
-use super::members::name_of;
+use super::members::member_name;
 use crate::clock;
 
-/// Maximum number of names in [`reported_while_up`].
+/// The maximum number of names that [`origins_reported_while_up`] returns.
 const NAMES_LISTED: usize = 20;
 
-pub(super) fn reported(node: &Node, check: CheckId) -> Option<Reported> {
+pub(super) fn describe_local_reports(node: &Node, check: CheckId) -> Option<Reported> {
     let series = node.reports().local(clock::now(), check)?;
     Some(Reported {
-        first_ms: wall_ms(series.first_at),
-        last_ms: wall_ms(series.last_at),
+        first_ms: to_wall_ms(series.first_at),
+        last_ms: to_wall_ms(series.last_at),
         count: series.count,
-        prober: name_of(node, series.last),
+        prober: member_name(node, series.last),
     })
 }
 
-pub(super) fn triggered(node: &Node, check: CheckId) -> Option<Triggered> {
+pub(super) fn describe_triggered_probes(node: &Node, check: CheckId) -> Option<Triggered> {
     let series = node.reports().triggers(clock::now(), check)?;
     let outcome = series
         .last
         .failed
         .map(|it| if it { "fail" } else { "pass" });
     Some(Triggered {
-        at_ms: wall_ms(series.last_at),
-        reported_by: name_of(node, series.last.reporter),
+        at_ms: to_wall_ms(series.last_at),
+        reported_by: member_name(node, series.last.reporter),
         outcome: outcome.map(str::to_owned),
         count: series.count,
     })
@@ -39,11 +39,13 @@ pub(super) fn triggered(node: &Node, check: CheckId) -> Option<Triggered> {
 /// Returns the member whose report revealed the current failure of `check` to this agent.
 pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String> {
     let trigger = node.reports().triggers(clock::now(), check)?.last;
-    trigger.is_failing.then(|| name_of(node, trigger.reporter))
+    trigger
+        .is_failing
+        .then(|| member_name(node, trigger.reporter))
 }
 
 /// Returns the origins that the local proxy keeps reporting although their checks pass.
-pub(super) fn reported_while_up(host: &Host<FileHome>) -> Vec<String> {
+pub(super) fn origins_reported_while_up(host: &Host<FileHome>) -> Vec<String> {
     let node = host.node();
     let checks = node.reports().persistent(clock::now()).map(|it| it.0);
     let passing = checks.filter(|&it| node.winner(it).is_some_and(|it| it.verdict == Verdict::Up));
@@ -54,7 +56,7 @@ pub(super) fn reported_while_up(host: &Host<FileHome>) -> Vec<String> {
     names
 }
 
-fn wall_ms(at: Time) -> u64 {
+fn to_wall_ms(at: Time) -> u64 {
     let age_ms = clock::now().as_millis().saturating_sub(at.as_millis());
     clock::wall_ms().saturating_sub(age_ms)
 }

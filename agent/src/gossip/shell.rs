@@ -17,27 +17,27 @@ use super::observer::Observer;
 use crate::clock;
 use crate::history::batch::RecorderBatch;
 
-/// How the gossip thread ended.
+/// The reason why the gossip thread exited.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// By a goodbye.
+pub(crate) enum ExitReason {
+    /// The agent left the POP gracefully.
     Left,
-    /// Without one: it took too long, or nobody wanted to wait for it.
+    /// The agent stopped without leaving gracefully, because leaving timed out or was interrupted.
     Abandoned,
-    /// Another live process bears this node's name.
+    /// Another running agent has the same node name.
     Conflict(String),
-    /// It failed.
+    /// The thread failed with the given error message.
     Failed(String),
 }
 
-/// Whether the loop goes on; an error is its end.
-pub(super) type Flow = Result<(), Ending>;
+/// The result of a step of the gossip loop. An error makes the loop exit.
+pub(super) type LoopResult = Result<(), ExitReason>;
 
-/// Everything around the core that the gossip thread owns.
+/// The sockets, channels and other I/O state that the gossip thread owns, and the sans-IO host.
 pub(super) struct Shell {
     pub(super) name: String,
     pub(super) started: Time,
-    /// It hands over all checks.
+    /// Whether this agent is draining, that is, handing over all its checks.
     pub(super) draining: bool,
     pub(super) udp: Datagrams,
     pub(super) listener: TcpListener,
@@ -48,19 +48,20 @@ pub(super) struct Shell {
     pub(super) epoch: watch::Sender<u64>,
     pub(super) kept: watch::Sender<Arc<KeptOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
-    /// Whether there is anybody to join.
+    /// Whether `gossip.join` refers to any agent other than this one.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,
     pub(super) recorder: RecorderBatch,
 }
 
 impl Shell {
-    /// Seconds since the start.
+    /// Returns the number of seconds since the gossip thread started.
     pub(super) fn uptime_s(&self) -> u64 {
         clock::now().since(self.started).as_secs()
     }
 
-    /// Sends the changes in the demand for names to the control thread, if its queue has room.
+    /// Notifies the control thread of changes in the host names that must be resolved, if its queue
+    /// has room.
     pub(super) fn send_name_demand(&mut self, now: Time) {
         if self.name_demand.capacity() == 0 {
             return;
@@ -72,14 +73,14 @@ impl Shell {
         }
     }
 
-    /// Accepts bulk streams.
-    pub(super) fn accept(&mut self, registry: &Registry) {
+    /// Accepts pending bulk connections, with reserved capacity for the addresses of members.
+    pub(super) fn accept_bulk_streams(&mut self, registry: &Registry) {
         let node = self.host.node();
-        let known = |peer| {
+        let is_member = |peer| {
             node.members()
                 .any(|member| member.addr.ip().to_canonical() == peer)
         };
         self.streams
-            .accept(&self.listener, registry, clock::now(), &known);
+            .accept(&self.listener, registry, clock::now(), &is_member);
     }
 }

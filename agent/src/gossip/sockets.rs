@@ -8,10 +8,10 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::limits::SOCKET_RECEIVE_BYTES;
 
-/// Connections that wait to be accepted. More are refused by the kernel.
+/// The listen backlog of the TCP listener. The kernel refuses further pending connections.
 const BACKLOG: i32 = 64;
 
-/// Why the gossip address could not be had.
+/// An error in binding the gossip address.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BindError {
     #[error(
@@ -43,9 +43,9 @@ pub(crate) enum BindError {
     },
 }
 
-/// Binds both, or neither.
+/// Binds a UDP socket and a TCP listener to `addr`. If either fails, neither stays bound.
 pub(crate) fn bind(addr: SocketAddr) -> Result<(UdpSocket, TcpListener), BindError> {
-    let error = |protocol| move |source: io::Error| explain(addr, protocol, source);
+    let error = |protocol| move |source: io::Error| classify_bind_error(addr, protocol, source);
     let udp = bind_udp(addr).map_err(error("UDP"))?;
     let tcp = bind_tcp(addr).map_err(error("TCP"))?;
     Ok((udp, tcp))
@@ -54,8 +54,8 @@ pub(crate) fn bind(addr: SocketAddr) -> Result<(UdpSocket, TcpListener), BindErr
 fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
-    reach_both(&socket, addr)?;
-    // As much as the kernel allows; less only loses more in a mass event.
+    enable_dual_stack(&socket, addr)?;
+    // The kernel may grant a smaller buffer, which only increases loss during a burst.
     let _ = socket.set_recv_buffer_size(SOCKET_RECEIVE_BYTES);
     socket.bind(&SockAddr::from(addr))?;
     Ok(UdpSocket::from_std(socket.into()))
@@ -64,25 +64,25 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
-    reach_both(&socket, addr)?;
-    // Only lets a restarted agent pass over its predecessor's closed streams;
-    // a live listener still keeps the port.
+    enable_dual_stack(&socket, addr)?;
+    // SO_REUSEADDR lets a restarted agent bind despite connections in TIME_WAIT. Binding still
+    // fails if another process is listening on the port.
     socket.set_reuse_address(true)?;
     socket.bind(&SockAddr::from(addr))?;
     socket.listen(BACKLOG)?;
     Ok(TcpListener::from_std(socket.into()))
 }
 
-/// `[::]` means every address of this host, IPv4's too, whatever the host's
-/// `net.ipv6.bindv6only` says.
-fn reach_both(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
+/// Makes `socket` accept IPv4 as well if `addr` is `[::]`, regardless of the `net.ipv6.bindv6only`
+/// sysctl.
+fn enable_dual_stack(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
     if addr.is_ipv6() && addr.ip().is_unspecified() {
         socket.set_only_v6(false)?;
     }
     Ok(())
 }
 
-fn explain(addr: SocketAddr, protocol: &'static str, source: io::Error) -> BindError {
+fn classify_bind_error(addr: SocketAddr, protocol: &'static str, source: io::Error) -> BindError {
     match source.kind() {
         io::ErrorKind::AddrInUse => BindError::PortTaken { addr, protocol },
         io::ErrorKind::AddrNotAvailable => BindError::NoSuchAddress { addr, protocol },

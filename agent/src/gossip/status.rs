@@ -13,7 +13,7 @@ use watchfire_probe::{KIND_KEYS, Stats};
 use watchfire_table::FileHome;
 use watchfire_wire::{NodeId, Reason, Unmeasured};
 
-use super::members::members;
+use super::members::member_statuses;
 use super::shell::Shell;
 use super::{overrides, reports};
 use crate::clock;
@@ -26,15 +26,15 @@ pub(crate) struct Snapshot {
     pub(crate) counted: Vec<Counter>,
 }
 
-/// What the gossip thread knows; the control thread adds what only it does.
-pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snapshot {
-    let counted = counted(shell);
+/// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
+pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snapshot {
+    let counted = collect_counters(shell);
     let counters = counted.iter();
     let counters = counters.map(|counter| (counter.name.to_owned(), counter.count));
     let stats = shell.prober.statistics().sum();
     let host = &shell.host;
     let (node, catalogue, tally) = (host.node(), host.catalogue(), host.publisher().tally());
-    let (certificates, certificates_left_out) = certificates(host);
+    let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let status = Status {
         version: crate::version::VERSION.to_owned(),
         node: shell.name.clone(),
@@ -42,8 +42,8 @@ pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snaps
         epoch: node.actor().epoch,
         uptime_s: shell.uptime_s(),
         draining: shell.draining,
-        braked: braked(node),
-        members: members(node),
+        braked: brake_status(node),
+        members: member_statuses(node),
         origins: catalogue.names(),
         checks: catalogue.checks(),
         checks_refused: catalogue.refused(),
@@ -56,20 +56,20 @@ pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snaps
         origins_forced_over_down: tally.forced_over_down,
         joins_others: shell.expects_peers,
         references: catalogue.references().map(ToString::to_string).collect(),
-        overrides: overrides::in_short(host),
-        evictions: overrides::evictions(host),
+        overrides: overrides::summarize_overrides(host),
+        evictions: overrides::active_evictions(host),
         evicted: overrides::own_eviction(host),
         digest: format!("{:016x}", node.digest()),
         slots: node.store().len(),
         places_used: stats.slots,
         places_waiting: stats.waiting,
         interval_stretch_percent: host.probes().stretch().percent(),
-        gossip_cpu_us: u64::try_from(clock::thread_cpu().as_micros()).unwrap_or(u64::MAX),
+        gossip_cpu_us: u64::try_from(clock::thread_cpu_time().as_micros()).unwrap_or(u64::MAX),
         backend: shell.prober.backend().to_string(),
-        reported_while_up: reports::reported_while_up(host),
+        reported_while_up: reports::origins_reported_while_up(host),
         counters: counters.collect(),
         generations,
-        keys: keys(node.keys(), node.members()),
+        keys: key_status(node.keys(), node.members()),
         certificates,
         certificates_left_out,
         prober_ailment: shell
@@ -82,8 +82,8 @@ pub(super) fn snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snaps
     Snapshot { status, counted }
 }
 
-/// What the core and the threads around it counted.
-fn counted(shell: &Shell) -> Vec<Counter> {
+/// Returns the counters of the core, the gossip sockets and the table writer.
+fn collect_counters(shell: &Shell) -> Vec<Counter> {
     let mut counted = shell.host.node().counted();
     counted.extend([
         Counter::new(
@@ -114,16 +114,16 @@ fn counted(shell: &Shell) -> Vec<Counter> {
     counted
 }
 
-/// When the certificates of origins end that are probed here, milliseconds since
-/// 1970, those that end first; and how many checks are left out.
-fn certificates(host: &Host<FileHome>) -> (BTreeMap<String, u64>, usize) {
+/// Returns the earliest certificate expiry times of the origins that this agent probes, in Unix
+/// milliseconds by origin name, and the number of checks that were omitted.
+fn earliest_certificate_expiries(host: &Host<FileHome>) -> (BTreeMap<String, u64>, usize) {
     let (soonest, all) = host.probes().certificates(ORIGIN_SERIES);
     let left_out = all - soonest.len();
     let mut ends = BTreeMap::new();
     for (end_s, check) in soonest {
         for name in host.catalogue().all_names_of(check) {
             if ends.len() < ORIGIN_SERIES {
-                // Of an origin's several the first that ends, which comes first.
+                // The input is sorted, so an origin with several checks keeps its earliest expiry.
                 ends.entry(name.to_string()).or_insert(end_s * 1_000);
             }
         }
@@ -131,8 +131,8 @@ fn certificates(host: &Host<FileHome>) -> (BTreeMap<String, u64>, usize) {
     (ends, left_out)
 }
 
-/// Nothing if it does not.
-pub(super) fn braked(node: &Node) -> Option<Braked> {
+/// Returns the state of the brake, or `None` if the brake is not engaged.
+pub(super) fn brake_status(node: &Node) -> Option<Braked> {
     let (lasts, held) = node.braked(clock::now())?;
     Some(Braked {
         for_s: lasts.as_secs(),
@@ -140,8 +140,12 @@ pub(super) fn braked(node: &Node) -> Option<Braked> {
     })
 }
 
-/// By what members say of themselves; `own` says what this node has.
-pub(super) fn keys<'a>(own: &Sealing, members: impl Iterator<Item = &'a Member>) -> KeysStatus {
+/// Summarizes which gossip keys `members` advertise in their profiles, and which keys this agent
+/// has (`own`).
+pub(super) fn key_status<'a>(
+    own: &Sealing,
+    members: impl Iterator<Item = &'a Member>,
+) -> KeysStatus {
     let mut known: BTreeMap<u32, KeyStatus> = BTreeMap::new();
     let mut dead = BTreeMap::new();
     for member in members {
@@ -154,11 +158,11 @@ pub(super) fn keys<'a>(own: &Sealing, members: impl Iterator<Item = &'a Member>)
             }
             State::Left => continue,
         }
-        for (place, &key) in keys.iter().enumerate() {
+        for (index, &key) in keys.iter().enumerate() {
             let it = known.entry(key).or_default();
             it.key = key;
             it.opens.push(name.clone());
-            if place == 0 {
+            if index == 0 {
                 it.seals.push(name.clone());
             }
         }
@@ -176,7 +180,7 @@ pub(super) fn keys<'a>(own: &Sealing, members: impl Iterator<Item = &'a Member>)
     }
 }
 
-/// What the probe threads counted, outcomes aside.
+/// Returns the counters of the probe threads, except for the counts per outcome.
 pub(crate) fn of_stats(stats: &Stats) -> [Counter; 4] {
     [
         Counter::new(
@@ -205,7 +209,7 @@ pub(crate) fn of_stats(stats: &Stats) -> [Counter; 4] {
     ]
 }
 
-/// What the probe threads counted and timed, by name.
+/// Returns all counters and latency summaries of the probe threads, keyed by name.
 pub(crate) fn of_probes(stats: &Stats) -> (BTreeMap<String, u64>, BTreeMap<String, Latency>) {
     let plain = of_stats(stats).into_iter();
     let mut counters: BTreeMap<String, u64> = plain
@@ -232,7 +236,7 @@ pub(crate) fn of_probes(stats: &Stats) -> (BTreeMap<String, u64>, BTreeMap<Strin
     (counters, latencies)
 }
 
-/// A histogram of microseconds in short.
+/// Summarizes a `histogram` of microseconds as its count, p50, p99 and maximum.
 pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
     Latency {
         count: histogram.len(),

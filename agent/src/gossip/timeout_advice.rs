@@ -13,7 +13,7 @@ const RECENT_PROBES: usize = 8;
 /// The delay that one lost SYN adds: the initial retransmission timeout of TCP (RFC 6298).
 const LOST_SYN_MS: u64 = 1_000;
 
-/// A suggested timeout is a multiple of this.
+/// The granularity in milliseconds to which a suggested timeout is rounded up.
 const STEP_MS: u64 = 500;
 
 /// The reasons of probes that time out after they have connected.
@@ -35,9 +35,9 @@ pub(crate) fn advise(spec: &CheckSpec, probes: &[ProbeRecord]) -> Option<Timeout
     let passed = recent().filter(|probe| probe.outcome == "pass");
     let slowest_pass_ms = passed.map(|probe| u64::from(probe.total_us) / 1_000).max();
     let needed_ms = network_ms.max(slowest_pass_ms.unwrap_or(0));
-    let timeout_ms = millis(spec.timeout);
+    let timeout_ms = saturating_millis(spec.timeout);
     let fitting_ms = (needed_ms + needed_ms.max(LOST_SYN_MS) + 1).next_multiple_of(STEP_MS);
-    let fitting_ms = fitting_ms.min(millis(TIMEOUT_MAX));
+    let fitting_ms = fitting_ms.min(saturating_millis(TIMEOUT_MAX));
     let would_help = 2 * needed_ms >= timeout_ms && fitting_ms > timeout_ms;
     let mut advice = TimeoutAdvice {
         timeout_ms,
@@ -47,11 +47,11 @@ pub(crate) fn advise(spec: &CheckSpec, probes: &[ProbeRecord]) -> Option<Timeout
         suggested_timeout_ms: would_help.then_some(fitting_ms),
         explanation: String::new(),
     };
-    advice.explanation = explain(&advice, spec);
+    advice.explanation = format_advice(&advice, spec);
     Some(advice)
 }
 
-fn explain(advice: &TimeoutAdvice, spec: &CheckSpec) -> String {
+fn format_advice(advice: &TimeoutAdvice, spec: &CheckSpec) -> String {
     let round_trip_ms = f64::from(advice.round_trip_us) / 1_000.0;
     let with_tls_12 = if advice.round_trips_max > advice.round_trips {
         format!(" ({} with TLS 1.2)", advice.round_trips_max)
@@ -78,7 +78,7 @@ fn explain(advice: &TimeoutAdvice, spec: &CheckSpec) -> String {
     )
 }
 
-fn millis(duration: Duration) -> u64 {
+fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    fn probe(reason: Reason, connect_ms: Option<u32>, total_ms: u32) -> ProbeRecord {
+    fn probe_record(reason: Reason, connect_ms: Option<u32>, total_ms: u32) -> ProbeRecord {
         ProbeRecord {
             at_ms: 0,
             outcome: reason.cause().outcome_key().to_owned(),
@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    fn advice(timeout_ms: u64, probes: &[ProbeRecord]) -> Option<TimeoutAdvice> {
+    fn advice_for_timeout(timeout_ms: u64, probes: &[ProbeRecord]) -> Option<TimeoutAdvice> {
         let mut check = CheckDraft::http(([192, 0, 2, 1], 80).into(), "/");
         check.timeout = Duration::from_millis(timeout_ms);
         advise(&check.build().unwrap(), probes)
@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn a_lost_syn_does_not_count_as_the_round_trip() {
-        let timeout = |connect_ms| probe(Reason::FirstByteTimeout, Some(connect_ms), 1_500);
-        let advice = advice(1_500, &[timeout(800), timeout(1_400)]).unwrap();
+        let timeout = |connect_ms| probe_record(Reason::FirstByteTimeout, Some(connect_ms), 1_500);
+        let advice = advice_for_timeout(1_500, &[timeout(800), timeout(1_400)]).unwrap();
         assert_eq!((advice.round_trip_us, advice.round_trips), (800_000, 2));
         assert_eq!(advice.suggested_timeout_ms, Some(3_500));
         assert!(
@@ -122,11 +122,16 @@ mod tests {
 
     #[test]
     fn a_nearby_origin_gets_a_suggestion_only_if_it_passes_slowly() {
-        let timeout = probe(Reason::FirstByteTimeout, Some(1), 500);
+        let timeout = probe_record(Reason::FirstByteTimeout, Some(1), 500);
         for (pass_ms, suggested) in [(3, None), (480, Some(1_500))] {
-            let probes = [probe(Reason::Passed, Some(1), pass_ms), timeout.clone()];
+            let probes = [
+                probe_record(Reason::Passed, Some(1), pass_ms),
+                timeout.clone(),
+            ];
             assert_eq!(
-                advice(500, &probes).unwrap().suggested_timeout_ms,
+                advice_for_timeout(500, &probes)
+                    .unwrap()
+                    .suggested_timeout_ms,
                 suggested
             );
         }
@@ -135,15 +140,15 @@ mod tests {
     #[test]
     fn other_failures_and_old_timeouts_get_no_advice() {
         assert_eq!(
-            advice(500, &[probe(Reason::ConnectTimeout, None, 500)]),
+            advice_for_timeout(500, &[probe_record(Reason::ConnectTimeout, None, 500)]),
             None
         );
         assert_eq!(
-            advice(500, &[probe(Reason::BadStatus, Some(220), 440)]),
+            advice_for_timeout(500, &[probe_record(Reason::BadStatus, Some(220), 440)]),
             None
         );
-        let mut probes = vec![probe(Reason::Passed, Some(220), 440); RECENT_PROBES + 1];
-        probes[0] = probe(Reason::FirstByteTimeout, Some(220), 500);
-        assert_eq!(advice(500, &probes), None);
+        let mut probes = vec![probe_record(Reason::Passed, Some(220), 440); RECENT_PROBES + 1];
+        probes[0] = probe_record(Reason::FirstByteTimeout, Some(220), 500);
+        assert_eq!(advice_for_timeout(500, &probes), None);
     }
 }

@@ -10,8 +10,8 @@ use watchfire_probe::CheckSpec;
 use watchfire_table::Entry;
 use watchfire_wire::{Cause, CheckId, Unmeasured, Verdict};
 
-use super::members::name_of;
-use super::overrides::{describe, describe_past};
+use super::members::member_name;
+use super::overrides::{describe_override, describe_past_override};
 use super::reports;
 use super::shell::Shell;
 use crate::history::DecisionHistory;
@@ -19,37 +19,44 @@ use crate::history::DecisionHistory;
 /// The gossip thread's explanation of a verdict, and the inputs that complete it.
 pub(crate) struct Explanation {
     pub(crate) why: Why,
-    /// The definition of each of the origin's checks, by [`CheckWhy::check`].
+    /// The definition of each of the origin's checks, keyed by [`CheckWhy::check`].
     pub(crate) specs: HashMap<String, Arc<CheckSpec>>,
-    /// Whether the lookup of a check's name has not finished.
+    /// Whether the DNS lookup of a check's host name has not finished.
     pub(crate) awaits_name: bool,
-    /// The first template of an origin with `addresses = "each"`, also for its address entries.
+    /// The first check template of an origin with `addresses = "each"`. Its address entries have
+    /// the same template.
     pub(crate) template: Option<Arc<CheckSpec>>,
     /// The origin that this address entry belongs to.
     pub(crate) entry_of: Option<Arc<str>>,
 }
 
-/// Makes it what was known then, milliseconds since 1970: by the last transition that
-/// is kept of before, and what operators had decided.
-/// An address entry without an override of its own had that of the origin `entry_of`.
+/// Rewrites `why` to the state at `at_ms` (Unix milliseconds), using the last transition in
+/// `why.history` and the overrides in `decisions`. An address entry without its own override
+/// inherits the override of the origin `entry_of`.
 pub(crate) fn turn_back(
     why: &mut Why,
     entry_of: Option<&str>,
     at_ms: u64,
     decisions: &DecisionHistory,
 ) {
-    let in_force = |now: Option<OverrideStatus>, name: &str| {
-        // What still is in force has been since it was decided.
+    let active_override = |now: Option<OverrideStatus>, name: &str| {
+        // An override that is still active has been active ever since it was made.
         let still = now.filter(|it| it.at_ms <= at_ms);
-        let once = || Some(describe_past(name, decisions.at(name, at_ms)?));
+        let once = || {
+            Some(describe_past_override(
+                name,
+                decisions.active_at(name, at_ms)?,
+            ))
+        };
         still.or_else(once)
     };
     let (own, inherited) = match why.operator.take() {
         Some(it) if it.name != why.origin => (None, Some(it)),
         own => (own, None),
     };
-    why.operator = in_force(own, &why.origin).or_else(|| in_force(inherited, entry_of?));
-    why.frozen = in_force(why.frozen.take(), POP);
+    why.operator =
+        active_override(own, &why.origin).or_else(|| active_override(inherited, entry_of?));
+    why.frozen = active_override(why.frozen.take(), POP);
     let decides = &mut why.decides;
     let Some(last) = why.history.last() else {
         let not_yet = Unmeasured::NotYet;
@@ -69,8 +76,8 @@ pub(crate) fn turn_back(
     decides.since_ms = last.since_ms;
 }
 
-/// Why an origin has its verdict; nothing if none has this name.
-pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
+/// Explains the verdict of the origin `name`. Returns `None` if no origin has this name.
+pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> {
     let host = &shell.host;
     let checks = host.catalogue().checks_of(name)?;
     let (mut all, mut specs, mut awaits_name) = (Vec::new(), HashMap::new(), false);
@@ -79,7 +86,7 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
         let spec = &substitute.or_else(|| host.catalogue().unpack(id))?;
         awaits_name |= !spec.has_address() && host.catalogue().refusal(id).is_none();
         specs.insert(id.to_string(), Arc::clone(spec));
-        all.push(of_check(name, id, spec, shell)?);
+        all.push(explain_check(name, id, spec, shell)?);
     }
     let (decides, combine) = match checks {
         OriginChecks::One(_) => (all.pop()?, None),
@@ -87,14 +94,14 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
             for (check, called) in all.iter_mut().zip(&several.called) {
                 check.called = Some(called.to_string());
             }
-            let decides = deciding(name, &all, shell)?;
+            let decides = find_deciding_check(name, &all, shell)?;
             let entries: Vec<_> = host.catalogue().entries_of(name).collect();
             if !entries.is_empty() {
                 // One row per address, so that `combine` applies to the rows.
                 let rows = entries.iter().zip(all.chunks(all.len() / entries.len()));
                 let rows = rows.map(|(entry, checks)| match checks {
                     [check] => Some(check.clone()),
-                    _ => deciding(entry, checks, shell),
+                    _ => find_deciding_check(entry, checks, shell),
                 });
                 all = rows.collect::<Option<_>>()?;
             }
@@ -115,8 +122,8 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
         decides,
         combine,
         checks: all,
-        operator: operator.map(|it| describe(overridden, it, true, host)),
-        frozen: frozen.map(|it| describe("", it, true, host)),
+        operator: operator.map(|it| describe_override(overridden, it, true, host)),
+        frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),
     };
@@ -130,15 +137,16 @@ pub(super) fn why(name: &str, shell: &Shell) -> Option<Explanation> {
 }
 
 /// Returns the one of `checks` that determines the combined verdict of `name`.
-fn deciding(name: &str, checks: &[CheckWhy], shell: &Shell) -> Option<CheckWhy> {
+fn find_deciding_check(name: &str, checks: &[CheckWhy], shell: &Shell) -> Option<CheckWhy> {
     match shell.host.publisher().together(name)? {
         Together::Is(index, _) => checks.get(index).cloned(),
-        Together::NotYet => not_yet(checks),
+        Together::NotYet => explain_pending_verdict(checks),
     }
 }
 
-/// The check that is waited for: the first without a verdict.
-fn not_yet(all: &[CheckWhy]) -> Option<CheckWhy> {
+/// Returns the explanation of a combined verdict that is still pending, based on the first check in
+/// `all` that has no verdict.
+fn explain_pending_verdict(all: &[CheckWhy]) -> Option<CheckWhy> {
     let waits = all.iter().find(|check| check.verdict == "unknown");
     let check = waits.or_else(|| all.first())?.clone();
     let reason = Unmeasured::NotYet.cause();
@@ -150,8 +158,9 @@ fn not_yet(all: &[CheckWhy]) -> Option<CheckWhy> {
     })
 }
 
-/// What is shown of an origin of one check from before it had a verdict.
-fn carried(name: &str, shell: &Shell) -> Option<Entry> {
+/// Returns the table entry that the origin `name` carries over from before its check restarted or
+/// changed. Returns `None` for an origin with several checks.
+fn carried_entry(name: &str, shell: &Shell) -> Option<Entry> {
     let one = matches!(
         shell.host.catalogue().checks_of(name)?,
         OriginChecks::One(_)
@@ -159,12 +168,12 @@ fn carried(name: &str, shell: &Shell) -> Option<Entry> {
     shell.host.publisher().carried_by(name).filter(|_| one)
 }
 
-fn of_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Option<CheckWhy> {
+fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Option<CheckWhy> {
     let node = shell.host.node();
     let catalogue = shell.host.catalogue();
     let winner = node.winner(check).or(catalogue.published(check));
     let refusal = catalogue.refusal(check);
-    // What others say of it is nothing that this agent goes by.
+    // Ignore other members' verdicts if this agent's reason for refusing the check rules them out.
     let winner = winner.filter(|_| refusal.is_none_or(Refusal::follows));
     let initial = spec.rule.initial();
     let is_assumed = initial != Verdict::Unknown
@@ -177,7 +186,7 @@ fn of_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Opti
         (None, None) => Unmeasured::NotYet.cause(),
     };
     let undecided = winner.is_none_or(|winner| winner.is_undecided());
-    let carried = carried(name, shell).filter(|_| undecided);
+    let carried = carried_entry(name, shell).filter(|_| undecided);
     let reason = carried.map_or(reason, |entry| entry.reason);
     // An origin and its address entries always have the same checks.
     let origin = catalogue.origin_of(name).map_or(name, |origin| origin);
@@ -216,7 +225,7 @@ fn of_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Opti
             Some(entry) => entry.since_ms,
             None => winner.map_or(0, |winner| winner.since_ms),
         },
-        owner: winner.map_or_else(String::new, |winner| name_of(node, winner.owner)),
+        owner: winner.map_or_else(String::new, |winner| member_name(node, winner.owner)),
         probed_here: node.is_probing(check),
         held: winner.is_some_and(|winner| winner.frozen),
         certificate_ends_ms: shell
@@ -224,14 +233,14 @@ fn of_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Opti
             .probes()
             .certificate_of(check)
             .map(|end_s| end_s * 1_000),
-        ranks: ranks.map(|id| name_of(node, id)).collect(),
+        ranks: ranks.map(|id| member_name(node, id)).collect(),
         shared_with: shared.map(ToString::to_string).collect(),
         resolved: None,
         sent: None,
         probes: Vec::new(),
         answers: Vec::new(),
         timeout_advice: None,
-        reported: reports::reported(node, check),
-        triggered: reports::triggered(node, check),
+        reported: reports::describe_local_reports(node, check),
+        triggered: reports::describe_triggered_probes(node, check),
     })
 }

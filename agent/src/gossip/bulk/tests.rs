@@ -6,11 +6,11 @@ use std::time::Duration;
 
 const LISTENER: Token = Token(0);
 
-/// Bytes of the length of a small frame.
+/// The length in bytes of the small test frame.
 const FRAME_LENGTH: u32 = 64;
 const FRAME: [u8; FRAME_LENGTH as usize] = [7; FRAME_LENGTH as usize];
 
-struct Bed {
+struct Fixture {
     poll: Poll,
     listener: TcpListener,
     streams: BulkStreams,
@@ -18,7 +18,7 @@ struct Bed {
     now: Time,
 }
 
-impl Bed {
+impl Fixture {
     fn new() -> Self {
         let poll = Poll::new().unwrap();
         let mut listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -34,25 +34,26 @@ impl Bed {
         }
     }
 
-    fn address(&self) -> SocketAddr {
+    fn listen_addr(&self) -> SocketAddr {
         self.listener.local_addr().unwrap()
     }
 
-    /// Turns the loop until something arrives or a second has passed.
-    fn arrivals(&mut self) -> Vec<StreamEvent> {
+    /// Polls the streams until they produce events, for about one second at most.
+    fn wait_for_events(&mut self) -> Vec<StreamEvent> {
         let mut events = Events::with_capacity(64);
         let mut out = Vec::new();
         for _ in 0..100 {
             let wait = Some(Duration::from_millis(10));
             self.poll.poll(&mut events, wait).unwrap();
             let registry = self.poll.registry();
-            self.streams.resume(registry, &mut out);
+            self.streams.service_ready_streams(registry, &mut out);
             let mut connected = self.streams.unaccepted;
             for event in &events {
                 if event.token() == LISTENER {
                     connected = true;
                 } else {
-                    self.streams.ready(event.token(), registry, &mut out);
+                    self.streams
+                        .service_stream(event.token(), registry, &mut out);
                 }
             }
             if connected {
@@ -69,40 +70,44 @@ impl Bed {
 }
 
 #[test]
-fn frames_arrive_whole_whatever_the_pieces() {
-    let mut bed = Bed::new();
-    let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
+fn a_frame_is_reassembled_from_partial_reads() {
+    let mut fixture = Fixture::new();
+    let mut client = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
     client.write_all(&FRAME_LENGTH.to_le_bytes()).unwrap();
     client.write_all(&FRAME[..20]).unwrap();
-    assert_eq!(bed.arrivals(), [], "half a frame is none");
+    assert_eq!(
+        fixture.wait_for_events(),
+        [],
+        "a partial frame must not produce an event"
+    );
     client.write_all(&FRAME[20..]).unwrap();
     assert_eq!(
-        bed.arrivals(),
+        fixture.wait_for_events(),
         [StreamEvent::Frame(ConnId(ConnId::ACCEPTED), FRAME.to_vec())]
     );
 }
 
 #[test]
-fn a_stranger_may_say_one_frame_and_is_closed_when_it_draws_nothing() {
-    let mut bed = Bed::new();
+fn an_accepted_stream_is_closed_after_an_unanswered_or_second_frame() {
+    let mut fixture = Fixture::new();
     let theirs = ConnId(ConnId::ACCEPTED);
-    let registry = bed.poll.registry().try_clone().unwrap();
-    let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
+    let registry = fixture.poll.registry().try_clone().unwrap();
+    let mut client = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
     client.write_all(&FRAME_LENGTH.to_le_bytes()).unwrap();
     client.write_all(&FRAME).unwrap();
-    assert_eq!(bed.arrivals().len(), 1);
-    assert!(bed.streams.tokens.contains_key(&theirs.0));
-    bed.streams.close_unanswered(theirs, &registry);
-    assert!(!bed.streams.tokens.contains_key(&theirs.0));
+    assert_eq!(fixture.wait_for_events().len(), 1);
+    assert!(fixture.streams.tokens.contains_key(&theirs.0));
+    fixture.streams.close_unanswered(theirs, &registry);
+    assert!(!fixture.streams.tokens.contains_key(&theirs.0));
 
-    let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
+    let mut client = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
     let mut two = Vec::new();
     for _ in 0..2 {
         two.extend(FRAME_LENGTH.to_le_bytes());
         two.extend(FRAME);
     }
     client.write_all(&two).unwrap();
-    let arrivals = bed.arrivals();
+    let arrivals = fixture.wait_for_events();
     assert_eq!(
         arrivals.last(),
         Some(&StreamEvent::Closed(ConnId(theirs.0 + 1)))
@@ -110,44 +115,46 @@ fn a_stranger_may_say_one_frame_and_is_closed_when_it_draws_nothing() {
 }
 
 #[test]
-fn lengths_that_no_frame_has_end_the_stream_at_once() {
-    let mut bed = Bed::new();
-    let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
+fn a_length_below_the_minimum_closes_the_stream() {
+    let mut fixture = Fixture::new();
+    let mut client = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
     client.write_all(&[0; 64 << 10]).unwrap();
     assert_eq!(
-        bed.arrivals(),
+        fixture.wait_for_events(),
         [StreamEvent::Closed(ConnId(ConnId::ACCEPTED))]
     );
 }
 
 #[test]
-fn a_claimed_length_above_the_limit_ends_the_stream() {
-    let mut bed = Bed::new();
-    let mut client = std::net::TcpStream::connect(bed.address()).unwrap();
+fn a_length_above_the_limit_closes_the_stream() {
+    let mut fixture = Fixture::new();
+    let mut client = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
     client.write_all(&u32::MAX.to_le_bytes()).unwrap();
     assert_eq!(
-        bed.arrivals(),
+        fixture.wait_for_events(),
         [StreamEvent::Closed(ConnId(ConnId::ACCEPTED))]
     );
 }
 
 #[test]
-fn one_address_gets_few_streams_and_silence_ends_them() {
-    let mut bed = Bed::new();
+fn streams_are_limited_per_address_and_time_out_without_a_frame() {
+    let mut fixture = Fixture::new();
     let clients: Vec<_> = (0..BULK_STREAMS_PER_ADDRESS + 2)
-        .map(|_| std::net::TcpStream::connect(bed.address()).unwrap())
+        .map(|_| std::net::TcpStream::connect(fixture.listen_addr()).unwrap())
         .collect();
-    bed.arrivals();
-    assert_eq!(bed.streams.refused, 2);
+    fixture.wait_for_events();
+    assert_eq!(fixture.streams.refused, 2);
     let mut out = Vec::new();
-    let later = bed.now + BULK_FIRST_FRAME;
-    assert_eq!(bed.streams.next_deadline(), later);
-    bed.streams.expire(later, bed.poll.registry(), &mut out);
+    let later = fixture.now + BULK_FIRST_FRAME;
+    assert_eq!(fixture.streams.next_deadline(), later);
+    fixture
+        .streams
+        .handle_timeouts(later, fixture.poll.registry(), &mut out);
     assert_eq!(out.len(), BULK_STREAMS_PER_ADDRESS);
     drop(clients);
 }
 
-/// A connection from an address of this host.
+/// Connects to `to` from the local source address `from`.
 fn connect_from(from: [u8; 4], to: SocketAddr) -> std::net::TcpStream {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
     let socket = socket.unwrap();
@@ -157,20 +164,20 @@ fn connect_from(from: [u8; 4], to: SocketAddr) -> std::net::TcpStream {
 }
 
 #[test]
-fn strangers_from_many_addresses_leave_places_for_members() {
-    let mut bed = Bed::new();
+fn non_members_cannot_use_the_streams_reserved_for_members() {
+    let mut fixture = Fixture::new();
     let member = [127, 0, 0, 99];
-    bed.members.push(IpAddr::from(member));
-    // As many as a listener lets wait.
+    fixture.members.push(IpAddr::from(member));
+    // The number of connections is chosen to fill the listener's backlog.
     let unknown: Vec<_> = (0..100)
-        .map(|n| connect_from([127, 0, 7, n], bed.address()))
+        .map(|n| connect_from([127, 0, 7, n], fixture.listen_addr()))
         .collect();
-    bed.arrivals();
-    assert_eq!(bed.streams.by_token.len(), BULK_NON_MEMBERS);
-    let mut client = connect_from(member, bed.address());
+    fixture.wait_for_events();
+    assert_eq!(fixture.streams.by_token.len(), BULK_NON_MEMBERS);
+    let mut client = connect_from(member, fixture.listen_addr());
     client.write_all(&FRAME_LENGTH.to_le_bytes()).unwrap();
     client.write_all(&FRAME).unwrap();
-    let arrived = bed.arrivals();
+    let arrived = fixture.wait_for_events();
     assert!(
         matches!(arrived.last(), Some(StreamEvent::Frame(..))),
         "{arrived:?}"
@@ -179,26 +186,27 @@ fn strangers_from_many_addresses_leave_places_for_members() {
 }
 
 #[test]
-fn a_large_answer_crosses_two_streams_of_one_loop() {
-    let mut bed = Bed::new();
-    let to = bed.address();
+fn a_large_response_arrives_completely_before_the_close() {
+    let mut fixture = Fixture::new();
+    let to = fixture.listen_addr();
     let ours = ConnId(7);
-    let registry = bed.poll.registry().try_clone().unwrap();
-    bed.streams
-        .connect(ours, to, &FRAME, &registry, bed.now)
+    let registry = fixture.poll.registry().try_clone().unwrap();
+    fixture
+        .streams
+        .connect(ours, to, &FRAME, &registry, fixture.now)
         .unwrap();
-    let Some(StreamEvent::Frame(theirs, _)) = bed.arrivals().pop() else {
+    let Some(StreamEvent::Frame(theirs, _)) = fixture.wait_for_events().pop() else {
         panic!("the hello did not arrive");
     };
     let frame = vec![7; BULK_FRAME_BYTES];
     for _ in 0..32 {
-        bed.streams.send(theirs, &frame, &registry);
+        fixture.streams.send(theirs, &frame, &registry);
     }
-    bed.streams.close(theirs, &registry);
+    fixture.streams.close(theirs, &registry);
     let mut frames = 0;
     let mut closed = false;
     while !closed {
-        let arrivals = bed.arrivals();
+        let arrivals = fixture.wait_for_events();
         assert!(!arrivals.is_empty(), "stuck after {frames} frames");
         for arrival in arrivals {
             match arrival {
@@ -214,34 +222,38 @@ fn a_large_answer_crosses_two_streams_of_one_loop() {
 }
 
 #[test]
-fn a_lost_handshake_is_made_anew_and_one_that_succeeded_is_not() {
-    let mut bed = Bed::new();
-    let registry = bed.poll.registry().try_clone().unwrap();
+fn a_lost_handshake_is_retried_until_it_succeeds() {
+    let mut fixture = Fixture::new();
+    let registry = fixture.poll.registry().try_clone().unwrap();
     // The kernel drops a SYN while the listener's queue is full.
-    socket2::SockRef::from(&bed.listener).listen(0).unwrap();
-    let _filler = std::net::TcpStream::connect(bed.address()).unwrap();
-    let (to, now) = (bed.address(), bed.now);
-    bed.streams
+    socket2::SockRef::from(&fixture.listener).listen(0).unwrap();
+    let _filler = std::net::TcpStream::connect(fixture.listen_addr()).unwrap();
+    let (to, now) = (fixture.listen_addr(), fixture.now);
+    fixture
+        .streams
         .connect(ConnId(1), to, &FRAME, &registry, now)
         .unwrap();
-    bed.listener.accept().unwrap();
-    let port = |bed: &mut Bed| {
-        bed.streams
-            .stream_of(ConnId(1))
+    fixture.listener.accept().unwrap();
+    let port = |fixture: &mut Fixture| {
+        fixture
+            .streams
+            .find_stream(ConnId(1))
             .unwrap()
             .1
             .socket
             .local_addr()
             .unwrap()
     };
-    let mut ports = vec![port(&mut bed)];
+    let mut ports = vec![port(&mut fixture)];
     for wait in &BULK_RECONNECTS[..2] {
-        bed.now += *wait;
-        assert_eq!(bed.streams.next_deadline(), bed.now);
-        bed.streams.expire(bed.now, &registry, &mut Vec::new());
-        ports.push(port(&mut bed));
+        fixture.now += *wait;
+        assert_eq!(fixture.streams.next_deadline(), fixture.now);
+        fixture
+            .streams
+            .handle_timeouts(fixture.now, &registry, &mut Vec::new());
+        ports.push(port(&mut fixture));
     }
     assert!(ports[0] != ports[1] && ports[1] == ports[2], "{ports:?}");
     let hello = StreamEvent::Frame(ConnId(ConnId::ACCEPTED), FRAME.to_vec());
-    assert_eq!(bed.arrivals(), [hello]);
+    assert_eq!(fixture.wait_for_events(), [hello]);
 }

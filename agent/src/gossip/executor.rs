@@ -11,32 +11,32 @@ use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
-use super::members::{name_of, peers};
+use super::members::{alive_peer_addrs, member_name};
 use super::observer::TableChange;
+use super::periodic::PeriodicTasks;
 use super::queries::OpenQueries;
-use super::shell::{Ending, Flow, Shell};
-use super::upkeep::Upkeep;
-use super::why::why;
-use super::{glance, log, overrides, reports, status};
-use crate::history::Happening;
+use super::shell::{ExitReason, LoopResult, Shell};
+use super::why::explain_verdict;
+use super::{log, overrides, reports, status, summary};
+use crate::history::RecorderMessage;
 use crate::{clock, history};
 
-/// The hands of the loop.
+/// Executes effects and commands on behalf of the gossip loop.
 pub(super) struct Executor {
     queries: OpenQueries,
-    pub(super) upkeep: Upkeep,
+    pub(super) periodic_tasks: PeriodicTasks,
 }
 
 impl Executor {
     pub(super) fn new() -> Self {
         Self {
             queries: OpenQueries::default(),
-            upkeep: Upkeep::new(),
+            periodic_tasks: PeriodicTasks::new(),
         }
     }
 
-    /// Does all that the host has wanted since the last time, in order.
-    pub(super) fn effects(&mut self, shell: &mut Shell, registry: &Registry) -> Flow {
+    /// Executes the host's pending effects in order. Returns an error if the gossip loop must exit.
+    pub(super) fn execute_effects(&mut self, shell: &mut Shell, registry: &Registry) -> LoopResult {
         while let Some(effect) = shell.host.poll_effect() {
             match effect {
                 Effect::Datagram { to, bytes } => shell.udp.send(&bytes, to),
@@ -50,22 +50,24 @@ impl Executor {
                 }
                 Effect::BulkSend { conn, bytes } => shell.streams.send(conn, &bytes, registry),
                 Effect::BulkClose { conn } => shell.streams.close(conn, registry),
-                Effect::Probe(what) => probe(&mut shell.prober, what),
+                Effect::Probe(what) => execute_probe_effect(&mut shell.prober, what),
                 Effect::Queried { query, said } => {
-                    self.queries.over(query, &said, shell);
+                    self.queries.on_query_finished(query, &said, shell);
                 }
                 Effect::Published { check, what } => {
                     let now = clock::now();
                     let wall_ms = clock::wall_ms();
                     let catalogue = shell.host.catalogue();
-                    match shell.observer.published(now, wall_ms, check, what) {
-                        Some(TableChange::Turned { from, what }) => {
+                    match shell.observer.on_published(now, wall_ms, check, what) {
+                        Some(TableChange::Transition { from, what }) => {
                             let origins = catalogue.names_of(check).into();
-                            record(shell, wall_ms, check, origins, from, what);
+                            record_transition(shell, wall_ms, check, origins, from, what);
                         }
                         Some(TableChange::TookOver) => {
                             let origins = catalogue.all_names_of(check).cloned().collect();
-                            shell.recorder.tell(now, Happening::TookOver(origins));
+                            shell
+                                .recorder
+                                .submit(now, RecorderMessage::TookOver(origins));
                         }
                         None => {}
                     }
@@ -73,7 +75,7 @@ impl Executor {
                 Effect::Turned(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.what);
                     let origins = [turned.origin].into();
-                    record(shell, clock::wall_ms(), check, origins, Some(from), what);
+                    record_transition(shell, clock::wall_ms(), check, origins, Some(from), what);
                 }
                 Effect::PersistEpoch(epoch) => {
                     shell.epoch.send_replace(epoch);
@@ -81,46 +83,46 @@ impl Executor {
                 Effect::KeepOverrides(kept) => {
                     shell.kept.send_replace(kept);
                 }
-                Effect::Left => return Err(Ending::Left),
+                Effect::Left => return Err(ExitReason::Left),
                 Effect::Conflict { addr, actor } => {
-                    return Err(Ending::Conflict(format!(
+                    return Err(ExitReason::Conflict(format!(
                         "another agent named \"{}\" is already running at {addr} (epoch {})",
                         shell.name, actor.epoch
                     )));
                 }
                 Effect::Event(event) => {
-                    shell.observer.event(clock::now(), &event);
+                    shell.observer.on_event(clock::now(), &event);
                     if event.evicts(&shell.name)
                         && let Event::Decided { decision, .. } = &event
                     {
-                        log::evicted(decision);
+                        log::log_own_eviction(decision);
                     }
                     if let Event::Decided { decision, names } = &event
-                        && let Some(decided) = overrides::to_remember(decision, names)
+                        && let Some(decided) = overrides::to_history_record(decision, names)
                     {
                         shell
                             .recorder
-                            .tell(clock::now(), Happening::Decided(decided));
+                            .submit(clock::now(), RecorderMessage::Decided(decided));
                     }
                     if let Event::Opinions(check, said) = event {
                         record_opinions(shell, check, said);
                     } else {
-                        log::event(event, &shell.host);
+                        log::log_event(event, &shell.host);
                     }
                 }
-                Effect::Trouble(trouble) => log::trouble(trouble),
+                Effect::Trouble(trouble) => log::log_host_error(trouble),
             }
         }
         Ok(())
     }
 
-    /// Does what the control thread asks.
-    pub(super) fn obey(&mut self, command: Command, shell: &mut Shell) {
+    /// Executes `command` from the control thread, and sends its reply if it has one.
+    pub(super) fn handle_command(&mut self, command: Command, shell: &mut Shell) {
         let now = clock::now();
         match command {
             Command::Origins(change) => {
                 let removed = shell.host.apply_change(now, &change);
-                shell.observer.forget(&removed);
+                shell.observer.forget_checks(&removed);
             }
             Command::Crowds(crowds) => {
                 shell.host.share_out(now, Arc::clone(&crowds));
@@ -163,38 +165,38 @@ impl Executor {
                 });
                 let unknown = unknown.map(ToString::to_string).collect();
                 let decided = shell.host.decide(now, request);
-                // It is in force, whoever waits.
+                // The override applies even if the requester has stopped waiting for the reply.
                 drop(reply.send(decided.map(|decided| (decided, unknown))));
             }
-            Command::Overrides(ended_too, reply) => {
-                drop(reply.send(overrides::list(&shell.host, ended_too)));
+            Command::Overrides(include_expired, reply) => {
+                drop(reply.send(overrides::list_overrides(&shell.host, include_expired)));
             }
-            Command::Evictions(reply) => drop(reply.send(overrides::evictions(&shell.host))),
+            Command::Evictions(reply) => drop(reply.send(overrides::active_evictions(&shell.host))),
             Command::Names(reply) => {
                 let names = shell.host.catalogue().all_names();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
-            Command::Query(name, reply) => self.queries.begin(&name, reply, shell),
+            Command::Query(name, reply) => self.queries.start_round(&name, reply, shell),
             Command::Leave => shell.host.handle(now, Input::Leave),
-            Command::Beat(reply) => drop(reply.send(shell.prober.statistics().oldest_beat())),
-            // Whoever asked may be gone by now; then nobody reads the answer.
+            Command::Heartbeat(reply) => drop(reply.send(shell.prober.statistics().oldest_beat())),
+            // Sending a reply fails only if the requester has stopped waiting, which is harmless.
             Command::Status(reply) => {
-                let generations = self.upkeep.generations(shell);
-                drop(reply.send(Box::new(status::snapshot(shell, generations))));
+                let generations = self.periodic_tasks.config_generations(shell);
+                drop(reply.send(Box::new(status::build_snapshot(shell, generations))));
             }
-            Command::Peers(reply) => drop(reply.send(peers(shell.host.node()))),
+            Command::Peers(reply) => drop(reply.send(alive_peer_addrs(shell.host.node()))),
             Command::Why(name, reply) => {
                 shell.host.request_names(now, &name);
-                drop(reply.send(why(&name, shell)));
+                drop(reply.send(explain_verdict(&name, shell)));
             }
-            Command::Recorded(reply) => shell.recorder.tell(now, Happening::Barrier(reply)),
-            Command::Glance(reply) => drop(reply.send(Box::new(glance::of(shell)))),
+            Command::Recorded(reply) => shell.recorder.submit(now, RecorderMessage::Barrier(reply)),
+            Command::Glance(reply) => drop(reply.send(Box::new(summary::build_summary(shell)))),
         }
     }
 }
 
-/// Hands a change of verdict of these origins to the recorder.
-fn record(
+/// Sends the transition of `check` to the recorder thread, unless `origins` is empty.
+fn record_transition(
     shell: &mut Shell,
     at_ms: u64,
     check: CheckId,
@@ -208,9 +210,9 @@ fn record(
     let node = shell.host.node();
     let mine = what.owner == node.actor().node;
     let is_own_down = mine && what.verdict == Verdict::Down;
-    shell.recorder.tell(
+    shell.recorder.submit(
         clock::now(),
-        Happening::Turned(history::Turned {
+        RecorderMessage::Transition(history::Transition {
             at_ms,
             check,
             origins,
@@ -219,18 +221,18 @@ fn record(
             reason: what.reason,
             since_ms: what.since_ms,
             latency_us: what.latency_us,
-            owner: name_of(node, what.owner),
+            owner: member_name(node, what.owner),
             mine,
             reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
         }),
     );
 }
 
-/// Hands what others said of a Down to the recorder.
+/// Sends the second opinions on a failure of `check` to the recorder thread.
 fn record_opinions(shell: &mut Shell, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
     let node = shell.host.node();
     let said = said.into_iter().map(|(peer, answer)| Said {
-        node: name_of(node, peer),
+        node: member_name(node, peer),
         said: match answer {
             Some(Vote::Pass) => "pass",
             Some(Vote::Fail) => "fail",
@@ -238,14 +240,14 @@ fn record_opinions(shell: &mut Shell, check: CheckId, said: Vec<(NodeId, Option<
         }
         .to_owned(),
     });
-    shell.recorder.tell(
+    shell.recorder.submit(
         clock::now(),
-        Happening::Opinions(Box::new((check, said.collect()))),
+        RecorderMessage::Opinions(Box::new((check, said.collect()))),
     );
 }
 
-/// Tells the probe threads.
-fn probe(prober: &mut Prober, what: ProbeEffect) {
+/// Forwards the effect `what` to the probe threads.
+fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
     match what {
         ProbeEffect::Start {
             check: _,

@@ -6,38 +6,38 @@
 use watchfire_api::{Glance, OverrideStatus};
 use watchfire_core::overrides::member_of;
 
-use super::members::members;
+use super::members::member_statuses;
 use super::overrides;
-use super::overrides::describe;
+use super::overrides::describe_override;
 use super::shell::Shell;
-use super::status::braked;
+use super::status::brake_status;
 use crate::limits::GLANCE_OVERRIDES;
 
-/// What is there now.
-pub(super) fn of(shell: &Shell) -> Glance {
+/// Builds the current summary of the POP.
+pub(super) fn build_summary(shell: &Shell) -> Glance {
     let node = shell.host.node();
     Glance {
         version: crate::version::VERSION.to_owned(),
         node: shell.name.clone(),
         uptime_s: shell.uptime_s(),
         draining: shell.draining,
-        braked: braked(node),
+        braked: brake_status(node),
         prober_ailment: shell
             .prober
             .statistics()
             .ailment()
             .map(|why| why.key().to_owned()),
         checks: shell.host.catalogue().checks(),
-        members: members(node),
-        evictions: overrides::evictions(&shell.host),
+        members: member_statuses(node),
+        evictions: overrides::active_evictions(&shell.host),
         evicted: overrides::own_eviction(&shell.host),
-        overrides: overrides::in_short(&shell.host),
-        given: given(shell),
+        overrides: overrides::summarize_overrides(&shell.host),
+        given: newest_origin_overrides(shell),
     }
 }
 
-/// The last overrides of origins that are in force.
-fn given(shell: &Shell) -> Vec<OverrideStatus> {
+/// Returns the most recent active overrides of origins, newest first.
+fn newest_origin_overrides(shell: &Shell) -> Vec<OverrideStatus> {
     let all = shell.host.node().overrides().map().all();
     let mut given: Vec<_> = all
         .filter(|(name, _, in_force)| *in_force && !name.is_empty() && member_of(name).is_none())
@@ -47,6 +47,6 @@ fn given(shell: &Shell) -> Vec<OverrideStatus> {
     given
         .iter()
         .take(GLANCE_OVERRIDES)
-        .map(|(_, name, decision)| describe(name, decision, true, &shell.host))
+        .map(|(_, name, decision)| describe_override(name, decision, true, &shell.host))
         .collect()
 }

@@ -17,11 +17,11 @@ use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
 
-use super::act::Executor;
 use super::bulk::StreamEvent;
 use super::command::Command;
 use super::datagrams::Received;
-use super::shell::{Ending, Flow, Shell};
+use super::executor::Executor;
+use super::shell::{ExitReason, LoopResult, Shell};
 use crate::clock;
 use crate::limits::BULK_FRAME_BYTES;
 
@@ -29,31 +29,38 @@ pub(super) const WAKER: Token = Token(0);
 const UDP: Token = Token(1);
 const LISTENER: Token = Token(2);
 
-/// Events that one poll takes; more come with the next.
+/// The maximum number of events per poll. Further events are returned by the next poll.
 const EVENTS: usize = 256;
 
-/// How soon commands that found no room are offered to the probe threads again.
-const FLUSH_AGAIN: Duration = Duration::from_millis(1);
+/// The delay before retrying commands that did not fit into a probe thread's queue.
+const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Runs until the node has left, must not go on, or cannot.
-pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>) -> Ending {
+/// Runs the gossip loop until the agent has left the POP, a name conflict is found or an error
+/// occurs.
+pub(super) fn run_event_loop(
+    mut poll: Poll,
+    mut shell: Shell,
+    commands: Receiver<Command>,
+) -> ExitReason {
     let registry = match poll.registry().try_clone() {
         Ok(registry) => registry,
-        Err(error) => return Ending::Failed(format!("failed to start the gossip thread: {error}")),
+        Err(error) => {
+            return ExitReason::Failed(format!("failed to start the gossip thread: {error}"));
+        }
     };
     for (source, token) in [
         (&mut shell.udp.socket as &mut dyn mio::event::Source, UDP),
         (&mut shell.listener, LISTENER),
     ] {
         if let Err(error) = registry.register(source, token, Interest::READABLE) {
-            return Ending::Failed(format!(
+            return ExitReason::Failed(format!(
                 "failed to register the gossip sockets with epoll: {error}"
             ));
         }
     }
     let mut events = Events::with_capacity(EVENTS);
-    let mut act = Executor::new();
-    let mut turn = Turn {
+    let mut executor = Executor::new();
+    let mut state = LoopState {
         commands,
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
         arrivals: VecDeque::new(),
@@ -66,11 +73,11 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
     };
     loop {
         let now = clock::now();
-        let sleep = turn.sleep(now, &shell);
+        let sleep = state.poll_timeout(now, &shell);
         let due = now + sleep;
         if let Err(error) = poll.poll(&mut events, Some(sleep)) {
             if error.kind() != ErrorKind::Interrupted {
-                return Ending::Failed(format!(
+                return ExitReason::Failed(format!(
                     "the gossip thread failed to poll for events: {error}"
                 ));
             }
@@ -78,52 +85,53 @@ pub(super) fn run(mut poll: Poll, mut shell: Shell, commands: Receiver<Command>)
         }
         for event in &events {
             match event.token() {
-                WAKER => (turn.reports_unread, turn.commands_unread) = (true, true),
-                UDP => turn.udp_unread = true,
-                LISTENER => shell.accept(&registry),
-                token => shell.streams.note_ready(token),
+                WAKER => (state.reports_unread, state.commands_unread) = (true, true),
+                UDP => state.udp_unread = true,
+                LISTENER => shell.accept_bulk_streams(&registry),
+                token => shell.streams.mark_ready(token),
             }
         }
-        // By so much the processor was taken away, or the turn before took long.
+        // `late` is the wake-up delay, caused by CPU starvation or a long previous iteration.
         let began = clock::now();
         let late = began.since(due).max(began.since(now).saturating_sub(sleep));
         if late >= LATE {
             shell.host.handle(began, Input::Late(late));
         }
-        if let Err(ending) = turn.work(&mut shell, &mut act, &registry) {
+        if let Err(ending) = state.run_iteration(&mut shell, &mut executor, &registry) {
             return ending;
         }
         let took = clock::now().since(began);
-        shell.observer.turn(took);
+        shell.observer.record_iteration_time(took);
         if took >= LATE {
             shell.host.handle(clock::now(), Input::Late(took));
         }
     }
 }
 
-/// What one turn leaves to the next.
-struct Turn {
+/// The state that the gossip loop carries from one iteration to the next.
+struct LoopState {
     commands: Receiver<Command>,
     buffer: FrameBuf,
-    /// What was read of streams, and waits for its turn.
+    /// The events that were read from bulk streams but have not been passed to the core yet.
     arrivals: VecDeque<StreamEvent>,
-    /// Readiness is told once, so what was not read to its end is remembered.
+    /// Whether the UDP socket may have unread datagrams. Readiness is edge-triggered, so this flag
+    /// and the next two stay set until their source has been drained.
     udp_unread: bool,
     reports_unread: bool,
     commands_unread: bool,
-    /// Commands wait because a probe thread's queue was full.
+    /// Whether commands are pending because a probe thread's queue was full.
     unflushed: bool,
     last_heartbeat: Time,
-    /// When timers were last looked at.
+    /// The time at which the host's timers last ran.
     ticked: Time,
 }
 
-impl Turn {
-    fn sleep(&self, now: Time, shell: &Shell) -> Duration {
+impl LoopState {
+    fn poll_timeout(&self, now: Time, shell: &Shell) -> Duration {
         let unread = self.udp_unread
             || self.reports_unread
             || self.commands_unread
-            || shell.streams.has_unaccepted();
+            || shell.streams.has_pending_accepts();
         if unread {
             return Duration::ZERO;
         }
@@ -131,18 +139,18 @@ impl Turn {
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
-            .min(shell.recorder.due())
-            .min(self.streams_at(shell))
+            .min(shell.recorder.flush_deadline())
+            .min(self.next_bulk_work_at(shell))
             .since(now);
         if self.unflushed {
-            return sleep.min(FLUSH_AGAIN);
+            return sleep.min(FLUSH_RETRY_DELAY);
         }
         sleep
     }
 
-    /// When streams have something to be seen to, and may be.
-    fn streams_at(&self, shell: &Shell) -> Time {
-        let due = if self.arrivals.is_empty() && !shell.streams.has_unread() {
+    /// Returns the earliest time at which the bulk streams have work and the CPU budget allows it.
+    fn next_bulk_work_at(&self, shell: &Shell) -> Time {
+        let due = if self.arrivals.is_empty() && !shell.streams.has_unserviced_streams() {
             shell.streams.next_deadline()
         } else {
             Time::ZERO
@@ -150,35 +158,46 @@ impl Turn {
         due.max(shell.cpu.bulk_at())
     }
 
-    /// What keeps members alive first: datagrams, acks among them, and timers;
-    /// then what the probes found, then bulk, then people. What has woken nobody is not looked into:
-    /// a turn finds its caches cold, and costs what it touches.
-    fn work(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
-        self.read_datagrams(shell, act, registry)?;
-        self.tick(shell, act, registry)?;
-        self.read_reports(shell, act, registry)?;
-        self.read_streams(shell, act, registry)?;
-        self.read_commands(shell, act, registry)?;
+    /// Runs one loop iteration in order of priority: datagrams and timers, on which failure
+    /// detection depends, then probe reports, bulk transfers and commands. Sources that signalled
+    /// no readiness are skipped, because the CPU caches are cold and every memory access is
+    /// expensive.
+    fn run_iteration(
+        &mut self,
+        shell: &mut Shell,
+        executor: &mut Executor,
+        registry: &Registry,
+    ) -> LoopResult {
+        self.read_datagrams(shell, executor, registry)?;
+        self.fire_due_timers(shell, executor, registry)?;
+        self.read_probe_reports(shell, executor, registry)?;
+        self.read_streams(shell, executor, registry)?;
+        self.read_commands(shell, executor, registry)?;
         let now = clock::now();
-        if shell.recorder.due() <= now {
+        if shell.recorder.flush_deadline() <= now {
             shell.recorder.flush();
         }
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
             shell.host.heartbeat(clock::now_ns());
-            shell.cpu.charge(now, clock::thread_cpu());
-            if shell.streams.has_missed() {
-                shell.accept(registry);
+            shell.cpu.charge(now, clock::thread_cpu_time());
+            if shell.streams.needs_accept_retry() {
+                shell.accept_bulk_streams(registry);
             }
-            act.upkeep.look(now, shell)?;
-            act.effects(shell, registry)?;
+            executor.periodic_tasks.run_periodic_tasks(now, shell)?;
+            executor.execute_effects(shell, registry)?;
         }
         shell.send_name_demand(now);
         self.unflushed = !shell.prober.flush();
         Ok(())
     }
 
-    fn tick(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
+    fn fire_due_timers(
+        &mut self,
+        shell: &mut Shell,
+        executor: &mut Executor,
+        registry: &Registry,
+    ) -> LoopResult {
         let now = clock::now();
         if self.udp_unread && now.since(self.ticked) < TICK_WHILE_UNREAD {
             return Ok(());
@@ -186,7 +205,7 @@ impl Turn {
         if shell.host.next_timeout() <= now {
             self.ticked = now;
             shell.host.handle(now, Input::Tick);
-            act.effects(shell, registry)?;
+            executor.execute_effects(shell, registry)?;
         }
         Ok(())
     }
@@ -194,15 +213,15 @@ impl Turn {
     fn read_datagrams(
         &mut self,
         shell: &mut Shell,
-        act: &mut Executor,
+        executor: &mut Executor,
         registry: &Registry,
-    ) -> Flow {
+    ) -> LoopResult {
         if !self.udp_unread {
             return Ok(());
         }
-        let allowance = Allowance::new();
+        let budget = TimeBudget::new();
         for count in 0..DATAGRAMS_PER_TURN {
-            if allowance.is_used_up(count) {
+            if budget.is_exhausted(count) {
                 return Ok(());
             }
             let buffer = &mut self.buffer.as_mut_slice()[..DATAGRAM_READ_BYTES];
@@ -212,50 +231,55 @@ impl Turn {
                     shell
                         .host
                         .handle(clock::now(), Input::Datagram { from, bytes, age });
-                    act.effects(shell, registry)?;
+                    executor.execute_effects(shell, registry)?;
                 }
                 Ok(None) => {
                     self.udp_unread = false;
                     return Ok(());
                 }
-                // An ICMP error of an earlier datagram: the peer's absence is
-                // the core's to find out by its own means.
+                // This is an ICMP error for an earlier datagram. The core detects unreachable peers
+                // by itself.
                 Err(_) => {}
             }
         }
         Ok(())
     }
 
-    fn read_streams(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
-        if shell.streams.has_unaccepted() {
-            shell.accept(registry);
+    fn read_streams(
+        &mut self,
+        shell: &mut Shell,
+        executor: &mut Executor,
+        registry: &Registry,
+    ) -> LoopResult {
+        if shell.streams.has_pending_accepts() {
+            shell.accept_bulk_streams(registry);
         }
         if self.arrivals.is_empty() && shell.streams.is_empty() {
             return Ok(());
         }
         let began = clock::now();
-        if began < self.streams_at(shell) {
+        if began < self.next_bulk_work_at(shell) {
             return Ok(());
         }
         shell.cpu.note_bulk_turn(began);
-        // Until then more waits in the kernel, and slows its sender down.
+        // New data stays in the kernel until the backlog is processed, which applies backpressure.
         if self.arrivals.is_empty() {
             let mut read = Vec::new();
-            shell.streams.resume(registry, &mut read);
-            shell.streams.expire(began, registry, &mut read);
+            shell.streams.service_ready_streams(registry, &mut read);
+            shell.streams.handle_timeouts(began, registry, &mut read);
             self.arrivals = read.into();
         }
         while let Some(arrival) = self.arrivals.pop_front() {
             let now = clock::now();
             match arrival {
-                // Its stream may be gone already: an answer and the end behind it
-                // are read together by whoever comes late to them.
+                // The stream may already be closed, because a late read can return a response
+                // together with the end of the stream.
                 StreamEvent::Frame(conn, frame) => {
                     let bytes = &mut self.buffer.as_mut_slice()[..frame.len()];
                     bytes.copy_from_slice(&frame);
                     let event = BulkEvent::Frame(bytes);
                     shell.host.handle(now, Input::Bulk { conn, event });
-                    act.effects(shell, registry)?;
+                    executor.execute_effects(shell, registry)?;
                     if !shell.host.node().serves(conn) {
                         shell.streams.close_unanswered(conn, registry);
                     }
@@ -265,7 +289,7 @@ impl Turn {
                     shell.host.handle(now, Input::Bulk { conn, event });
                 }
             }
-            act.effects(shell, registry)?;
+            executor.execute_effects(shell, registry)?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 break;
             }
@@ -273,22 +297,29 @@ impl Turn {
         Ok(())
     }
 
-    fn read_reports(&mut self, shell: &mut Shell, act: &mut Executor, registry: &Registry) -> Flow {
+    fn read_probe_reports(
+        &mut self,
+        shell: &mut Shell,
+        executor: &mut Executor,
+        registry: &Registry,
+    ) -> LoopResult {
         if !self.reports_unread {
             return Ok(());
         }
-        let allowance = Allowance::new();
+        let budget = TimeBudget::new();
         for count in 0..REPORTS_PER_TURN {
-            if allowance.is_used_up(count) {
+            if budget.is_exhausted(count) {
                 break;
             }
             let Some(report) = shell.prober.poll() else {
                 self.reports_unread = false;
                 return Ok(());
             };
-            act.upkeep.note(&report, &shell.host);
+            executor
+                .periodic_tasks
+                .record_skipped_probe(&report, &shell.host);
             shell.host.report(clock::now(), report);
-            act.effects(shell, registry)?;
+            executor.execute_effects(shell, registry)?;
         }
         Ok(())
     }
@@ -296,16 +327,16 @@ impl Turn {
     fn read_commands(
         &mut self,
         shell: &mut Shell,
-        act: &mut Executor,
+        executor: &mut Executor,
         registry: &Registry,
-    ) -> Flow {
+    ) -> LoopResult {
         if !self.commands_unread {
             return Ok(());
         }
         let began = clock::now();
         while let Ok(command) = self.commands.try_recv() {
-            act.obey(command, shell);
-            act.effects(shell, registry)?;
+            executor.handle_command(command, shell);
+            executor.execute_effects(shell, registry)?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 return Ok(());
             }
@@ -315,22 +346,23 @@ impl Turn {
     }
 }
 
-/// The time of one kind of work in one turn.
-struct Allowance {
+/// Limits the time that one kind of work may take in one loop iteration.
+struct TimeBudget {
     began: Time,
 }
 
-impl Allowance {
+impl TimeBudget {
     fn new() -> Self {
         Self {
             began: clock::now(),
         }
     }
 
-    /// After so many pieces the rest is for the next turn.
-    fn is_used_up(&self, pieces: usize) -> bool {
-        pieces > 0
-            && pieces.is_multiple_of(PIECES_PER_LOOK)
+    /// Returns whether the remaining work must wait for the next iteration. The clock is only read
+    /// when `items_done` is a multiple of [`PIECES_PER_LOOK`].
+    fn is_exhausted(&self, items_done: usize) -> bool {
+        items_done > 0
+            && items_done.is_multiple_of(PIECES_PER_LOOK)
             && clock::now().since(self.began) >= TIME_PER_TURN
     }
 }

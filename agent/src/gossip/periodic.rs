@@ -15,51 +15,53 @@ use watchfire_wire::{Time, Unmeasured};
 
 use super::generations::Generations;
 use super::log;
-use super::members::living;
-use super::shell::{Ending, Flow, Shell};
+use super::members::living_members;
+use super::shell::{ExitReason, LoopResult, Shell};
 use crate::clock;
 use crate::limits::{GENERATIONS_LOOK, WALL_WATCH};
 
-/// When the first word is said: members have had time to answer.
-const FIRST_COMPLAINT: Duration = Duration::from_secs(10);
+/// The delay from startup to the first warnings, which gives other members time to respond.
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// From one word about things that last to the next.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
+/// The interval at which warnings about persistent problems are repeated.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Tenants that are named in one word about places.
-const CROWDED_NAMED: usize = 10;
+/// The maximum number of tenants named in one warning about the concurrency limit.
+const THROTTLED_TENANTS_LOGGED: usize = 10;
 
-/// A wall clock that moved by less was read a moment later.
+/// The smallest change of the wall clock's offset that counts as a clock step. Smaller changes
+/// result from reading the two clocks at slightly different times.
 const WALL_MOVED_MS: u64 = 5;
 
-/// See the module.
-pub(super) struct Upkeep {
+/// The state of the gossip thread's periodic monitoring and warnings.
+pub(super) struct PeriodicTasks {
     generations: Generations,
-    /// When [`Generations`] look next.
-    next_look: Time,
+    /// The time at which the members' configuration digests are next recorded in [`Generations`].
+    next_digest_scan: Time,
     wall: Wall,
     next_wall: Time,
-    next_complaint: Time,
+    next_warning: Time,
     forged_seen: u64,
-    /// Tenants whose checks found no place since the last word about it.
-    crowded: BTreeSet<Arc<str>>,
+    /// The tenants whose probes were skipped at the concurrency limit since the last warning.
+    throttled_tenants: BTreeSet<Arc<str>>,
 }
 
-impl Upkeep {
+impl PeriodicTasks {
     pub(super) fn new() -> Self {
         Self {
             generations: Generations::default(),
-            next_look: Time::ZERO,
+            next_digest_scan: Time::ZERO,
             wall: clock::wall_at_zero(),
             next_wall: clock::now() + WALL_WATCH,
-            next_complaint: clock::now() + FIRST_COMPLAINT,
+            next_warning: clock::now() + FIRST_WARNING_DELAY,
             forged_seen: 0,
-            crowded: BTreeSet::new(),
+            throttled_tenants: BTreeSet::new(),
         }
     }
 
-    /// Remembers whose checks find no place among the probes in flight.
-    pub(super) fn note(&mut self, report: &Report, host: &Host<FileHome>) {
+    /// Records the tenant for the next warning if `report` shows that a probe got no concurrency
+    /// slot.
+    pub(super) fn record_skipped_probe(&mut self, report: &Report, host: &Host<FileHome>) {
         let ReportKind::Unmeasured { reason, .. } = report.kind else {
             return;
         };
@@ -68,25 +70,25 @@ impl Upkeep {
         }
         let tenant = host.catalogue().tenant(host.probes().reported(report));
         let tenant = tenant.map_or_else(|| Arc::from("nobody"), Arc::clone);
-        if self.crowded.len() < CROWDED_NAMED {
-            self.crowded.insert(tenant);
+        if self.throttled_tenants.len() < THROTTLED_TENANTS_LOGGED {
+            self.throttled_tenants.insert(tenant);
         }
     }
 
-    /// Which living members hold which configuration.
-    pub(super) fn generations(&self, shell: &Shell) -> Vec<Generation> {
-        let held: Vec<_> = living(shell.host.node())
+    /// Returns the living members, grouped by configuration digest.
+    pub(super) fn config_generations(&self, shell: &Shell) -> Vec<Generation> {
+        let digests: Vec<_> = living_members(shell.host.node())
             .map(|it| (it.profile.name.clone(), it.profile.checks))
             .collect();
-        self.generations.tell(clock::now(), &held)
+        self.generations.group_by_digest(clock::now(), &digests)
     }
 
-    /// Looks at all of it.
-    pub(super) fn look(&mut self, now: Time, shell: &mut Shell) -> Flow {
+    /// Runs the periodic tasks that are due. Returns an error if a probe thread has exited.
+    pub(super) fn run_periodic_tasks(&mut self, now: Time, shell: &mut Shell) -> LoopResult {
         if shell.prober.statistics().has_ended() {
-            // Others take its checks; whoever started it starts it anew, and
-            // then all of them are probed again.
-            return Err(Ending::Failed(
+            // Exit, so that other members take over the checks and the service manager restarts the
+            // agent with all of its probe threads.
+            return Err(ExitReason::Failed(
                 "a probe thread exited unexpectedly\n  \
                  help: find the cause in the preceding log lines, and restart the agent"
                     .to_owned(),
@@ -96,28 +98,28 @@ impl Upkeep {
         if late >= watchfire_core::limits::LATE {
             shell.host.handle(now, Input::Late(late));
         }
-        Self::watch_prober(now, shell);
-        Self::watch_overload(now, shell);
-        if now >= self.next_look {
-            self.next_look = now + GENERATIONS_LOOK;
-            let living = living(shell.host.node());
+        Self::monitor_prober_health(now, shell);
+        Self::monitor_overload(now, shell);
+        if now >= self.next_digest_scan {
+            self.next_digest_scan = now + GENERATIONS_LOOK;
+            let living = living_members(shell.host.node());
             self.generations
-                .look(now, living.map(|it| (it.actor.node, it.profile.checks)));
+                .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));
         }
         if now >= self.next_wall {
             self.next_wall = now + WALL_WATCH;
-            self.watch_wall(now, shell);
+            self.monitor_wall_clock(now, shell);
         }
-        if now >= self.next_complaint {
-            self.next_complaint = now + COMPLAIN_EVERY;
-            self.complain(shell);
+        if now >= self.next_warning {
+            self.next_warning = now + WARNING_INTERVAL;
+            self.log_persistent_problems(shell);
         }
         Ok(())
     }
 
-    /// Says, now and then, what a person should look into: frames that fail to
-    /// authenticate, and an agent that nobody has answered.
-    fn complain(&mut self, shell: &Shell) {
+    /// Logs the problems that need an operator's attention: gossip that fails authentication,
+    /// skipped probes, the eviction of this agent, and the absence of other members.
+    fn log_persistent_problems(&mut self, shell: &Shell) {
         let node = shell.host.node();
         let forged = node.forged();
         if forged > self.forged_seen {
@@ -128,9 +130,12 @@ impl Upkeep {
             );
             self.forged_seen = forged;
         }
-        let crowded = std::mem::take(&mut self.crowded);
-        if !crowded.is_empty() {
-            let tenants: Vec<_> = crowded.iter().map(|name| format!("\"{name}\"")).collect();
+        let throttled_tenants = std::mem::take(&mut self.throttled_tenants);
+        if !throttled_tenants.is_empty() {
+            let tenants: Vec<_> = throttled_tenants
+                .iter()
+                .map(|name| format!("\"{name}\""))
+                .collect();
             tracing::warn!(
                 tenants = tenants.join(", "),
                 "probes skipped: these tenants reached their share of the concurrency limit; \
@@ -138,7 +143,7 @@ impl Upkeep {
             );
         }
         if let Some(decision) = node.evictions().own() {
-            log::evicted(decision);
+            log::log_own_eviction(decision);
             return;
         }
         let alone = node
@@ -155,9 +160,10 @@ impl Upkeep {
         }
     }
 
-    /// Tells the core when this server's wall clock was set, and the probe threads by how much
-    /// it is off: it is the origin's certificate that may be over, not this server's time.
-    fn watch_wall(&mut self, now: Time, shell: &mut Shell) {
+    /// Notifies the core if the wall clock was stepped or its synchronization state changed. Also
+    /// passes the clock's error to the probe threads, so that a wrong local clock does not make an
+    /// origin's certificate appear expired.
+    fn monitor_wall_clock(&mut self, now: Time, shell: &mut Shell) {
         let wall = clock::wall_at_zero();
         let moved = wall.at_zero_ms.abs_diff(self.wall.at_zero_ms) >= WALL_MOVED_MS;
         if moved || wall.synchronised != self.wall.synchronised {
@@ -165,7 +171,7 @@ impl Upkeep {
             shell.host.handle(now, Input::Wall(wall));
         }
         let pop = shell.host.node().overrides().clock();
-        // Of fewer clocks nobody can tell which is wrong.
+        // With fewer clocks, it is impossible to determine which one is wrong.
         let is_known = pop.clocks() >= CLOCKS;
         let ahead_ms = if is_known { pop.own_error_ms() } else { 0 };
         shell.prober.correct_clock(ahead_ms / 1_000);
@@ -173,7 +179,7 @@ impl Upkeep {
 
     /// Passes the load of the probe threads to the core, and logs the start and the end of an
     /// overload.
-    fn watch_overload(now: Time, shell: &mut Shell) {
+    fn monitor_overload(now: Time, shell: &mut Shell) {
         let delay = shell.prober.statistics().schedule_delay();
         let is_congested = shell.prober.is_congested();
         match shell.host.observe_probe_load(now, delay, is_congested) {
@@ -188,9 +194,8 @@ impl Upkeep {
         }
     }
 
-    /// Tells the core when the probe threads can no longer measure, or can
-    /// again.
-    fn watch_prober(now: Time, shell: &mut Shell) {
+    /// Notifies the core, and logs it, when the probe threads lose or regain the ability to probe.
+    fn monitor_prober_health(now: Time, shell: &mut Shell) {
         let ailment = shell.prober.statistics().ailment();
         if shell.host.prober_healthy(now, ailment.is_none()) {
             match ailment {
