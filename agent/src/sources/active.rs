@@ -18,7 +18,8 @@ use super::files::StoredFile;
 use crate::limits::{COMPACTION_DELAY, HEAP_TRIM_DELAYS};
 
 pub(super) struct ActiveOrigins {
-    /// After [`compact`](Self::compact), this lacks the fixed checks and most names.
+    /// The merged origins. After [`compact`](Self::compact), the set lacks the fixed checks (those
+    /// that can change only through a reload) and most origin names.
     pub(super) set: OriginSet,
     /// The files that `set` was merged from, in order.
     files: Vec<Arc<StoredFile>>,
@@ -27,7 +28,7 @@ pub(super) struct ActiveOrigins {
     compaction: Option<JoinHandle<()>>,
 }
 
-/// The data about the fixed checks that is needed between reloads.
+/// The data that is needed between reloads about fixed checks, which only a reload can change.
 struct FixedSummary {
     /// The number of origins in the complete set.
     origins: usize,
@@ -65,13 +66,13 @@ impl ActiveOrigins {
         spawn_blocking(move || drop((previous_set, previous_files)));
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn origin_count(&self) -> usize {
         let fixed = self.fixed.as_ref();
         fixed.map_or(self.set.origins.names.len(), |fixed| fixed.origins)
     }
 
-    /// Returns all origins, including the fixed ones.
-    pub(super) fn complete(&self) -> Cow<'_, Origins> {
+    /// Returns all origins, restoring those that compaction has removed from the set.
+    pub(super) fn all_origins(&self) -> Cow<'_, Origins> {
         if self.fixed.is_none() {
             return Cow::Borrowed(&self.set.origins);
         }
@@ -95,13 +96,13 @@ impl ActiveOrigins {
     }
 
     /// Returns the destinations whose checks exceed `limits`.
-    pub(super) fn crowds(&self, limits: &Limits) -> Crowds {
+    pub(super) fn rate_limited_destinations(&self, limits: &Limits) -> Crowds {
         let variable = self.set.origins.demands();
         let fixed = self.fixed.iter().flat_map(|fixed| &fixed.demands);
         Crowds::of(fixed.chain(&variable).copied(), limits)
     }
 
-    /// Returns the tenants that [`crowds`](Self::crowds) can refer to, possibly repeated.
+    /// Returns the tenants that [`rate_limited_destinations`](Self::rate_limited_destinations) can refer to, possibly repeated.
     pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
         let fixed = self.fixed.iter().flat_map(|fixed| &fixed.tenants);
         fixed.chain(self.set.origins.tenants.values())
@@ -110,7 +111,7 @@ impl ActiveOrigins {
     /// Removes the fixed checks from the set. Unless another call follows shortly, a background
     /// task then compresses the files and returns the freed memory to the operating system.
     pub(super) fn compact(&mut self) {
-        let removed = self.fixed.is_none().then(|| self.take_fixed());
+        let removed = self.fixed.is_none().then(|| self.take_fixed_checks());
         let (files, packer) = (self.files.clone(), Arc::clone(&self.packer));
         let task = tokio::spawn(async move {
             let _ = spawn_blocking(move || drop(removed)).await;
@@ -131,9 +132,9 @@ impl ActiveOrigins {
         }
     }
 
-    fn take_fixed(&mut self) -> Origins {
+    fn take_fixed_checks(&mut self) -> Origins {
         let mut summary = FixedSummary {
-            origins: self.count(),
+            origins: self.origin_count(),
             demands: Vec::new(),
             tenants: Vec::new(),
         };

@@ -14,9 +14,9 @@ use watchfire_config::{AgentConfig, untyped};
 use super::request::{ControlRequest, ReloadScope, Requests};
 use super::source::{ActiveFile, OriginSource};
 use crate::state::last_good::LastGood;
-use crate::state::write_whole;
+use crate::state::write_atomically;
 
-/// The origins that were added through the admin API, as a source.
+/// The source of the origins that were added through the admin API. It holds their file's path.
 pub(super) struct AddedFile(PathBuf);
 
 impl AddedFile {
@@ -26,7 +26,7 @@ impl AddedFile {
 }
 
 impl OriginSource for AddedFile {
-    fn key(&self) -> &'static str {
+    fn kind_key(&self) -> &'static str {
         "added"
     }
 
@@ -38,46 +38,46 @@ impl OriginSource for AddedFile {
         true
     }
 
-    fn label(&self, _file: &Path) -> Option<String> {
+    fn source_label(&self, _file: &Path) -> Option<String> {
         Some("added".to_owned())
     }
 
-    fn report(&self, active: &ActiveFile, status: &mut Status) {
+    fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
         status.origins_added = active.origins;
     }
 }
 
-/// The file, changed by one at a time.
+/// Edits the file of origins that were added through the admin API, one request at a time.
 pub(crate) struct Added {
     file: PathBuf,
-    /// Where its last good content is, should somebody else have damaged it.
-    kept: LastGood,
+    /// The last valid content of the file, which is used if another process has damaged the file.
+    last_good: LastGood,
     requests: Requests,
-    turn: Mutex<()>,
+    update_lock: Mutex<()>,
 }
 
 impl Added {
     pub(crate) fn new(agent: &AgentConfig, requests: Requests) -> Self {
         Self {
             file: AddedFile::new(agent).0,
-            kept: LastGood::new(&agent.state_dir, &agent.name),
+            last_good: LastGood::new(&agent.state_dir, &agent.name),
             requests,
-            turn: Mutex::default(),
+            update_lock: Mutex::default(),
         }
     }
 
-    /// What was added and is still there.
+    /// Returns the origins that have been added through the admin API.
     ///
     /// # Errors
     ///
-    /// The file cannot be read.
+    /// Fails if the file of added origins cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<AddedOrigin>, String> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.update_lock.lock().await;
         let text = |origin: &Toml, key| {
             let text = origin.get(key).and_then(Toml::as_str);
             text.unwrap_or_default().to_owned()
         };
-        let all = self.origins()?;
+        let all = self.read_origins()?;
         let shown = all.iter().map(|origin| AddedOrigin {
             name: text(origin, "name"),
             address: text(origin, "address"),
@@ -85,11 +85,11 @@ impl Added {
         Ok(shown.collect())
     }
 
-    /// Adds an origin, or changes one that was added.
+    /// Adds `origin`, or replaces an added origin of the same name. Returns a confirmation message.
     ///
     /// # Errors
     ///
-    /// It is refused as a file with it would be; nothing has changed.
+    /// Fails without changing anything if `origin` does not pass the validation of origins files.
     pub(crate) async fn add(&self, origin: NewOrigin) -> Result<String, String> {
         let NewOrigin {
             name,
@@ -100,25 +100,25 @@ impl Added {
         keys.insert("name".to_owned(), name.clone().into());
         keys.insert("address".to_owned(), address.into());
         let add = |origins: &mut Vec<Toml>| {
-            origins.retain(|known| !is_named(known, &name));
+            origins.retain(|known| !has_name(known, &name));
             origins.push(Toml::Table(keys));
             Ok(())
         };
-        self.change(add).await?;
+        self.edit_and_reload(add).await?;
         Ok(format!(
             "added {name} to this agent; the origin persists across restarts"
         ))
     }
 
-    /// Removes one that was added.
+    /// Removes the added origin `name`, and returns a confirmation message.
     ///
     /// # Errors
     ///
-    /// It was not added here; nothing has changed.
+    /// Fails without changing anything if `name` was not added to this agent.
     pub(crate) async fn remove(&self, name: &str) -> Result<String, String> {
         let remove = |origins: &mut Vec<Toml>| {
             let before = origins.len();
-            origins.retain(|known| !is_named(known, name));
+            origins.retain(|known| !has_name(known, name));
             if origins.len() == before {
                 return Err(format!(
                     "no origin named \"{name}\" was added to this agent\n  \
@@ -128,39 +128,40 @@ impl Added {
             }
             Ok(())
         };
-        self.change(remove).await?;
+        self.edit_and_reload(remove).await?;
         Ok(format!("removed {name} from this agent"))
     }
 
-    /// Changes the file and lets it be read. What is refused is taken back.
-    async fn change(
+    /// Applies `edit` to the file of added origins and reloads it. Rolls the file back if the
+    /// reload rejects it.
+    async fn edit_and_reload(
         &self,
         edit: impl FnOnce(&mut Vec<Toml>) -> Result<(), String>,
     ) -> Result<(), String> {
-        let _turn = self.turn.lock().await;
-        let old = self.origins()?;
+        let _guard = self.update_lock.lock().await;
+        let old = self.read_origins()?;
         let mut new = old.clone();
         edit(&mut new)?;
-        self.write(new)?;
-        let read = self.read().await;
+        self.write_origins(new)?;
+        let read = self.request_reload().await;
         if read.is_err() {
-            self.write(old)?;
-            // It is no news that this counts.
-            let _ = self.read().await;
+            self.write_origins(old)?;
+            // The restored content was already active, so the result of this reload is not needed.
+            let _ = self.request_reload().await;
         }
         read
     }
 
-    fn origins(&self) -> Result<Vec<Toml>, String> {
+    fn read_origins(&self) -> Result<Vec<Toml>, String> {
         let parse = |text: &str| toml::from_str::<Table>(text).map_err(|error| error.to_string());
         let read = match std::fs::read_to_string(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Ok(text) => parse(&text),
             Err(error) => Err(error.to_string()),
         };
-        // What the agent goes by is what it last understood, and so is what is changed.
-        let understood = || parse(&self.kept.load().remove(&self.file)?).ok();
-        let table = read.or_else(|error| understood().ok_or(error));
+        // If the file is damaged, the agent runs on its last valid content, so edit that instead.
+        let last_valid = || parse(&self.last_good.load().remove(&self.file)?).ok();
+        let table = read.or_else(|error| last_valid().ok_or(error));
         let mut table = table.map_err(|error| {
             let file = self.file.display();
             format!(
@@ -175,14 +176,15 @@ impl Added {
         }
     }
 
-    fn write(&self, origins: Vec<Toml>) -> Result<(), String> {
+    fn write_origins(&self, origins: Vec<Toml>) -> Result<(), String> {
         let table = Table::from_iter([("origin".to_owned(), Toml::Array(origins))]);
-        let text = toml::to_string(&table).map_err(|error| self.broken(error))?;
+        let text = toml::to_string(&table).map_err(|error| self.describe_write_error(error))?;
         let head = "# Written by the agent: `watchfire origin add` and `remove` change it.\n";
-        write_whole(&self.file, format!("{head}{text}")).map_err(|error| self.broken(error))
+        write_atomically(&self.file, format!("{head}{text}"))
+            .map_err(|error| self.describe_write_error(error))
     }
 
-    fn broken(&self, error: impl std::fmt::Display) -> String {
+    fn describe_write_error(&self, error: impl std::fmt::Display) -> String {
         let file = self.file.display();
         format!(
             "{file}: {error}\n  \
@@ -190,14 +192,14 @@ impl Added {
         )
     }
 
-    /// Lets the file be read, whatever others hold.
-    async fn read(&self) -> Result<(), String> {
+    /// Reloads the file of added origins. Errors in other origins files do not affect the result.
+    async fn request_reload(&self) -> Result<(), String> {
         let read = |reply| ControlRequest::Read(ReloadScope::File(self.file.clone()), reply);
         let answer = self.requests.ask(read).await;
         answer.ok_or("the agent is shutting down")?.map(drop)
     }
 }
 
-fn is_named(origin: &Toml, name: &str) -> bool {
+fn has_name(origin: &Toml, name: &str) -> bool {
     origin.get("name").and_then(Toml::as_str) == Some(name)
 }

@@ -17,64 +17,66 @@ use crate::credentials::gossip_key;
 use crate::limits::{ORIGINS_SETTLE, ORIGINS_WATCH};
 use crate::state::last_good::LastGood;
 
-/// One reading of what has changed.
+/// The result of one read of the configuration files.
 pub(crate) struct Reading {
-    /// The agent's own file, which is read when somebody asks.
+    /// The content of `agent.toml`, which is read again only on an operator's request.
     pub(crate) agent: AgentConfig,
-    /// The origins files, if any was taken.
+    /// The result of reading the origins files, or `None` if there was nothing to apply.
     pub(crate) read: Option<Read>,
-    /// The keys, if their file was read.
+    /// The gossip keys, if the key file was read.
     pub(crate) keys: Option<Sealing>,
-    /// The trusted certificates, if their file was read.
+    /// The trusted CA certificates, if their file was read.
     pub(crate) trust: Option<Trust>,
-    /// Files beside the origins files that do not count as they are.
+    /// The key or certificate files whose current content was rejected.
     pub(crate) held: Vec<HeldFile>,
 }
 
-/// The files, and what they looked like.
+/// Reads all configuration files, and tracks their state to detect changes.
 pub(crate) struct Sources {
     origin_sources: OriginSources,
     files: Files,
-    key: Single,
-    roots: Single,
-    /// The last reading was refused, so that it is news if the next is not.
+    key: WatchedFile,
+    roots: WatchedFile,
+    /// Whether the last read failed, so that the next successful one must be reported.
     refused: bool,
-    /// From when the pause before the next look counts. A reading that somebody asked for puts
-    /// that off only if it saw a change going on.
-    looked: Instant,
+    /// The time from which the delay until the next poll is measured. A requested read resets it
+    /// only if that read saw a change in progress.
+    last_poll: Instant,
 }
 
 impl Sources {
-    /// Reads everything for the first time, beside what is kept of an earlier
-    /// life, or for somebody who only wants to know.
+    /// Reads all files for the first time. `last_good` holds the contents that a previous run
+    /// persisted, and is `None` for commands that only validate the configuration.
     ///
     /// # Errors
     ///
     /// Returns `errors`, which the caller found, and every other error that prevents a start.
-    pub(crate) fn start(
+    pub(crate) fn load_initial(
         agent: AgentConfig,
-        kept: Option<LastGood>,
+        last_good: Option<LastGood>,
         mut errors: Vec<ConfigError>,
     ) -> Result<(Self, Reading), ConfigErrors> {
         let origin_sources = all_sources(&agent);
         let mut sources = Self {
-            files: Files::new(&agent, origin_sources.clone(), kept),
+            files: Files::new(&agent, origin_sources.clone(), last_good),
             origin_sources,
-            key: Single::default(),
-            roots: Single::default(),
+            key: WatchedFile::default(),
+            roots: WatchedFile::default(),
             refused: false,
-            looked: Instant::now(),
+            last_poll: Instant::now(),
         };
-        sources.key.take(agent.gossip.key_file.as_deref());
-        sources.roots.take(Trust::file(&agent.probe).as_deref());
+        sources.key.record_stamp(agent.gossip.key_file.as_deref());
+        sources
+            .roots
+            .record_stamp(Trust::file(&agent.probe).as_deref());
         let keys = gossip_key::load(agent.gossip.key_file.as_deref());
-        let trust = trust(&agent);
+        let trust = load_trusted_roots(&agent);
         let read = sources.files.read(&agent, How::Start);
         let keys = keys.map_err(|error| errors.push(error)).ok();
         let trust = trust.map_err(|error| errors.push(error)).ok();
         let read = read.map_err(|more| errors.extend(more.0)).ok().flatten();
         if !errors.is_empty() {
-            // Whoever mends the one mends the others in the same go.
+            // Report the errors of rejected files too, so that the operator can fix all at once.
             let held = read.iter().flat_map(|read| &read.held);
             errors.extend(held.flat_map(|held| held.errors.clone()));
             return Err(ConfigErrors(errors));
@@ -93,24 +95,25 @@ impl Sources {
         &self.origin_sources
     }
 
-    /// Looks at the files again and again, until there is news of them, or with nothing when the
-    /// other end of `interrupt` is dropped. A look that finds nothing wakes no other thread.
-    pub(crate) fn watch(
+    /// Polls the files until something changes, and returns the result of that read. Returns `None`
+    /// when the sender of `interrupt` is dropped. A poll that finds no change wakes no other
+    /// thread.
+    pub(crate) fn poll_until_changed(
         &mut self,
         agent: &AgentConfig,
         interrupt: &Receiver<()>,
     ) -> Option<Result<Reading, ConfigErrors>> {
         loop {
-            let pause = if self.are_changing() {
+            let pause = if self.has_pending_changes() {
                 ORIGINS_SETTLE
             } else {
                 ORIGINS_WATCH
             };
-            if interrupt.recv_deadline(self.looked + pause) != Err(RecvTimeoutError::Timeout) {
+            if interrupt.recv_deadline(self.last_poll + pause) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
             let before = (self.refused, self.key.seen, self.roots.seen);
-            let result = self.read_or_keep(agent, How::Look);
+            let result = self.read_catching_panics(agent, How::Poll);
             let same = before == (self.refused, self.key.seen, self.roots.seen);
             let nothing =
                 |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
@@ -120,22 +123,24 @@ impl Sources {
         }
     }
 
-    fn are_changing(&self) -> bool {
-        self.files.are_changing() || self.key.fresh.is_some() || self.roots.fresh.is_some()
+    fn has_pending_changes(&self) -> bool {
+        self.files.has_pending_changes()
+            || self.key.pending.is_some()
+            || self.roots.pending.is_some()
     }
 
-    /// The same as [`read`](Self::read), but whatever lies in a folder is no ground to end:
-    /// where that panics the old configuration stays in force.
+    /// Calls [`read_changes`](Self::read_changes) and converts a panic into an error, so that no
+    /// file content can crash the agent. The previous configuration then stays active.
     ///
     /// # Errors
     ///
-    /// Those of it, and that it panicked.
-    pub(crate) fn read_or_keep(
+    /// Fails if the read fails or panics.
+    pub(crate) fn read_catching_panics(
         &mut self,
         agent: &AgentConfig,
         how: How,
     ) -> Result<Reading, ConfigErrors> {
-        let reading = AssertUnwindSafe(|| self.read(agent, how));
+        let reading = AssertUnwindSafe(|| self.read_changes(agent, how));
         let result = catch_unwind(reading).unwrap_or_else(|_| {
             let error = ConfigError::of_file(
                 &agent.file,
@@ -145,28 +150,32 @@ impl Sources {
             );
             Err(error.into())
         });
-        self.refused = result.is_err() || self.refused && how == How::Plan;
-        // Two looks in one instant would take a file that is half written for one at rest.
-        if how == How::Look || self.are_changing() {
-            self.looked = Instant::now();
+        self.refused = result.is_err() || self.refused && how == How::DryRun;
+        // Two polls in quick succession would mistake a half-written file for a stable one.
+        if how == How::Poll || self.has_pending_changes() {
+            self.last_poll = Instant::now();
         }
         result
     }
 
-    /// Reads what has changed.
+    /// Reads the configuration files that have changed.
     ///
     /// # Errors
     ///
-    /// The agent's own file is refused, or the origins cannot be looked at.
-    /// Nothing has changed.
-    pub(crate) fn read(&mut self, old: &AgentConfig, how: How) -> Result<Reading, ConfigErrors> {
-        let asked = !matches!(how, How::Look | How::Told);
-        let agent = if asked {
+    /// Fails without applying anything if `agent.toml` is rejected or the origins files cannot be
+    /// listed.
+    pub(crate) fn read_changes(
+        &mut self,
+        old: &AgentConfig,
+        how: How,
+    ) -> Result<Reading, ConfigErrors> {
+        let is_requested = !matches!(how, How::Poll | How::GeneratedFile);
+        let agent = if is_requested {
             let before = FileStamp::of(&old.file);
             let agent = old.reload()?;
             let read = self.files.read(&agent, how)?;
             if before != FileStamp::of(&old.file) {
-                return Err(being_written(&old.file).into());
+                return Err(changed_during_read_error(&old.file).into());
             }
             (agent, read)
         } else {
@@ -175,9 +184,9 @@ impl Sources {
         let (agent, read) = agent;
         let mut held = Vec::new();
         let key_file = agent.gossip.key_file.as_deref();
-        if how == How::Plan {
+        if how == How::DryRun {
             let keys = gossip_key::load(key_file).map(drop).err();
-            let trust = trust(&agent).map(drop).err();
+            let trust = load_trusted_roots(&agent).map(drop).err();
             let errors = keys.into_iter().chain(trust);
             held.extend(errors.map(|error| HeldFile {
                 file: error.file.clone(),
@@ -195,10 +204,14 @@ impl Sources {
         }
         let keys = self
             .key
-            .read(key_file, asked, || gossip_key::load(key_file));
+            .reload_if_changed(key_file, is_requested, || gossip_key::load(key_file));
         held.extend(self.key.held.clone());
         let roots = Trust::file(&agent.probe);
-        let trust = self.roots.read(roots.as_deref(), asked, || trust(&agent));
+        let trust = self
+            .roots
+            .reload_if_changed(roots.as_deref(), is_requested, || {
+                load_trusted_roots(&agent)
+            });
         held.extend(self.roots.held.clone());
         Ok(Reading {
             agent,
@@ -210,7 +223,7 @@ impl Sources {
     }
 }
 
-fn being_written(file: &Path) -> ConfigError {
+fn changed_during_read_error(file: &Path) -> ConfigError {
     ConfigError::of_file(
         file,
         "the file changed while the agent was reading it",
@@ -218,7 +231,7 @@ fn being_written(file: &Path) -> ConfigError {
     )
 }
 
-fn trust(agent: &AgentConfig) -> Result<Trust, ConfigError> {
+fn load_trusted_roots(agent: &AgentConfig) -> Result<Trust, ConfigError> {
     Trust::read(&agent.probe).map_err(|error| {
         ConfigError::of_file(
             &agent.file,
@@ -228,42 +241,42 @@ fn trust(agent: &AgentConfig) -> Result<Trust, ConfigError> {
     })
 }
 
-/// One file whose content counts when it has looked the same twice.
+/// A key or certificate file that is reloaded once two consecutive polls see the same new stamp.
 #[derive(Debug, Default)]
-struct Single {
+struct WatchedFile {
     path: Option<PathBuf>,
     seen: Option<FileStamp>,
-    fresh: Option<FileStamp>,
+    pending: Option<FileStamp>,
     held: Option<HeldFile>,
 }
 
-impl Single {
-    /// What it looks like now is what was read.
-    fn take(&mut self, path: Option<&Path>) {
+impl WatchedFile {
+    /// Records the current stamp of `path` as the version that was read.
+    fn record_stamp(&mut self, path: Option<&Path>) {
         self.path = path.map(Path::to_owned);
         self.seen = path.map(FileStamp::of);
-        self.fresh = None;
+        self.pending = None;
     }
 
-    /// Reads it if it has changed and is at rest, or if somebody asked. What is
-    /// wrong with it is remembered until it changes; the old content stays.
-    fn read<T>(
+    /// Calls `load` if the file has changed and is stable, or if `is_requested` is set. If loading
+    /// fails, the error is kept until a later load succeeds, and the previous content stays active.
+    fn reload_if_changed<T>(
         &mut self,
         path: Option<&Path>,
-        asked: bool,
+        is_requested: bool,
         load: impl FnOnce() -> Result<T, ConfigError>,
     ) -> Option<T> {
-        let look = path.map(FileStamp::of);
-        let same = self.seen == look && self.path.as_deref() == path;
-        if !asked && same {
-            self.fresh = None;
+        let stamp = path.map(FileStamp::of);
+        let same = self.seen == stamp && self.path.as_deref() == path;
+        if !is_requested && same {
+            self.pending = None;
             return None;
         }
-        if !asked && self.fresh != look {
-            self.fresh = look;
+        if !is_requested && self.pending != stamp {
+            self.pending = stamp;
             return None;
         }
-        self.take(path);
+        self.record_stamp(path);
         match load() {
             Ok(value) => {
                 self.held = None;
@@ -298,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_was_just_seen_gets_its_time_to_come_to_rest() {
+    fn a_newly_seen_change_delays_the_next_poll() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let (file, origins) = (dir.path().join("agent.toml"), dir.path().join("o.toml"));
         let text = "[node]\nname = \"a\"\nstate_dir = \".\"\n[gossip]\nbind = \"127.0.0.1:7946\"\n\
@@ -306,16 +319,18 @@ mod tests {
         fs::write(&file, text).unwrap();
         fs::write(&origins, "").unwrap();
         let (mut sources, Reading { agent, .. }) =
-            Sources::start(AgentConfig::load(&file).unwrap(), None, Vec::new()).unwrap();
+            Sources::load_initial(AgentConfig::load(&file).unwrap(), None, Vec::new()).unwrap();
 
         let mut half_written = fs::File::create(&origins).unwrap();
         half_written.write_all(b"[[origin]]\n").unwrap();
         let asked = Instant::now();
-        sources.read_or_keep(&agent, How::Told).unwrap();
-        assert!(sources.are_changing());
+        sources
+            .read_catching_panics(&agent, How::GeneratedFile)
+            .unwrap();
+        assert!(sources.has_pending_changes());
         assert!(
-            sources.looked >= asked,
-            "the next look would follow at once"
+            sources.last_poll >= asked,
+            "the next poll must not follow immediately"
         );
     }
 }

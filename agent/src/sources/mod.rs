@@ -16,7 +16,7 @@ mod patterns;
 mod poller;
 mod proxy;
 mod rate_caps;
-mod readings;
+mod read_scheduler;
 mod registry;
 pub(crate) mod reload;
 mod remote;

@@ -13,7 +13,7 @@ pub(crate) struct NameSet {
 }
 
 impl NameSet {
-    pub(super) fn of(file: &FileOrigins) -> Self {
+    pub(super) fn from_file(file: &FileOrigins) -> Self {
         let hasher = RandomState::new();
         let names = file.origins.iter().map(|origin| &*origin.name);
         let names = names.chain(file.group_names());
@@ -27,7 +27,7 @@ impl NameSet {
     }
 
     /// Returns the number of origins, without the names that groups add.
-    pub(crate) const fn origins(&self) -> usize {
+    pub(crate) const fn origin_count(&self) -> usize {
         self.origins
     }
 

@@ -18,16 +18,16 @@ pub(super) struct Notices {
 
 impl Notices {
     /// Records that `target` did not become an origin because of `cause`.
-    pub(super) fn skip(&mut self, target: &str, cause: &str, remedy: &str) {
+    pub(super) fn record_skipped_target(&mut self, target: &str, cause: &str, remedy: &str) {
         self.skipped_count += 1;
-        insert(
+        insert_notice(
             &mut self.skipped,
             &format!("skipped {target:?}: {cause}; {remedy}"),
         );
     }
 
-    pub(super) fn warn(&mut self, message: &str) {
-        insert(&mut self.warnings, message);
+    pub(super) fn record_warning(&mut self, message: &str) {
+        insert_notice(&mut self.warnings, message);
     }
 
     /// Returns one printable line for each notice.
@@ -37,7 +37,7 @@ impl Notices {
 }
 
 /// Keeps the first lines in sorted order, so the result does not depend on the response's order.
-fn insert(lines: &mut BTreeSet<String>, message: &str) {
+fn insert_notice(lines: &mut BTreeSet<String>, message: &str) {
     let mut line = String::new();
     for c in message.chars().take(NOTICE_CHARS) {
         match c {

@@ -7,11 +7,11 @@ use super::source::{Listing, OriginSource};
 pub(super) struct FilePatterns;
 
 impl OriginSource for FilePatterns {
-    fn key(&self) -> &'static str {
+    fn kind_key(&self) -> &'static str {
         "files"
     }
 
-    fn list(&self, agent: &AgentConfig, listing: &mut Listing) {
+    fn list_files(&self, agent: &AgentConfig, listing: &mut Listing) {
         for pattern in &agent.origins {
             match expand(std::slice::from_ref(pattern), agent.base()) {
                 Ok((files, skipped)) => {

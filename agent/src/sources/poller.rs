@@ -16,7 +16,7 @@ use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
 use super::files::HeldFile;
 use super::notices::Notices;
 use super::source::ActiveFile;
-use crate::state::write_whole;
+use crate::state::write_atomically;
 
 /// A client for one kind of provider.
 pub(super) trait Fetcher: Default + 'static {
@@ -30,20 +30,20 @@ pub(super) trait Fetcher: Default + 'static {
     const PROVIDER: &'static str;
 
     /// Returns the provider's kind and its address without credentials.
-    fn describe(settings: &Self::Settings) -> (&'static str, String);
+    fn kind_and_address(settings: &Self::Settings) -> (&'static str, String);
 
     /// Returns the interval between requests.
-    fn interval(settings: &Self::Settings) -> Duration;
+    fn poll_interval(settings: &Self::Settings) -> Duration;
 
-    /// Returns how long the provider still wants the next request delayed.
-    fn delay(&self, _settings: &Self::Settings) -> Duration {
+    /// Returns the remaining time of a delay that the provider requested before the next request.
+    fn remaining_retry_delay(&self, _settings: &Self::Settings) -> Duration {
         Duration::ZERO
     }
 
     /// Makes the next [`fetch`](Self::fetch) convert the response even if it is unchanged.
-    fn invalidate(&mut self);
+    fn invalidate_cache(&mut self);
 
-    /// Sends one request and adds the origins to `file`. Returns `None` if the response has not
+    /// Sends one request and adds the origins to `output_path`. Returns `None` if the response has not
     /// changed since the previous call.
     fn fetch(
         &mut self,
@@ -97,7 +97,7 @@ struct Progress {
 }
 
 impl<F: Fetcher> Poller<F> {
-    /// Creates an idle poller that will write `file`.
+    /// Creates an idle poller that will write `output_path`.
     pub(super) fn new(file: PathBuf) -> Self {
         Self(Arc::new(Shared {
             file,
@@ -111,7 +111,7 @@ impl<F: Fetcher> Poller<F> {
         }))
     }
 
-    pub(super) fn file(&self) -> &Path {
+    pub(super) fn output_path(&self) -> &Path {
         &self.0.file
     }
 
@@ -126,7 +126,7 @@ impl<F: Fetcher> Poller<F> {
         defaults: &OriginDefaults,
     ) -> io::Result<()> {
         let mut state = self.lock();
-        let (kind, label) = settings.map(F::describe).unwrap_or_default();
+        let (kind, label) = settings.map(F::kind_and_address).unwrap_or_default();
         if state.progress.label != label {
             state.progress = Progress {
                 kind,
@@ -140,21 +140,21 @@ impl<F: Fetcher> Poller<F> {
         if settings.is_some() && !state.has_thread {
             let poller = Self(Arc::clone(&self.0));
             let thread = std::thread::Builder::new().name(F::THREAD.to_owned());
-            thread.spawn(move || poller.run())?;
+            thread.spawn(move || poller.run_poll_loop())?;
             state.has_thread = true;
         }
         Ok(())
     }
 
     /// Returns the provider's address, if one is configured.
-    pub(super) fn label(&self) -> Option<String> {
+    pub(super) fn provider_address(&self) -> Option<String> {
         let state = self.lock();
         state.settings.as_ref()?;
         Some(state.progress.label.clone())
     }
 
     /// Adds the provider's state to `status`, and returns that state.
-    pub(super) fn report<'a>(
+    pub(super) fn add_to_status<'a>(
         &self,
         active: &ActiveFile,
         status: &'a mut Status,
@@ -176,7 +176,7 @@ impl<F: Fetcher> Poller<F> {
         status.origin_sources.last()
     }
 
-    fn run(&self) {
+    fn run_poll_loop(&self) {
         let (mut fetcher, mut previous_revision) = (F::default(), 0);
         let mut state = self.lock();
         while let Some((settings, defaults)) = state.settings.clone() {
@@ -185,14 +185,15 @@ impl<F: Fetcher> Poller<F> {
             if std::mem::replace(&mut previous_revision, revision) != revision
                 || !self.0.file.exists()
             {
-                fetcher.invalidate();
+                fetcher.invalidate_cache();
             }
             // A reload does not shorten the delay that the provider requested.
-            let mut pause = fetcher.delay(&settings);
+            let mut pause = fetcher.remaining_retry_delay(&settings);
             if pause.is_zero() {
-                let outcome = self.update(&mut fetcher, &settings, &defaults, revision);
-                self.record(outcome, revision);
-                pause = F::interval(&settings);
+                let outcome =
+                    self.fetch_and_write_file(&mut fetcher, &settings, &defaults, revision);
+                self.record_fetch_outcome(outcome, revision);
+                pause = F::poll_interval(&settings);
             }
             let is_current = |state: &mut State<_>| state.revision == revision;
             let wait = (self.0.reconfigured).wait_timeout_while(self.lock(), pause, is_current);
@@ -202,7 +203,7 @@ impl<F: Fetcher> Poller<F> {
     }
 
     /// Fetches once, and rewrites the file if the origins have changed.
-    fn update(
+    fn fetch_and_write_file(
         &self,
         fetcher: &mut F,
         settings: &F::Settings,
@@ -215,11 +216,11 @@ impl<F: Fetcher> Poller<F> {
         if notices.is_none() || self.lock().revision != revision {
             return Ok(None);
         }
-        let text = file.render(&F::describe(settings).1);
+        let text = file.render(&F::kind_and_address(settings).1);
         // Rewriting an unchanged file would cause a reload.
         if !std::fs::read_to_string(path).is_ok_and(|old| old == text) {
-            write_whole(path, &text).map_err(|error| {
-                fetcher.invalidate();
+            write_atomically(path, &text).map_err(|error| {
+                fetcher.invalidate_cache();
                 FetchError::new(
                     format!("failed to write {}: {error}", path.display()),
                     "check that the agent's user can write to node.state_dir",
@@ -230,7 +231,7 @@ impl<F: Fetcher> Poller<F> {
     }
 
     /// Records the outcome of a fetch, and logs what differs from the previous outcome.
-    fn record(&self, outcome: Result<Option<Notices>, FetchError>, revision: u64) {
+    fn record_fetch_outcome(&self, outcome: Result<Option<Notices>, FetchError>, revision: u64) {
         let has_last_good = self.0.file.exists();
         let mut state = self.lock();
         if state.revision != revision {

@@ -10,8 +10,9 @@ use watchfire_probe::{Crowds, Tenant};
 
 use crate::limits::CROWDS_NAMED;
 
-/// Whose checks have longer intervals than they ask for, the slowest first.
-pub(super) fn lines<'a>(
+/// Returns a warning for each destination and tenant whose checks the rate limits in `crowds` slow
+/// down, with the longest interval first.
+pub(super) fn format_warnings<'a>(
     crowds: &Crowds,
     tenants: impl Iterator<Item = &'a Arc<str>>,
 ) -> Vec<String> {
@@ -24,11 +25,11 @@ pub(super) fn lines<'a>(
     all.sort_by_key(|&(addr, tenant, gap)| (Reverse(gap), addr, tenant));
     let more = all.len().saturating_sub(CROWDS_NAMED);
     let one = |(addr, tenant, gap): (IpAddr, Tenant, Duration)| {
-        let whose = names.get(&tenant).map_or("nobody", |name| name);
+        let tenant_name = names.get(&tenant).map_or("nobody", |name| name);
         format!(
             "the checks for {addr} exceed the POP's probe rate limit for that destination, so \
              each check of tenant \"{}\" is probed at most once every {gap:?}",
-            whose.escape_debug()
+            tenant_name.escape_debug()
         )
     };
     let mut lines: Vec<_> = all.into_iter().take(CROWDS_NAMED).map(one).collect();

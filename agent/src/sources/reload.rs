@@ -16,45 +16,45 @@ use watchfire_wire::CheckId;
 use super::active::ActiveOrigins;
 use super::files::{HeldFile, How, StoredFile};
 use super::loader::{Reading, Sources};
-use super::readings::{Ended, Readings};
+use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
 use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
 use crate::dns::{Names, NamesView};
 use crate::gossip::command::{Command, CommandSender};
 
-/// What is in force now and where it came from.
+/// The active configuration, and the state that is needed to reload it.
 pub(crate) struct Configuration {
     agent: AgentConfig,
     active: ActiveOrigins,
     keys: Option<Sealing>,
     trust: Option<Trust>,
     state: watch::Sender<ConfigState>,
-    readings: Readings,
-    /// Why the last reading was refused as a whole.
+    readings: ReadScheduler,
+    /// The error of the last read, if the read was rejected as a whole.
     refused: Option<String>,
-    /// Origins files that do not count as they are.
+    /// The origins files whose current content is rejected.
     held_origins: Vec<HeldFile>,
     names: Names,
     origin_sources: OriginSources,
-    /// Where all checks ask for more than the POP may send.
+    /// The destinations whose checks exceed the POP's probe rate limit.
     crowds: Arc<Crowds>,
-    /// Names have moved since that was worked out.
-    names_moved: bool,
+    /// Whether resolved addresses have changed since `crowds` was computed.
+    addresses_changed: bool,
 }
 
-/// What connections show of the configuration in force.
+/// The state of the active configuration, as the admin API reports it.
 #[derive(Clone, Default)]
 pub(crate) struct ConfigState {
-    /// When it was read, milliseconds since 1970.
+    /// The time at which the configuration was loaded, in Unix milliseconds.
     pub(crate) loaded_ms: u64,
-    /// Why the last attempt to read another was refused, in whole or in part.
+    /// The errors of the last reload, if it was rejected in whole or in part.
     pub(crate) error: Option<String>,
-    /// Files that do not count as they are.
+    /// The files whose current content is rejected.
     pub(crate) held: Vec<HeldFile>,
-    /// The table's file.
+    /// The path of the shared-memory table.
     pub(crate) table: String,
-    /// What is in force of the agent's own origins files.
+    /// The active content of the origins files that the agent generates.
     pub(crate) generated: Generated,
 }
 
@@ -65,22 +65,23 @@ impl ConfigState {
         status.config_loaded_ms = self.loaded_ms;
         status.config_error.clone_from(&self.error);
         status.files_held = self.held.iter().map(Into::into).collect();
-        self.generated.report(status);
+        self.generated.add_to_status(status);
     }
 }
 
 impl Configuration {
-    /// Takes what was read at the start, with the names in it.
+    /// Creates the active configuration from the initial `reading`, and passes its host names to
+    /// the resolver `names`.
     pub(crate) fn new(sources: Sources, reading: Reading, mut names: Names) -> Self {
         let (mut origins, files, held, generated) = match reading.read {
             Some(read) => (read.origins, read.files, read.held, read.generated),
             None => Default::default(),
         };
         let agent = reading.agent;
-        names.open(&mut origins.origins, &agent.judge());
+        names.register_origins(&mut origins.origins, &agent.judge());
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
-            error: in_words(&held),
+            error: format_file_errors(&held),
             table: agent.table.path.display().to_string(),
             held: held.clone(),
             generated,
@@ -92,23 +93,23 @@ impl Configuration {
             trust: reading.trust,
             state: watch::Sender::new(state),
             origin_sources: sources.origin_sources().clone(),
-            readings: Readings::new(sources),
+            readings: ReadScheduler::new(sources),
             refused: None,
             held_origins: held,
             names,
             crowds: Arc::default(),
-            names_moved: false,
+            addresses_changed: false,
         }
     }
 
-    /// What is known of names.
-    pub(crate) fn names(&self) -> NamesView {
+    /// Returns a read-only handle to the DNS results.
+    pub(crate) fn names_view(&self) -> NamesView {
         self.names.view()
     }
 
-    /// Keeps the addresses of names for the next start.
-    pub(crate) fn keep_names(&mut self) {
-        self.names.keep();
+    /// Persists the resolved addresses of host names for the next start.
+    pub(crate) fn persist_resolved_names(&mut self) {
+        self.names.persist_addresses();
     }
 
     /// Sets which checks' names the resolver keeps fresh.
@@ -120,24 +121,27 @@ impl Configuration {
     pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
         let origins = &mut self.active.set.origins;
         let change = self.names.apply_changes(origins, &self.agent.judge());
-        self.move_names(change, gossip).await;
+        self.send_address_change(change, gossip).await;
     }
 
-    async fn move_names(&mut self, change: Option<OriginChange>, gossip: &CommandSender) {
+    async fn send_address_change(&mut self, change: Option<OriginChange>, gossip: &CommandSender) {
         if let Some(change) = change {
-            self.names_moved = true;
-            tell(change, &self.active.set.origins, gossip).await;
+            self.addresses_changed = true;
+            send_origin_change(change, &self.active.set.origins, gossip).await;
         }
     }
 
-    /// Shares out anew what the POP may send, where all checks ask for more.
-    pub(crate) async fn share_out(&mut self, gossip: &CommandSender) {
-        self.names_moved = false;
-        let crowds = self.active.crowds(&self.agent.probe.limits());
+    /// Recomputes which destinations exceed the POP's probe rate limit. If the result has changed,
+    /// logs it and sends it to the gossip thread.
+    pub(crate) async fn update_rate_limits(&mut self, gossip: &CommandSender) {
+        self.addresses_changed = false;
+        let crowds = self
+            .active
+            .rate_limited_destinations(&self.agent.probe.limits());
         if crowds == *self.crowds {
             return;
         }
-        for line in rate_caps::lines(&crowds, self.active.tenants()) {
+        for line in rate_caps::format_warnings(&crowds, self.active.tenants()) {
             tracing::warn!("{line}");
         }
         self.crowds = Arc::new(crowds);
@@ -152,51 +156,51 @@ impl Configuration {
         gossip.send(Command::TriggerQuotas(quotas)).await;
     }
 
-    /// What connections show of it.
-    pub(crate) fn state(&self) -> watch::Receiver<ConfigState> {
+    /// Returns a receiver for the configuration state that the admin API reports.
+    pub(crate) fn subscribe_to_state(&self) -> watch::Receiver<ConfigState> {
         self.state.subscribe()
     }
 
-    /// How many origins there are.
-    pub(crate) fn origins(&self) -> usize {
-        self.active.count()
+    /// Returns the number of active origins.
+    pub(crate) fn origin_count(&self) -> usize {
+        self.active.origin_count()
     }
 
-    /// All there is at the start.
-    pub(crate) fn first(&self) -> OriginChange {
+    /// Returns all origins as the initial change for the gossip thread, and logs denied checks.
+    pub(crate) fn initial_origins(&self) -> OriginChange {
         self.active
             .set
             .log_denied(None, |line| tracing::warn!("{line}"));
-        OriginChange::between(None, &self.active.complete())
+        OriginChange::between(None, &self.active.all_origins())
     }
 
-    /// Somebody wants what is written to be read and in force.
-    pub(crate) fn ask(&mut self, reply: Option<Reply>, for_what: ReloadScope) {
-        self.readings.ask(reply, for_what, &self.agent);
+    /// Queues a reload of the files in `scope`. The result is sent to `reply`, if there is one.
+    pub(crate) fn request_reload(&mut self, reply: Option<Reply>, scope: ReloadScope) {
+        self.readings.request_reload(reply, scope, &self.agent);
     }
 
-    /// Somebody wants to know what a reload would do.
-    pub(crate) fn diff(&mut self, reply: DiffReply) {
-        self.readings.plan(reply, &self.agent);
+    /// Queues a dry run, which sends the changes that a reload would make to `reply`.
+    pub(crate) fn request_diff(&mut self, reply: DiffReply) {
+        self.readings.request_diff(reply, &self.agent);
     }
 
     /// Sends the initial rate limits and quotas to the gossip thread, and starts watching the files
     /// if the configuration enables that.
-    pub(crate) async fn start(&mut self, gossip: &CommandSender) {
-        self.share_out(gossip).await;
+    pub(crate) async fn start_watching(&mut self, gossip: &CommandSender) {
+        self.update_rate_limits(gossip).await;
         self.send_trigger_quotas(gossip).await;
         self.active.compact();
-        self.readings.go_on(&self.agent);
+        self.readings.start_next_read(&self.agent);
     }
 
-    /// Looks whether this server has gained or lost what checks need of it: an
-    /// address, an interface.
-    pub(crate) async fn look_at_ways(&mut self, gossip: &CommandSender) {
+    /// Validates the checks again, because this server may have gained or lost an address or
+    /// interface that they need. Sends any change to the gossip thread.
+    pub(crate) async fn revalidate_egress(&mut self, gossip: &CommandSender) {
         let origins = &mut self.active.set.origins;
-        let change = self.names.look_at_ways(origins, &self.agent.judge());
-        self.move_names(change, gossip).await;
-        if self.names_moved {
-            self.share_out(gossip).await;
+        let change = self.names.revalidate_egress(origins, &self.agent.judge());
+        self.send_address_change(change, gossip).await;
+        if self.addresses_changed {
+            self.update_rate_limits(gossip).await;
         }
         let judged = self.active.set.judged_again(&self.agent.judge());
         let Some((origins, lines)) = judged else {
@@ -206,55 +210,60 @@ impl Configuration {
             tracing::warn!("{line}");
         }
         let change = OriginChange::between(Some(&self.active.set.origins), &origins);
-        tell(change, &self.active.set.origins, gossip).await;
+        send_origin_change(change, &self.active.set.origins, gossip).await;
         self.active.set.origins = origins;
     }
 
-    /// Waits for the reading that is going on; for ever, if there is none.
+    /// Waits for the running read to finish. Never returns if no read is running.
     ///
     /// # Errors
     ///
-    /// There will be no other.
-    pub(crate) async fn ended(&mut self) -> Result<Ended, String> {
-        self.readings.ended().await
+    /// Fails if the read task was lost, after which no further read is possible.
+    pub(crate) async fn wait_for_read(&mut self) -> Result<FinishedRead, String> {
+        self.readings.wait_for_read().await
     }
 
-    /// Puts what was read in force, or says why not.
-    pub(crate) async fn finish(&mut self, ended: Ended, gossip: &CommandSender) {
+    /// Applies or rejects the result of a read, answers the waiting requests and starts the next
+    /// read.
+    pub(crate) async fn on_read_finished(&mut self, ended: FinishedRead, gossip: &CommandSender) {
         match ended {
-            Ended::Interrupted => return self.readings.go_on(&self.agent),
-            Ended::Planned(result, replies) => {
+            FinishedRead::Interrupted => return self.readings.start_next_read(&self.agent),
+            FinishedRead::Planned(result, replies) => {
                 for reply in replies {
                     let _ = reply.send(match &result {
-                        Ok(reading) => Ok(planned(&self.agent, &self.active.complete(), reading)),
+                        Ok(reading) => Ok(compute_diff(
+                            &self.agent,
+                            &self.active.all_origins(),
+                            reading,
+                        )),
                         Err(errors) => Err(errors.to_string()),
                     });
                 }
             }
-            Ended::Read(result, how, asked) => {
+            FinishedRead::Read(result, how, asked) => {
                 let answer = match result {
-                    Ok(reading) => self.take(reading, how, gossip).await,
-                    Err(errors) => Err(self.refuse(errors, how)),
+                    Ok(reading) => self.apply_reading(reading, how, gossip).await,
+                    Err(errors) => Err(self.record_rejection(errors, how)),
                 };
-                for (for_what, reply) in asked {
-                    let answer = match for_what {
+                for (scope, reply) in asked {
+                    let answer = match scope {
                         ReloadScope::All { .. } => answer.clone(),
-                        ReloadScope::File(file) => self.answer_of(&file),
+                        ReloadScope::File(file) => self.reload_result_for_file(&file),
                     };
-                    // Whoever asked may be gone; the log has the answer too.
+                    // If the requester has stopped waiting, the result is still in the log.
                     let _ = reply.send(answer);
                 }
             }
         }
         self.active.compact();
-        self.readings.go_on(&self.agent);
+        self.readings.start_next_read(&self.agent);
     }
 
-    /// What has become of one file, whatever became of others.
-    fn answer_of(&self, file: &Path) -> Result<String, String> {
+    /// Returns the result of the last read for `file`, ignoring the errors of other origins files.
+    fn reload_result_for_file(&self, file: &Path) -> Result<String, String> {
         let held = self.held_origins.iter().find(|held| held.file == file);
         match (
-            held.map(std::slice::from_ref).and_then(in_words),
+            held.map(std::slice::from_ref).and_then(format_file_errors),
             &self.refused,
         ) {
             (Some(error), _) => Err(error),
@@ -263,10 +272,10 @@ impl Configuration {
         }
     }
 
-    fn refuse(&mut self, errors: ConfigErrors, how: How) -> String {
+    fn record_rejection(&mut self, errors: ConfigErrors, how: How) -> String {
         let error = errors.to_string();
-        // What nobody asked for is said once.
-        if how != How::Look || self.refused.as_ref() != Some(&error) {
+        // A background poll logs the same error only once.
+        if how != How::Poll || self.refused.as_ref() != Some(&error) {
             tracing::error!("rejected the new configuration and kept the previous one: {error}");
         }
         self.refused = Some(error.clone());
@@ -275,28 +284,29 @@ impl Configuration {
         error
     }
 
-    /// The answer for people; nothing is in it that was not logged.
-    async fn take(
+    /// Applies `reading`, and returns a summary or the errors for the operator. The returned text
+    /// contains nothing that was not also logged.
+    async fn apply_reading(
         &mut self,
         reading: Reading,
         how: How,
         gossip: &CommandSender,
     ) -> Result<String, String> {
         let mut notes = Vec::new();
-        let took = reading.read.is_some() || how != How::Look;
+        let took = reading.read.is_some() || how != How::Poll;
         let mut generated = None;
-        self.take_keys(reading.keys, gossip).await;
-        self.take_trust(reading.trust, gossip).await;
+        self.apply_gossip_keys(reading.keys, gossip).await;
+        self.apply_trusted_roots(reading.trust, gossip).await;
         // This comes first, so that the addresses of names are validated against the new policy.
         if matches!(how, How::Reload { .. }) {
-            let restart = restart::waiting(&self.agent, &reading.agent);
+            let restart = restart::keys_needing_restart(&self.agent, &reading.agent);
             if !restart.is_empty() {
                 notes.push(format!(
                     "restart the agent to apply: {}",
                     restart.join(", ")
                 ));
             }
-            self.take_agent(reading.agent, gossip).await;
+            self.apply_agent_config(reading.agent, gossip).await;
         }
         let mut waiting = Vec::new();
         let mut summary = None;
@@ -305,18 +315,18 @@ impl Configuration {
             waiting = read.waiting;
             generated = Some(read.generated);
             self.held_origins = read.held;
-            summary = Some(self.take_origins(read.origins, read.files, gossip).await);
+            summary = Some(self.apply_origins(read.origins, read.files, gossip).await);
         }
         if took {
             self.send_trigger_quotas(gossip).await;
         }
         held.extend(self.held_origins.iter().cloned());
-        let errors = in_words(&held);
+        let errors = format_file_errors(&held);
         self.state.send_modify(|state| {
             if took {
                 state.loaded_ms = crate::clock::wall_ms();
             }
-            state.error = in_words(&held);
+            state.error = format_file_errors(&held);
             state.held = held;
             if let Some(generated) = generated {
                 state.generated = generated;
@@ -346,14 +356,15 @@ impl Configuration {
         }
     }
 
-    async fn take_origins(
+    async fn apply_origins(
         &mut self,
         mut origins: OriginSet,
         files: Vec<Arc<StoredFile>>,
         gossip: &CommandSender,
     ) -> String {
-        self.names.open(&mut origins.origins, &self.agent.judge());
-        let previous = self.active.complete();
+        self.names
+            .register_origins(&mut origins.origins, &self.agent.judge());
+        let previous = self.active.all_origins();
         let change = OriginChange::between(Some(&previous), &origins.origins);
         let mut summary = format!(
             "{} origins, {} checks: {} added or changed, {} removed",
@@ -373,18 +384,18 @@ impl Configuration {
             tracing::warn!("the reload removed all origins; this agent has nothing to probe");
         }
         if !change.is_empty() {
-            tell(change, &previous, gossip).await;
+            send_origin_change(change, &previous, gossip).await;
         }
         drop(previous);
         self.active.replace(origins, files);
-        self.share_out(gossip).await;
+        self.update_rate_limits(gossip).await;
         summary
     }
 
-    async fn take_keys(&mut self, keys: Option<Sealing>, gossip: &CommandSender) {
+    async fn apply_gossip_keys(&mut self, keys: Option<Sealing>, gossip: &CommandSender) {
         let Some(keys) = keys else { return };
-        let words = key_words(&keys);
-        let old = self.keys.as_ref().map(key_words);
+        let words = describe_key_ids(&keys);
+        let old = self.keys.as_ref().map(describe_key_ids);
         if old.as_ref() != Some(&words) {
             tracing::info!("the gossip keys have changed: {words}");
         }
@@ -392,7 +403,7 @@ impl Configuration {
         gossip.send(Command::Keys(keys)).await;
     }
 
-    async fn take_trust(&mut self, trust: Option<Trust>, gossip: &CommandSender) {
+    async fn apply_trusted_roots(&mut self, trust: Option<Trust>, gossip: &CommandSender) {
         let Some(trust) = trust else { return };
         if self.trust.as_ref().is_some_and(|old| old.is_same(&trust)) {
             return;
@@ -405,17 +416,17 @@ impl Configuration {
         gossip.send(Command::Trust(trust)).await;
     }
 
-    async fn take_agent(&mut self, agent: AgentConfig, gossip: &CommandSender) {
+    async fn apply_agent_config(&mut self, agent: AgentConfig, gossip: &CommandSender) {
         if agent.capacity != self.agent.capacity {
             gossip.send(Command::Capacity(agent.capacity)).await;
         }
         self.origin_sources.reconfigure(&agent);
-        restart::take(&mut self.agent, agent);
+        restart::apply_reloadable_settings(&mut self.agent, agent);
     }
 }
 
-/// What would change if that were in force.
-fn planned(agent: &AgentConfig, origins: &Origins, reading: &Reading) -> Diff {
+/// Returns the changes that applying `reading` would make to the active `origins`.
+fn compute_diff(agent: &AgentConfig, origins: &Origins, reading: &Reading) -> Diff {
     let Some(read) = &reading.read else {
         return Diff::default();
     };
@@ -442,28 +453,29 @@ fn planned(agent: &AgentConfig, origins: &Origins, reading: &Reading) -> Diff {
             .flat_map(|held| held.errors.iter().map(ToString::to_string))
             .chain(waiting)
             .collect(),
-        after_restart: restart::waiting(agent, &reading.agent)
+        after_restart: restart::keys_needing_restart(agent, &reading.agent)
             .into_iter()
             .map(str::to_owned)
             .collect(),
     }
 }
 
-/// Tells the gossip thread of a change, step by step, so that it answers members meanwhile.
-async fn tell(change: OriginChange, old: &Origins, gossip: &CommandSender) {
+/// Sends `change` to the gossip thread in small steps, so that it can answer other members in
+/// between.
+async fn send_origin_change(change: OriginChange, old: &Origins, gossip: &CommandSender) {
     for step in change.steps(old, CHANGES_PER_TURN) {
         gossip.send(Command::Origins(Box::new(step))).await;
     }
 }
 
-/// What is wrong with files, if anything is.
-fn in_words(held: &[HeldFile]) -> Option<String> {
+/// Formats the errors of all rejected files in `held`. Returns `None` if there are none.
+fn format_file_errors(held: &[HeldFile]) -> Option<String> {
     let errors: Vec<_> = held.iter().flat_map(|held| held.errors.clone()).collect();
     (!errors.is_empty()).then(|| ConfigErrors(errors).to_string())
 }
 
-/// Which keys there are, by number and by nothing else.
-fn key_words(keys: &Sealing) -> String {
+/// Describes `keys` by their IDs only, so that no key material is logged.
+fn describe_key_ids(keys: &Sealing) -> String {
     match keys {
         Sealing::Insecure => "gossip is not encrypted".into(),
         Sealing::Sealed(ring) => {

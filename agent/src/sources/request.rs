@@ -5,35 +5,34 @@ use std::path::PathBuf;
 use tokio::sync::{mpsc, oneshot};
 use watchfire_api::Diff;
 
-/// One thing asked.
+/// A request from an admin connection to the control loop.
 pub(crate) enum ControlRequest {
-    /// Read what is written again; the answer says what changed or why it was
-    /// refused.
+    /// Reloads the configuration. The reply describes what changed or why it was rejected.
     Read(ReloadScope, Reply),
-    /// What a reload would do, as JSON; nothing is done.
+    /// Computes the changes that a reload would make, without applying them.
     Diff(DiffReply),
 }
 
-/// What somebody who asked wants to be in force.
+/// The files that a reload request applies to.
 #[derive(Debug)]
 pub(crate) enum ReloadScope {
-    /// All that there is.
+    /// All configuration files.
     All {
-        /// Origins may leave, however many.
+        /// Whether to apply the reload even if it exceeds `origins.removals_max_percent`.
         allow_removals: bool,
     },
-    /// One of the agent's own files, which it has just written. What is wrong with others
-    /// is no concern of who asks.
+    /// One generated file that the agent has just written. Errors in other origins files do not
+    /// fail the request.
     File(PathBuf),
 }
 
-/// The answer to who asked: what was done, or what was refused, for people.
+/// The reply channel of a reload. It carries a summary or an error message for the operator.
 pub(crate) type Reply = oneshot::Sender<Result<String, String>>;
 
-/// The answer to who asked what a reload would do.
+/// The reply channel of a diff request.
 pub(crate) type DiffReply = oneshot::Sender<Result<Diff, String>>;
 
-/// The way to the control loop.
+/// The sending side of the control loop's request queue.
 #[derive(Clone)]
 pub(crate) struct Requests(mpsc::Sender<ControlRequest>);
 
@@ -42,7 +41,8 @@ impl Requests {
         Self(sender)
     }
 
-    /// Asks, and waits for the answer; nothing if the agent is ending.
+    /// Sends the request that `request` builds around a reply channel, and waits for the reply.
+    /// Returns `None` if the agent is shutting down.
     pub(crate) async fn ask<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,

@@ -2,8 +2,8 @@
 
 use watchfire_config::{AgentConfig, GossipConfig};
 
-/// Takes what it can.
-pub(super) fn take(old: &mut AgentConfig, new: AgentConfig) {
+/// Copies the settings that can change without a restart from `new` to `old`.
+pub(super) fn apply_reloadable_settings(old: &mut AgentConfig, new: AgentConfig) {
     old.capacity = new.capacity;
     old.origins = new.origins;
     old.remote = new.remote;
@@ -17,9 +17,10 @@ pub(super) fn take(old: &mut AgentConfig, new: AgentConfig) {
     old.probe.tls_roots = new.probe.tls_roots;
 }
 
-/// Keys that have changed and wait for a restart.
-pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
-    // Whoever adds a key says here whether [`take`] takes it.
+/// Returns the configuration keys that differ between `old` and `new` and need a restart.
+pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
+    // The pattern is exhaustive, so that each new key must be classified: either it is compared
+    // here, or `apply_reloadable_settings` applies it.
     let AgentConfig {
         name,
         state_dir,
@@ -73,13 +74,13 @@ pub(super) fn waiting(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str>
         ),
     ];
     let (node, rest) = changed.split_at(2);
-    let changed = [node, &gossip_changes(&old.gossip, gossip), rest].concat();
+    let changed = [node, &compare_gossip_settings(&old.gossip, gossip), rest].concat();
     let changed = changed.into_iter().filter(|(_, changed)| *changed);
     changed.map(|(key, _)| key).collect()
 }
 
 /// Returns each key of `[gossip]` that needs a restart, and whether it has changed.
-fn gossip_changes(old: &GossipConfig, new: &GossipConfig) -> [(&'static str, bool); 6] {
+fn compare_gossip_settings(old: &GossipConfig, new: &GossipConfig) -> [(&'static str, bool); 6] {
     let GossipConfig {
         bind,
         advertise,

@@ -10,13 +10,13 @@ use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped};
 use super::name_set::NameSet;
 use super::notices::Notices;
 
-/// A provider of origins files. Only [`list`](Self::list) may block.
+/// A provider of origins files. Only [`list_files`](Self::list_files) may block.
 pub(crate) trait OriginSource: Send + Sync {
     /// Returns the identifier of this kind of source.
-    fn key(&self) -> &'static str;
+    fn kind_key(&self) -> &'static str;
 
     /// Appends the files that this source currently provides to `listing`.
-    fn list(&self, agent: &AgentConfig, listing: &mut Listing) {
+    fn list_files(&self, agent: &AgentConfig, listing: &mut Listing) {
         let files = self.generated_files(agent).into_iter();
         listing.files.extend(files.filter(|file| file.exists()));
     }
@@ -44,12 +44,12 @@ pub(crate) trait OriginSource: Send + Sync {
     }
 
     /// Returns the name that `why` shows as the source of the origins in the generated `file`.
-    fn label(&self, _file: &Path) -> Option<String> {
+    fn source_label(&self, _file: &Path) -> Option<String> {
         None
     }
 
     /// Adds the state of one generated file, whose content is `active`, to `status`.
-    fn report(&self, _active: &ActiveFile, _status: &mut Status) {}
+    fn add_to_status(&self, _active: &ActiveFile, _status: &mut Status) {}
 }
 
 /// The files that the sources provide.
@@ -81,16 +81,16 @@ impl OriginSources {
                 tracing::error!(
                     "failed to start a thread for [origins.{}]: {error}; check the agent's limit \
                      on tasks, then reload again",
-                    source.key()
+                    source.kind_key()
                 );
             }
         }
     }
 
-    pub(super) fn list(&self, agent: &AgentConfig) -> Listing {
+    pub(super) fn list_files(&self, agent: &AgentConfig) -> Listing {
         let mut listing = Listing::default();
         for source in &self.0 {
-            source.list(agent, &mut listing);
+            source.list_files(agent, &mut listing);
         }
         listing
     }
@@ -109,7 +109,7 @@ impl OriginSources {
 
     /// Pairs each generated file with its source. `names_of` returns the names in a file's active
     /// content, and `set` is the result of merging all files.
-    pub(super) fn generated(
+    pub(super) fn pair_generated_files(
         &self,
         agent: &AgentConfig,
         set: &OriginSet,
@@ -144,21 +144,21 @@ impl ActiveFile {
         let shadowed: Vec<_> = shadowed.map(|it| Arc::clone(&it.name)).collect();
         let mut notices = Notices::default();
         for name in &shadowed {
-            notices.warn(&format!(
+            notices.record_warning(&format!(
                 "the name {name:?} is not available to this source; if another source defines it, \
                  that definition applies"
             ));
         }
         Self {
             path,
-            origins: names.as_ref().map_or(0, |names| names.origins()),
+            origins: names.as_ref().map_or(0, |names| names.origin_count()),
             notices,
             names,
             shadowed,
         }
     }
 
-    fn provides(&self, name: &str) -> bool {
+    fn provides_origin(&self, name: &str) -> bool {
         self.names.as_ref().is_some_and(|it| it.contains(name))
             && self.shadowed.iter().all(|it| **it != *name)
     }
@@ -172,19 +172,22 @@ impl Generated {
     /// Returns the label of the source that provides `origin`, unless it is in an operator's file.
     pub(crate) fn label_of(&self, origin: &str) -> Option<String> {
         let mut files = self.0.iter().rev();
-        files.find_map(|(file, source)| file.provides(origin).then(|| source.label(&file.path))?)
+        files.find_map(|(file, source)| {
+            file.provides_origin(origin)
+                .then(|| source.source_label(&file.path))?
+        })
     }
 
-    /// Returns the number of active origins that the source with this `key` generated.
+    /// Returns the number of active origins that the source with this `kind_key` generated.
     pub(crate) fn count(&self, key: &str) -> usize {
-        let of_source = self.0.iter().filter(|(_, source)| source.key() == key);
+        let of_source = self.0.iter().filter(|(_, source)| source.kind_key() == key);
         of_source.map(|(file, _)| file.origins).sum()
     }
 
     /// Adds the state of every source to `status`.
-    pub(super) fn report(&self, status: &mut Status) {
+    pub(super) fn add_to_status(&self, status: &mut Status) {
         for (file, source) in &self.0 {
-            source.report(file, status);
+            source.add_to_status(file, status);
         }
     }
 }

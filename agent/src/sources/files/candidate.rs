@@ -6,33 +6,38 @@ use std::sync::Arc;
 
 use watchfire_config::{ConfigError, FileStamp, Named};
 
-use super::content::{Good, HeldFile};
+use super::content::{HeldFile, ValidContent};
 
-/// What may be in force of one file.
+/// The new and the last valid content of one origins file, between which a reload chooses.
 pub(super) struct Candidate {
     pub(super) path: PathBuf,
-    /// What it looked like, if it was looked at anew.
+    /// The file's metadata stamp, if the file was examined in this read.
     pub(super) seen: Option<FileStamp>,
-    /// What it names, if it was read anew.
+    /// The files that this file refers to, if it was parsed in this read.
     pub(super) named: Option<Named>,
-    /// Its content now, if it has changed and is good.
-    pub(super) new: Option<Good>,
-    /// Its last good content.
-    pub(super) old: Option<Good>,
-    /// No pattern names it any more.
+    /// The new content, if the file has changed and has not been rejected.
+    pub(super) new: Option<ValidContent>,
+    /// The last valid content.
+    pub(super) old: Option<ValidContent>,
+    /// Whether no source lists the file any more.
     pub(super) gone: bool,
-    /// What leaves it was removed by name, and is meant.
-    pub(super) by_name: bool,
-    /// Why it does not count as it is.
+    /// Whether origins leave this file only by explicit request, which exempts it from the removal
+    /// limit.
+    pub(super) has_explicit_removals: bool,
+    /// The reason why the file's current content is rejected, if it is.
     pub(super) held: Option<HeldFile>,
-    /// Why it did not count until now.
-    before: Option<HeldFile>,
-    /// Not even its last good content counts.
-    pub(super) out: bool,
+    /// The rejection that applied to the file before this read.
+    previous_rejection: Option<HeldFile>,
+    /// Whether even the last valid content must not be used.
+    pub(super) is_excluded: bool,
 }
 
 impl Candidate {
-    pub(super) fn unchanged(path: PathBuf, old: Option<Good>, held: Option<HeldFile>) -> Self {
+    pub(super) fn unchanged(
+        path: PathBuf,
+        old: Option<ValidContent>,
+        held: Option<HeldFile>,
+    ) -> Self {
         Self {
             path,
             seen: None,
@@ -40,58 +45,65 @@ impl Candidate {
             new: None,
             old,
             gone: false,
-            by_name: false,
-            before: held.clone(),
+            has_explicit_removals: false,
+            previous_rejection: held.clone(),
             held,
-            out: false,
+            is_excluded: false,
         }
     }
 
-    /// The content that counts.
-    pub(super) fn in_force(&self) -> Option<&Good> {
-        if self.out || self.gone && self.held.is_none() {
+    /// Returns the content that will be active: the new content, or else the last valid content.
+    /// Returns `None` if the file is excluded or its deletion was accepted.
+    pub(super) fn selected_content(&self) -> Option<&ValidContent> {
+        if self.is_excluded || self.gone && self.held.is_none() {
             return None;
         }
         self.new.as_ref().or(self.old.as_ref())
     }
 
-    /// The content that counted until now, unless nothing of it is to.
-    pub(super) fn counts_now(&self) -> Option<&Good> {
-        let is_gone = self.out || self.gone && self.held.is_none();
+    /// Returns the last valid content, unless the file is excluded or its deletion was accepted.
+    pub(super) fn retained_content(&self) -> Option<&ValidContent> {
+        let is_gone = self.is_excluded || self.gone && self.held.is_none();
         self.old.as_ref().filter(|_| !is_gone)
     }
 
-    /// What is new in it did not count before either.
-    pub(super) const fn has_waited(&self) -> bool {
-        self.before.is_some()
+    /// Returns whether the file was already rejected before this read.
+    pub(super) const fn was_rejected_before(&self) -> bool {
+        self.previous_rejection.is_some()
     }
 
-    /// How good its claim to a name is, against another file's of the same.
-    pub(super) fn claim(&self, name: Option<&Arc<str>>) -> u8 {
-        let has = |good: &Good| {
+    /// Returns this file's priority in a conflict over the origin `name`; the higher value wins. A
+    /// file without new content ranks first, then one that already defined `name`, and a previously
+    /// rejected file ranks last.
+    pub(super) fn name_priority(&self, name: Option<&Arc<str>>) -> u8 {
+        let has = |good: &ValidContent| {
             let mut origins = good.origins.origins.iter();
             origins.any(|entry| name.is_some_and(|name| entry.claims(name)))
         };
         match &self.old {
             _ if self.new.is_none() => 3,
-            Some(old) if !self.out && has(old) => 2,
-            _ => u8::from(!self.has_waited()),
+            Some(old) if !self.is_excluded && has(old) => 2,
+            _ => u8::from(!self.was_rejected_before()),
         }
     }
 
-    /// It goes on with its last good content, if it has one.
-    pub(super) fn hold(&mut self, errors: Vec<ConfigError>) {
-        let same = self.before.as_ref().filter(|held| held.errors == errors);
+    /// Rejects the file's change because of `errors`, so that its last valid content, if any, stays
+    /// active.
+    pub(super) fn reject(&mut self, errors: Vec<ConfigError>) {
+        let same = self
+            .previous_rejection
+            .as_ref()
+            .filter(|held| held.errors == errors);
         self.held = Some(HeldFile {
             file: self.path.clone(),
             since_ms: same.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
-            has_last_good: self.old.is_some() && !self.out,
+            has_last_good: self.old.is_some() && !self.is_excluded,
             errors,
         });
         self.new = None;
     }
 
-    pub(super) fn is_news(&self) -> bool {
+    pub(super) fn has_accepted_change(&self) -> bool {
         self.new.is_some() || self.gone && self.held.is_none()
     }
 }

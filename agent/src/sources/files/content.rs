@@ -8,26 +8,26 @@ use watchfire_config::{ConfigError, ConfigErrors, FileOrigins, OriginDefaults, S
 
 use super::stored::StoredFile;
 
-/// A content that can count.
+/// The content of an origins file that was parsed without errors.
 #[derive(Clone, Debug)]
-pub(super) struct Good {
+pub(super) struct ValidContent {
     pub(super) stored: Arc<StoredFile>,
     pub(super) origins: Arc<FileOrigins>,
 }
 
-impl Good {
-    /// What a file's text says, by these defaults.
-    pub(super) fn of_text(
+impl ValidContent {
+    /// Parses `text` as the origins file at `path`, applying `defaults`.
+    pub(super) fn parse_text(
         path: &Path,
         text: Arc<str>,
         defaults: &OriginDefaults,
     ) -> Result<Self, Vec<ConfigError>> {
         let source = Source::from_text(path, text.to_string()).map_err(|error| vec![error])?;
-        Self::of(&source, text, defaults)
+        Self::parse_source(&source, text, defaults)
     }
 
-    /// The same of a file that was read; `text` is its own.
-    pub(super) fn of(
+    /// Parses the origins file `source`, applying `defaults`. `text` must be the text of `source`.
+    pub(super) fn parse_source(
         source: &Source,
         text: Arc<str>,
         defaults: &OriginDefaults,
@@ -38,27 +38,28 @@ impl Good {
     }
 
     /// Returns the content of `stored`, which is decompressed if necessary.
-    pub(super) fn of_stored(stored: &Arc<StoredFile>) -> Self {
+    pub(super) fn from_stored(stored: &Arc<StoredFile>) -> Self {
         Self {
             stored: Arc::clone(stored),
             origins: stored.origins(),
         }
     }
 
-    /// This text would be read as the same origins.
-    pub(super) fn is_all_of(&self, text: &str) -> bool {
+    /// Returns whether parsing `text` would yield the same origins, because the text is identical
+    /// and refers to no other files.
+    pub(super) fn is_equivalent_to_text(&self, text: &str) -> bool {
         self.stored.named.is_empty() && self.stored.has_text(text)
     }
 }
 
-/// A file that does not count as it is.
+/// A configuration file whose current content was rejected, with the errors.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct HeldFile {
     pub(crate) file: PathBuf,
     pub(crate) errors: Vec<ConfigError>,
-    /// Since when, milliseconds since 1970.
+    /// The time since which the file has been rejected, in Unix milliseconds.
     pub(crate) since_ms: u64,
-    /// Its last good content is in force.
+    /// Whether the file's last valid content is active instead.
     pub(crate) has_last_good: bool,
 }
 

@@ -7,8 +7,8 @@
 
 mod candidate;
 mod content;
-mod decide;
 mod quota;
+mod select;
 mod stored;
 mod writers;
 
@@ -23,248 +23,258 @@ use watchfire_config::{
 };
 
 use self::candidate::Candidate;
-use self::content::Good;
 pub(crate) use self::content::HeldFile;
-use self::decide::Selection;
+use self::content::ValidContent;
+use self::select::Selection;
 pub(super) use self::stored::StoredFile;
 use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
 use crate::state::last_good::LastGood;
 
-/// From one look to the next when somebody asked and waits.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The interval between polls of changing files while a requested read waits for them.
+const REPOLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A file that is not at rest for so long is not waited for by who asked.
-const REST_PATIENCE: Duration = Duration::from_secs(2);
+/// The maximum time that a requested read waits for files to stop changing.
+const STABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A file that is gone for less may be about to come back: folders are swapped
-/// and copied anew.
-const GONE_PATIENCE: Duration = Duration::from_millis(1_500);
+/// The time for which polling ignores a deleted file. The file may reappear, because deployments
+/// often swap or recopy whole directories.
+const DELETION_GRACE: Duration = Duration::from_millis(1_500);
 
-/// What has looked the same for so long at the start is at rest.
-const AT_REST: Duration = Duration::from_secs(2);
+/// The age from which a file counts as stable at startup without a second poll.
+const STABLE_AGE: Duration = Duration::from_secs(2);
 
-/// A file that is waited for is told of after this.
-const TELL_WAITING: Duration = Duration::from_secs(10);
+/// The time after which a warning is logged about a file that is still being written.
+const UNSTABLE_WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// Why the files are read.
+/// The reason for reading the origins files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum How {
-    /// The agent starts: there is no old set but the one kept on disk.
+    /// The agent is starting, so the only previous content is the persisted last valid content.
     Start,
-    /// Now and then, for changes.
-    Look,
-    /// Somebody wants to know what a reload would do; nothing is remembered.
-    Plan,
-    /// The agent wrote one of its own files; nothing else was asked for.
-    Told,
-    /// Somebody asked.
+    /// The agent is polling for changes in the background.
+    Poll,
+    /// An operator requested the diff of a reload. Nothing is applied.
+    DryRun,
+    /// The agent has rewritten one of its generated files, and no full reload was requested.
+    GeneratedFile,
+    /// An operator requested a reload.
     Reload {
-        /// Origins may leave, however many.
+        /// Whether to apply the reload even if it exceeds `origins.removals_max_percent`.
         allow_removals: bool,
     },
 }
 
-/// What was read.
+/// The result of reading the origins files.
 pub(crate) struct Read {
     pub(crate) origins: OriginSet,
     /// The active files, in the order in which they are merged.
     pub(super) files: Vec<Arc<StoredFile>>,
     pub(crate) held: Vec<HeldFile>,
-    /// Files that somebody is writing: they are read when they are at rest.
+    /// The files that are still being written. They are read once they stop changing.
     pub(crate) waiting: Vec<PathBuf>,
-    /// What is in force of the agent's own files.
+    /// The active content of the origins files that the agent generates.
     pub(crate) generated: Generated,
 }
 
-/// What is remembered of a file.
+/// The cached state of one origins file.
 #[derive(Debug, Default)]
-struct Known {
-    /// What it looked like when it was last taken or refused.
+struct FileState {
+    /// The file's metadata stamp at the time it was last accepted or rejected.
     seen: Option<FileStamp>,
-    /// What it names, as that looked when it was last read.
+    /// The files that this file refers to, with their stamps at the time it was last read.
     named: Named,
     good: Option<Arc<StoredFile>>,
     held: Option<HeldFile>,
 }
 
-impl Known {
-    /// Whoever asks for a reload may have mended what held it, or renewed a file
-    /// that it names.
-    fn is_to_be_read_again(&self) -> bool {
+impl FileState {
+    /// Returns whether a reload must read the file even if it is unchanged. The operator may have
+    /// fixed the cause of its rejection, or replaced a file that it refers to.
+    fn needs_reread_on_reload(&self) -> bool {
         self.held.is_some() || !self.named.is_empty()
     }
 
-    fn is_as_seen(&self, look: FileStamp, named: &Named) -> bool {
-        self.seen == Some(look) && self.named == *named
+    fn is_unchanged(&self, stamp: FileStamp, named: &Named) -> bool {
+        self.seen == Some(stamp) && self.named == *named
     }
 }
 
-/// A change that was seen and may not be at its end.
-struct Fresh {
-    look: FileStamp,
-    /// What it named when it was last read, as that looks now.
+/// A detected change of a file that may still be in progress.
+struct PendingChange {
+    stamp: FileStamp,
+    /// The files that this file referred to when it was last read, with their current stamps.
     named: Named,
-    /// Nothing for a file that no pattern names any more.
+    /// The result of reading the file, or `None` if no source lists the file any more.
     source: Option<Result<Source, ConfigError>>,
     since: Instant,
-    looks: u32,
-    told: bool,
+    polls: u32,
+    has_warned: bool,
 }
 
-impl Fresh {
-    fn is_like(&self, other: &Self) -> bool {
+impl PendingChange {
+    fn has_same_content(&self, other: &Self) -> bool {
         let same_content = match (&self.source, &other.source) {
             (Some(Ok(one)), Some(Ok(other))) => one.text() == other.text(),
             (Some(Err(one)), Some(Err(other))) => one == other,
             (None, None) => true,
             _ => false,
         };
-        self.look == other.look && self.named == other.named && same_content
+        self.stamp == other.stamp && self.named == other.named && same_content
     }
 }
 
-/// Reads origins files, and remembers them.
+/// Reads the origins files, and caches their state between reads.
 pub(crate) struct Files {
-    kept: Option<LastGood>,
+    last_good: Option<LastGood>,
     sources: OriginSources,
-    known: BTreeMap<PathBuf, Known>,
-    fresh: BTreeMap<PathBuf, Fresh>,
+    known: BTreeMap<PathBuf, FileState>,
+    pending: BTreeMap<PathBuf, PendingChange>,
     writers: Writers,
     skipped: Vec<Skipped>,
-    /// By which the good ones were parsed.
+    /// The `[defaults]` with which the cached contents were parsed.
     defaults: OriginDefaults,
-    /// Not every pattern's folder was there, the last time.
-    lost_sight: bool,
+    /// Whether the directory of some pattern was missing in the last scan.
+    has_missing_directory: bool,
 }
 
 impl Files {
-    /// Knows no file yet but those that are kept.
-    pub(crate) fn new(agent: &AgentConfig, sources: OriginSources, kept: Option<LastGood>) -> Self {
+    /// Creates a reader whose cache holds only the contents persisted in `last_good`.
+    pub(crate) fn new(
+        agent: &AgentConfig,
+        sources: OriginSources,
+        last_good: Option<LastGood>,
+    ) -> Self {
         let mut known = BTreeMap::new();
-        for (path, text) in kept.as_ref().map(LastGood::load).unwrap_or_default() {
-            // One that no longer reads as it did is no help.
-            if let Ok(good) = Good::of_text(&path, text.into(), &agent.defaults) {
+        for (path, text) in last_good.as_ref().map(LastGood::load).unwrap_or_default() {
+            // Skip a persisted copy that no longer parses.
+            if let Ok(good) = ValidContent::parse_text(&path, text.into(), &agent.defaults) {
                 known.insert(
                     path,
-                    Known {
+                    FileState {
                         named: good.stored.named.clone(),
                         good: Some(good.stored),
-                        ..Known::default()
+                        ..FileState::default()
                     },
                 );
             }
         }
         Self {
-            kept,
+            last_good,
             sources,
             known,
-            fresh: BTreeMap::new(),
+            pending: BTreeMap::new(),
             writers: Writers::new(),
             skipped: Vec::new(),
             defaults: agent.defaults.clone(),
-            lost_sight: false,
+            has_missing_directory: false,
         }
     }
 
-    /// Reads what has changed and is at rest. Nothing, when somebody only
-    /// looked and nothing is to be taken.
+    /// Reads the files that have changed and are stable. Returns `None` if a background poll found
+    /// nothing to apply.
     ///
     /// # Errors
     ///
-    /// The patterns are broken; `[defaults]` have changed so that a good file no
-    /// longer is; or, at the start, no file is any good. Nothing was taken.
+    /// Fails without applying anything if a pattern is invalid, if changed `[defaults]` make a
+    /// valid file invalid, or if no file is valid at startup.
     pub(crate) fn read(
         &mut self,
         agent: &AgentConfig,
         how: How,
     ) -> Result<Option<Read>, ConfigErrors> {
-        let reparsed = self.reparse(&agent.defaults)?;
-        let deadline = Instant::now() + REST_PATIENCE;
-        let asked = how != How::Look;
-        let mut looks = 0;
-        let (settled, waiting) = loop {
-            looks += 1;
-            let Some(paths) = self.paths(agent, how)? else {
+        let reparsed = self.reparse_with_defaults(&agent.defaults)?;
+        let deadline = Instant::now() + STABLE_TIMEOUT;
+        let is_requested = how != How::Poll;
+        let mut polls = 0;
+        let (stable, waiting) = loop {
+            polls += 1;
+            let Some(paths) = self.list_paths(agent, how)? else {
                 return Ok(None);
             };
-            self.gather(&paths, asked);
-            let (settled, waiting) = self.settled(how);
-            if !asked && !settled.is_empty() {
-                // What is held may stand in nobody's way any more.
-                self.gather(&paths, true);
-                let (held, waiting) = self.settled(how);
-                break (settled.into_iter().chain(held).collect(), waiting);
+            self.scan_for_changes(&paths, is_requested);
+            let (stable, waiting) = self.take_stable_changes(how);
+            if !is_requested && !stable.is_empty() {
+                // The change may have resolved the conflict of a rejected file, so retry those too.
+                self.scan_for_changes(&paths, true);
+                let (held, waiting) = self.take_stable_changes(how);
+                break (stable.into_iter().chain(held).collect(), waiting);
             }
-            // On a busy machine the second look itself may come late.
-            let is_late = looks > 1 && Instant::now() >= deadline;
-            if !asked || waiting.is_empty() || is_late {
-                break (settled, waiting);
+            // Always poll twice, because a busy machine can delay the second poll past the
+            // deadline.
+            let is_late = polls > 1 && Instant::now() >= deadline;
+            if !is_requested || waiting.is_empty() || is_late {
+                break (stable, waiting);
             }
-            // Those at rest are looked at again too: all are taken together.
-            self.fresh.extend(settled);
+            // Poll the stable files again too, so that all changes are applied together.
+            self.pending.extend(stable);
             // The wait is long enough to decompress the active files, which are needed next.
-            let next_poll = Instant::now() + LOOK_AGAIN;
-            self.active().iter().for_each(|file| drop(file.origins()));
+            let next_poll = Instant::now() + REPOLL_INTERVAL;
+            self.active_files()
+                .iter()
+                .for_each(|file| drop(file.origins()));
             std::thread::sleep(next_poll.saturating_duration_since(Instant::now()));
         };
-        if !asked {
-            self.tell_waiting(&waiting);
-            if settled.is_empty() {
+        if !is_requested {
+            self.warn_about_unstable_files(&waiting);
+            if stable.is_empty() {
                 return Ok(None);
             }
         }
-        let candidates = self.candidates(settled, reparsed.as_ref(), agent);
+        let candidates = self.build_candidates(stable, reparsed.as_ref(), agent);
         let allow_removals = how
             == How::Reload {
                 allow_removals: true,
             };
-        let decided = decide::decide(candidates, agent, allow_removals, &agent.judge());
+        let decided = select::select_contents(candidates, agent, allow_removals, &agent.judge());
         if how == How::Start {
-            refuse_without_any_good(&decided, &self.sources.polled_files(agent))?;
+            require_any_valid_file(&decided, &self.sources.polled_files(agent))?;
         }
-        if how == How::Plan {
+        if how == How::DryRun {
             let candidates = decided.candidates.into_iter();
             return Ok(Some(Read {
-                generated: self.generated(agent, &decided.set),
+                generated: self.active_generated_files(agent, &decided.set),
                 origins: decided.set,
-                files: self.active(),
+                files: self.active_files(),
                 held: candidates.filter_map(|one| one.held).collect(),
                 waiting,
             }));
         }
         self.defaults = agent.defaults.clone();
-        Ok(Some(self.take(decided, waiting, agent)))
+        Ok(Some(self.commit_selection(decided, waiting, agent)))
     }
 
-    /// A change was seen that is not taken yet.
-    pub(crate) fn are_changing(&self) -> bool {
-        !self.fresh.is_empty() || self.lost_sight
+    /// Returns whether a detected change has not been applied yet, or a directory is missing.
+    pub(crate) fn has_pending_changes(&self) -> bool {
+        !self.pending.is_empty() || self.has_missing_directory
     }
 
-    /// The good contents under other defaults.
-    fn reparse(
+    /// Parses all valid contents again with `defaults`. Returns `None` if the defaults are
+    /// unchanged.
+    fn reparse_with_defaults(
         &self,
         defaults: &OriginDefaults,
-    ) -> Result<Option<BTreeMap<PathBuf, Good>>, ConfigErrors> {
+    ) -> Result<Option<BTreeMap<PathBuf, ValidContent>>, ConfigErrors> {
         if *defaults == self.defaults {
             return Ok(None);
         }
         let mut all = BTreeMap::new();
         for (path, known) in &self.known {
             if let Some(old) = &known.good {
-                let new = Good::of_text(path, old.text(), defaults).map_err(ConfigErrors)?;
+                let new =
+                    ValidContent::parse_text(path, old.text(), defaults).map_err(ConfigErrors)?;
                 all.insert(path.clone(), new);
             }
         }
         Ok(Some(all))
     }
 
-    /// The files that the patterns name; nothing if that cannot be told just
-    /// now, for a folder may be about to be swapped. Where a folder stays away, or is not
-    /// mounted yet at the start, the files known there are named all the same: each is held
-    /// for itself, and no other waits for it.
-    fn paths(
+    /// Returns the paths of all origins files, or `None` if a background poll finds that a
+    /// directory has just disappeared, because it may be in the middle of a swap.
+    ///
+    /// If a directory stays missing, or is not mounted yet at startup, its known files are still
+    /// listed. Each is then rejected individually and does not block other files.
+    fn list_paths(
         &mut self,
         agent: &AgentConfig,
         how: How,
@@ -273,19 +283,23 @@ impl Files {
             files: mut paths,
             skipped,
             failed,
-        } = self.sources.list(agent);
+        } = self.sources.list_files(agent);
         let is_lost = !failed.is_empty();
         for (pattern, error) in failed {
-            let folder = folder_of(&pattern);
+            let folder = parent_directory(&pattern);
             let before = paths.len();
             let known = self.known.keys();
-            paths.extend(known.filter(|path| folder_of(path) == folder).cloned());
-            if how != How::Look && paths.len() == before {
+            paths.extend(
+                known
+                    .filter(|path| parent_directory(path) == folder)
+                    .cloned(),
+            );
+            if how != How::Poll && paths.len() == before {
                 return Err(error.into());
             }
         }
-        let was_lost = std::mem::replace(&mut self.lost_sight, is_lost);
-        if how == How::Look && is_lost && !was_lost {
+        let was_lost = std::mem::replace(&mut self.has_missing_directory, is_lost);
+        if how == How::Poll && is_lost && !was_lost {
             return Ok(None);
         }
         if skipped != self.skipped {
@@ -301,22 +315,22 @@ impl Files {
         Ok(Some(paths))
     }
 
-    /// Looks at every file, and reads those that look different from what was
-    /// taken; those that are held too, if they are to be tried again.
-    fn gather(&mut self, paths: &[PathBuf], held_too: bool) {
+    /// Reads each file whose stamp has changed, and records it as a pending change. With
+    /// `include_rejected`, it also reads rejected files and files that refer to other files.
+    fn scan_for_changes(&mut self, paths: &[PathBuf], include_rejected: bool) {
         let named = self.known.values().flat_map(|known| known.named.paths());
         self.writers
-            .watch(paths.iter().map(PathBuf::as_path).chain(named));
-        self.writers.update();
+            .watch_parent_directories(paths.iter().map(PathBuf::as_path).chain(named));
+        self.writers.process_events();
         let named: HashSet<_> = paths.iter().collect();
         let known = self.known.keys().filter(|path| !named.contains(path));
         let gone: Vec<_> = known.cloned().collect();
-        self.fresh
+        self.pending
             .retain(|path, _| named.contains(path) || self.known.contains_key(path));
         let named = paths.iter().map(|path| (path, true));
         let all = named.chain(gone.iter().map(|path| (path, false)));
         for (path, is_named) in all {
-            let look = if is_named {
+            let stamp = if is_named {
                 FileStamp::of(path)
             } else {
                 FileStamp::Missing
@@ -324,63 +338,66 @@ impl Files {
             let known = self.known.get(path);
             let named = known.map(|known| known.named.now()).unwrap_or_default();
             if let Some(known) = known
-                && known.is_as_seen(look, &named)
-                && !(held_too && known.is_to_be_read_again())
+                && known.is_unchanged(stamp, &named)
+                && !(include_rejected && known.needs_reread_on_reload())
             {
-                self.fresh.remove(path);
+                self.pending.remove(path);
                 continue;
             }
-            let new = Fresh {
-                look,
+            let new = PendingChange {
+                stamp,
                 named,
                 source: is_named.then(|| Source::read(path)),
                 since: Instant::now(),
-                looks: 1,
-                told: false,
+                polls: 1,
+                has_warned: false,
             };
-            match self.fresh.get_mut(path) {
-                Some(old) if old.is_like(&new) => old.looks += 1,
-                _ => drop(self.fresh.insert(path.clone(), new)),
+            match self.pending.get_mut(path) {
+                Some(old) if old.has_same_content(&new) => old.polls += 1,
+                _ => drop(self.pending.insert(path.clone(), new)),
             }
         }
     }
 
-    /// The changes that are at rest, and those that are not.
-    fn settled(&mut self, how: How) -> (Vec<(PathBuf, Fresh)>, Vec<PathBuf>) {
-        let wall = crate::clock::wall();
-        let (mut settled, mut waiting) = (Vec::new(), Vec::new());
-        for (path, fresh) in &self.fresh {
+    /// Removes and returns the pending changes that are stable, along with the paths that are still
+    /// changing.
+    fn take_stable_changes(&mut self, how: How) -> (Vec<(PathBuf, PendingChange)>, Vec<PathBuf>) {
+        let wall = crate::clock::since_unix_epoch();
+        let (mut stable, mut waiting) = (Vec::new(), Vec::new());
+        for (path, pending) in &self.pending {
             let known = self.known.get(path);
-            let is_known = known.is_some_and(|known| known.is_as_seen(fresh.look, &fresh.named));
-            let is_old = how == How::Start && fresh.look.is_older_than(AT_REST, wall);
-            let looked_twice = fresh.looks >= 2 || is_known || is_old;
-            let is_gone = fresh.source.is_none() && !is_known;
-            let may_return = is_gone && how == How::Look && fresh.since.elapsed() < GONE_PATIENCE;
-            // At the start what is not there is not waited for: there is
-            // nothing to go on with meanwhile.
-            let never_was = how == How::Start && fresh.look == FileStamp::Missing;
-            let mut all = std::iter::once(path.as_path()).chain(fresh.named.paths());
+            let is_known =
+                known.is_some_and(|known| known.is_unchanged(pending.stamp, &pending.named));
+            let is_old = how == How::Start && pending.stamp.is_older_than(STABLE_AGE, wall);
+            let looked_twice = pending.polls >= 2 || is_known || is_old;
+            let is_gone = pending.source.is_none() && !is_known;
+            let may_return =
+                is_gone && how == How::Poll && pending.since.elapsed() < DELETION_GRACE;
+            // Startup does not wait for a missing file, because the agent has no configuration to
+            // run on in the meantime.
+            let never_was = how == How::Start && pending.stamp == FileStamp::Missing;
+            let mut all = std::iter::once(path.as_path()).chain(pending.named.paths());
             let is_written = all.any(|path| self.writers.is_writing(path));
             if never_was || looked_twice && !may_return && !is_written {
-                settled.push(path.clone());
+                stable.push(path.clone());
             } else {
                 waiting.push(path.clone());
             }
         }
-        let settled = settled
+        let stable = stable
             .into_iter()
-            .filter_map(|path| self.fresh.remove_entry(&path))
+            .filter_map(|path| self.pending.remove_entry(&path))
             .collect();
-        (settled, waiting)
+        (stable, waiting)
     }
 
-    fn tell_waiting(&mut self, waiting: &[PathBuf]) {
+    fn warn_about_unstable_files(&mut self, waiting: &[PathBuf]) {
         for path in waiting {
-            if let Some(fresh) = self.fresh.get_mut(path)
-                && fresh.since.elapsed() >= TELL_WAITING
-                && !fresh.told
+            if let Some(pending) = self.pending.get_mut(path)
+                && pending.since.elapsed() >= UNSTABLE_WARNING_DELAY
+                && !pending.has_warned
             {
-                fresh.told = true;
+                pending.has_warned = true;
                 tracing::warn!(
                     file = %path.display(),
                     "an origins file is still open for writing; the agent will load the file \
@@ -390,14 +407,14 @@ impl Files {
         }
     }
 
-    /// What may be in force of each file, new and old.
-    fn candidates(
+    /// Builds a candidate for every known or changed file, parsing the `stable` changes.
+    fn build_candidates(
         &self,
-        settled: Vec<(PathBuf, Fresh)>,
-        reparsed: Option<&BTreeMap<PathBuf, Good>>,
+        stable: Vec<(PathBuf, PendingChange)>,
+        reparsed: Option<&BTreeMap<PathBuf, ValidContent>>,
         agent: &AgentConfig,
     ) -> Vec<Candidate> {
-        let mut changed: BTreeMap<_, _> = settled.into_iter().collect();
+        let mut changed: BTreeMap<_, _> = stable.into_iter().collect();
         let mut paths: Vec<_> = self.known.keys().cloned().collect();
         paths.extend(
             changed
@@ -412,26 +429,28 @@ impl Files {
             let old = reparsed
                 .and_then(|all| all.get(&path))
                 .cloned()
-                .or_else(|| known?.good.as_ref().map(Good::of_stored));
+                .or_else(|| known?.good.as_ref().map(ValidContent::from_stored));
             let held = known.and_then(|known| known.held.clone());
             let mut candidate = Candidate::unchanged(path.clone(), old, held);
-            candidate.by_name = by_name.contains(&path);
-            let Some(fresh) = changed.remove(&path) else {
+            candidate.has_explicit_removals = by_name.contains(&path);
+            let Some(pending) = changed.remove(&path) else {
                 return candidate;
             };
-            candidate.seen = Some(fresh.look);
+            candidate.seen = Some(pending.stamp);
             candidate.held = None;
-            match fresh.source {
+            match pending.source {
                 None => candidate.gone = true,
-                Some(Err(error)) => candidate.hold(vec![error]),
+                Some(Err(error)) => candidate.reject(vec![error]),
                 Some(Ok(source)) => {
-                    // After a start most files say what was kept of them.
+                    // At startup, most files equal their persisted copy and need no second parse.
                     let same = candidate.old.as_ref();
-                    let same = same.filter(|old| old.is_all_of(source.text()));
-                    let read = || Good::of(&source, source.text().into(), &agent.defaults);
+                    let same = same.filter(|old| old.is_equivalent_to_text(source.text()));
+                    let read = || {
+                        ValidContent::parse_source(&source, source.text().into(), &agent.defaults)
+                    };
                     match same.map_or_else(read, |old| Ok(old.clone())) {
                         Ok(good) => candidate.new = Some(good),
-                        Err(errors) => candidate.hold(errors),
+                        Err(errors) => candidate.reject(errors),
                     }
                     candidate.named = Some(source.named());
                 }
@@ -441,20 +460,28 @@ impl Files {
         paths.into_iter().map(&mut candidate).collect()
     }
 
-    /// Remembers what was decided, keeps what is good, and says what is not.
-    fn take(&mut self, decided: Selection, waiting: Vec<PathBuf>, agent: &AgentConfig) -> Read {
+    /// Stores the selection `decided` in the cache, persists the valid contents and logs
+    /// rejections.
+    fn commit_selection(
+        &mut self,
+        decided: Selection,
+        waiting: Vec<PathBuf>,
+        agent: &AgentConfig,
+    ) -> Read {
         let mut held = Vec::new();
         for candidate in decided.candidates {
             let path = candidate.path.clone();
             let before = self.known.remove(&path).unwrap_or_default();
-            log(&candidate, before.held.as_ref());
-            let in_force = candidate.in_force().map(|good| Arc::clone(&good.stored));
-            if let Some(kept) = &mut self.kept {
-                match (&in_force, &before.good) {
+            log_rejection_change(&candidate, before.held.as_ref());
+            let active_content = candidate
+                .selected_content()
+                .map(|good| Arc::clone(&good.stored));
+            if let Some(last_good) = &mut self.last_good {
+                match (&active_content, &before.good) {
                     (Some(new), Some(old))
                         if Arc::ptr_eq(new, old) || old.has_text(&new.text()) => {}
-                    (Some(new), _) => kept.store(&path, &new.text()),
-                    (None, Some(_)) => kept.remove(&path),
+                    (Some(new), _) => last_good.store(&path, &new.text()),
+                    (None, Some(_)) => last_good.remove(&path),
                     (None, None) => {}
                 }
             }
@@ -462,51 +489,55 @@ impl Files {
             if candidate.gone && candidate.held.is_none() {
                 continue;
             }
-            // Other defaults may name other files where nothing was read anew.
-            let of_good = in_force.as_ref().filter(|_| candidate.held.is_none());
+            // Changed defaults can change the referenced files of a file that was not read again.
+            let of_good = active_content.as_ref().filter(|_| candidate.held.is_none());
             let named = of_good.map_or(before.named, |good| good.named.clone());
-            let known = Known {
+            let known = FileState {
                 seen: candidate.seen.or(before.seen),
                 named: candidate.named.unwrap_or(named),
-                good: in_force,
+                good: active_content,
                 held: candidate.held,
             };
             self.known.insert(path, known);
         }
         Read {
-            generated: self.generated(agent, &decided.set),
+            generated: self.active_generated_files(agent, &decided.set),
             origins: decided.set,
-            files: self.active(),
+            files: self.active_files(),
             held,
             waiting,
         }
     }
 
-    fn active(&self) -> Vec<Arc<StoredFile>> {
+    fn active_files(&self) -> Vec<Arc<StoredFile>> {
         let known = self.known.values();
         known.filter_map(|known| known.good.clone()).collect()
     }
 
-    /// What is in force of the agent's own files.
-    fn generated(&self, agent: &AgentConfig, set: &OriginSet) -> Generated {
-        self.sources.generated(agent, set, |path: &Path| {
-            let good = self.known.get(path)?.good.as_ref()?;
-            Some(good.names())
-        })
+    /// Returns the active content of the origins files that the agent generates.
+    fn active_generated_files(&self, agent: &AgentConfig, set: &OriginSet) -> Generated {
+        self.sources
+            .pair_generated_files(agent, set, |path: &Path| {
+                let good = self.known.get(path)?.good.as_ref()?;
+                Some(good.names())
+            })
     }
 }
 
-/// Where a file or a pattern is, however it was written.
-fn folder_of(path: &Path) -> PathBuf {
+/// Returns the directory of a file or pattern, without `.` components.
+fn parent_directory(path: &Path) -> PathBuf {
     let folder = path.parent().unwrap_or(path).components();
     folder.filter(|part| *part != Component::CurDir).collect()
 }
 
 /// Fails if no file is valid. The `polled` files are exempt, because only a running agent can
 /// replace them.
-fn refuse_without_any_good(decided: &Selection, polled: &[PathBuf]) -> Result<(), ConfigErrors> {
+fn require_any_valid_file(decided: &Selection, polled: &[PathBuf]) -> Result<(), ConfigErrors> {
     let candidates = &decided.candidates;
-    if candidates.iter().any(|one| one.in_force().is_some()) {
+    if candidates
+        .iter()
+        .any(|one| one.selected_content().is_some())
+    {
         return Ok(());
     }
     let held = candidates.iter().filter_map(|one| one.held.as_ref());
@@ -518,8 +549,8 @@ fn refuse_without_any_good(decided: &Selection, polled: &[PathBuf]) -> Result<()
     Err(ConfigErrors(errors))
 }
 
-/// Says what is news about a file.
-fn log(candidate: &Candidate, before: Option<&HeldFile>) {
+/// Logs if the file was newly rejected, has different errors than `before`, or was corrected.
+fn log_rejection_change(candidate: &Candidate, before: Option<&HeldFile>) {
     match (&candidate.held, before) {
         (Some(held), before) => {
             if before.is_some_and(|before| before.errors == held.errors) {

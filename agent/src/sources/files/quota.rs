@@ -4,43 +4,48 @@
 use watchfire_config::{ConfigError, QuotaUsage, Quotas};
 
 use super::candidate::Candidate;
-use super::content::Good;
+use super::content::ValidContent;
 
-/// Holds files whose new content is over a tenant's quota.
-pub(super) fn hold(candidates: &mut [Candidate], quotas: &Quotas) {
+/// Rejects the files whose new content would put a tenant over its quota.
+pub(super) fn reject_over_quota(candidates: &mut [Candidate], quotas: &Quotas) {
     if quotas.is_empty() {
         return;
     }
-    // All that counts now, by which each new content is judged: who asks for more
-    // waits until there is room, and nobody who is within the quota waits for them.
+    // Each change is validated against the usage of all active content. A change that exceeds the
+    // quota is rejected until there is room, and does not block changes within the quota.
     let mut usage = QuotaUsage::default();
     for candidate in candidates.iter() {
-        count(&mut usage, candidate.counts_now(), quotas);
+        add_usage(&mut usage, candidate.retained_content(), quotas);
     }
     let mut new: Vec<_> = candidates
         .iter_mut()
         .filter(|it| it.new.is_some())
         .collect();
-    new.sort_by_key(|candidate| candidate.has_waited());
+    new.sort_by_key(|candidate| candidate.was_rejected_before());
     for candidate in new {
-        discount(&mut usage, candidate.counts_now());
-        let Some(error) = count(&mut usage, candidate.new.as_ref(), quotas) else {
+        subtract_usage(&mut usage, candidate.retained_content());
+        let Some(error) = add_usage(&mut usage, candidate.new.as_ref(), quotas) else {
             continue;
         };
-        discount(&mut usage, candidate.new.as_ref());
-        candidate.hold(vec![error]);
-        count(&mut usage, candidate.counts_now(), quotas);
+        subtract_usage(&mut usage, candidate.new.as_ref());
+        candidate.reject(vec![error]);
+        add_usage(&mut usage, candidate.retained_content(), quotas);
     }
 }
 
-fn discount(usage: &mut QuotaUsage, content: Option<&Good>) {
+fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
     for entry in content.iter().flat_map(|it| &it.origins.origins) {
         Quotas::discount(usage, entry);
     }
 }
 
-/// Counts a content. Gives what of it is over a quota.
-fn count(usage: &mut QuotaUsage, content: Option<&Good>, quotas: &Quotas) -> Option<ConfigError> {
+/// Adds the origins of `content` to `usage`. Returns an error for the first one that exceeds a
+/// quota.
+fn add_usage(
+    usage: &mut QuotaUsage,
+    content: Option<&ValidContent>,
+    quotas: &Quotas,
+) -> Option<ConfigError> {
     let origins = &content?.origins;
     let mut over = None;
     for entry in &origins.origins {

@@ -41,17 +41,18 @@ impl StoredFile {
     }
 
     pub(super) fn text(&self) -> Arc<str> {
-        match &*self.form() {
+        match &*self.lock_form() {
             Form::Parsed { text, .. } => Arc::clone(text),
             Form::Packed { text, .. } => {
                 let text = String::from_utf8(text.decompress());
-                text.expect("it was compressed from a string").into()
+                text.expect("the text was compressed from a valid string")
+                    .into()
             }
         }
     }
 
     pub(super) fn has_text(&self, other: &str) -> bool {
-        match &*self.form() {
+        match &*self.lock_form() {
             Form::Parsed { text, .. } => **text == *other,
             Form::Packed { text, .. } => text.equals(other.as_bytes()),
         }
@@ -59,7 +60,7 @@ impl StoredFile {
 
     /// Returns the origins. They stay in memory until the next [`compact`](Self::compact).
     pub(crate) fn origins(&self) -> Arc<FileOrigins> {
-        match &mut *self.form() {
+        match &mut *self.lock_form() {
             Form::Parsed { origins, .. } => Arc::clone(origins),
             Form::Packed {
                 origins, unpacked, ..
@@ -69,13 +70,13 @@ impl StoredFile {
 
     /// Returns the names of the origins. They stay in memory, at eight bytes each.
     pub(super) fn names(&self) -> Arc<NameSet> {
-        let collect = || Arc::new(NameSet::of(&self.origins()));
+        let collect = || Arc::new(NameSet::from_file(&self.origins()));
         Arc::clone(self.names.get_or_init(collect))
     }
 
     /// Drops the uncompressed form of the content.
     pub(crate) fn compact(&self, packer: &mut CheckPacker) {
-        let (text, origins) = match &mut *self.form() {
+        let (text, origins) = match &mut *self.lock_form() {
             Form::Parsed { text, origins } => (Arc::clone(text), Arc::clone(origins)),
             Form::Packed { unpacked, .. } => return *unpacked = None,
         };
@@ -85,10 +86,10 @@ impl StoredFile {
             origins: PackedOrigins::new(&origins, packer),
             unpacked: None,
         };
-        *self.form() = packed;
+        *self.lock_form() = packed;
     }
 
-    fn form(&self) -> MutexGuard<'_, Form> {
+    fn lock_form(&self) -> MutexGuard<'_, Form> {
         self.form.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 use crate::sources::all_sources;
 
-/// A folder of origins files, and the files as an agent reads them.
-struct Bed {
+/// A temporary directory of origins files, and the reader that an agent would use for it.
+struct Fixture {
     dir: tempfile::TempDir,
     agent: AgentConfig,
     files: Files,
@@ -17,13 +17,13 @@ const RELOAD: How = How::Reload {
     allow_removals: false,
 };
 
-fn origins(names: &[&str], port: u16) -> String {
+fn origins_toml(names: &[&str], port: u16) -> String {
     let one =
         |name: &&str| format!("[[origin]]\nname = \"{name}\"\naddress = \"192.0.2.1:{port}\"\n");
     names.iter().map(one).collect()
 }
 
-impl Bed {
+impl Fixture {
     fn new(files: &[(&str, String)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("d")).unwrap();
@@ -43,17 +43,17 @@ impl Bed {
         Self { dir, agent, files }
     }
 
-    fn write(&self, name: &str, text: &str) {
+    fn replace_file(&self, name: &str, text: &str) {
         let dir = self.dir.path().join("d");
         fs::write(dir.join(".new"), text).unwrap();
         fs::rename(dir.join(".new"), dir.join(name)).unwrap();
     }
 
-    fn remove(&self, name: &str) {
+    fn remove_file(&self, name: &str) {
         fs::remove_file(self.dir.path().join("d").join(name)).unwrap();
     }
 
-    /// The names in force, and the names of files that are held.
+    /// Reads the files, and returns the active origin names and the names of the rejected files.
     fn read(&mut self, how: How) -> (Vec<String>, Vec<String>) {
         let read = self.files.read(&self.agent, how).unwrap().unwrap();
         assert_eq!(read.waiting, Vec::<PathBuf>::new());
@@ -63,179 +63,194 @@ impl Bed {
         (names.collect(), held.collect())
     }
 
-    /// The agent ends and starts again.
+    /// Simulates a restart by creating a new reader from the persisted state.
     fn restart(&mut self) {
-        let kept = LastGood::new(self.dir.path(), "a");
-        self.files = Files::new(&self.agent, all_sources(&self.agent), Some(kept));
+        let last_good = LastGood::new(self.dir.path(), "a");
+        self.files = Files::new(&self.agent, all_sources(&self.agent), Some(last_good));
     }
 }
 
-fn is(read: (Vec<String>, Vec<String>), names: &[&str], held: &[&str]) {
+fn assert_active_and_held(read: (Vec<String>, Vec<String>), names: &[&str], held: &[&str]) {
     assert_eq!(read.0, names);
     assert_eq!(read.1, held);
 }
 
 #[test]
 fn a_bad_file_keeps_its_last_good_content_and_hurts_no_other() {
-    let mut bed = Bed::new(&[
-        ("a.toml", origins(&["a1", "a2"], 80)),
-        ("b.toml", origins(&["b1", "b2", "b3"], 80)),
+    let mut fixture = Fixture::new(&[
+        ("a.toml", origins_toml(&["a1", "a2"], 80)),
+        ("b.toml", origins_toml(&["b1", "b2", "b3"], 80)),
     ]);
-    is(bed.read(How::Start), &["a1", "a2", "b1", "b2", "b3"], &[]);
-    bed.write("a.toml", "[[origin]]\nname = \"a1\"\n");
-    bed.write("b.toml", &origins(&["b1", "b2", "b4"], 80));
+    assert_active_and_held(
+        fixture.read(How::Start),
+        &["a1", "a2", "b1", "b2", "b3"],
+        &[],
+    );
+    fixture.replace_file("a.toml", "[[origin]]\nname = \"a1\"\n");
+    fixture.replace_file("b.toml", &origins_toml(&["b1", "b2", "b4"], 80));
     let all = ["a1", "a2", "b1", "b2", "b4"];
-    is(bed.read(RELOAD), &all, &["a.toml"]);
-    bed.restart();
-    is(bed.read(How::Start), &all, &["a.toml"]);
-    bed.write("a.toml", &origins(&["a1", "a3"], 80));
-    is(bed.read(RELOAD), &["a1", "a3", "b1", "b2", "b4"], &[]);
+    assert_active_and_held(fixture.read(RELOAD), &all, &["a.toml"]);
+    fixture.restart();
+    assert_active_and_held(fixture.read(How::Start), &all, &["a.toml"]);
+    fixture.replace_file("a.toml", &origins_toml(&["a1", "a3"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &["a1", "a3", "b1", "b2", "b4"], &[]);
 }
 
 #[test]
-fn a_start_goes_on_without_a_file_that_was_never_good_but_not_without_any() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a"], 80)), ("b.toml", "b".into())]);
-    is(bed.read(How::Start), &["a"], &["b.toml"]);
-    let mut bed = Bed::new(&[("a.toml", "a\n".into()), ("b.toml", "b\n".into())]);
-    let errors = bed.files.read(&bed.agent, How::Start).err().unwrap();
+fn startup_skips_an_invalid_file_but_fails_if_none_is_valid() {
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80)), ("b.toml", "b".into())]);
+    assert_active_and_held(fixture.read(How::Start), &["a"], &["b.toml"]);
+    let mut fixture = Fixture::new(&[("a.toml", "a\n".into()), ("b.toml", "b\n".into())]);
+    let errors = fixture
+        .files
+        .read(&fixture.agent, How::Start)
+        .err()
+        .unwrap();
     assert_eq!(errors.0.len(), 2, "{errors}");
 }
 
 #[test]
-fn all_mistakes_of_a_file_are_named() {
+fn all_errors_of_a_file_are_reported() {
     let text = "[[origin]]\nname = \"a\"\n[[origin]]\nname = \"b\"\naddress = \"x\"\n\
                 [[origin]]\nname = \"c\"\naddress = \"192.0.2.1:80\"\nrise = 0\n";
-    let mut bed = Bed::new(&[("a.toml", text.into())]);
-    let errors = bed.files.read(&bed.agent, How::Start).err().unwrap();
+    let mut fixture = Fixture::new(&[("a.toml", text.into())]);
+    let errors = fixture
+        .files
+        .read(&fixture.agent, How::Start)
+        .err()
+        .unwrap();
     let lines: Vec<_> = errors.0.iter().map(|error| error.line).collect();
     assert_eq!(lines, [Some(1), Some(5), Some(9)], "{errors}");
 }
 
 #[test]
-fn what_loses_everything_is_held_until_somebody_says_that_it_is_meant() {
+fn mass_removals_are_rejected_until_they_are_allowed() {
     let many = ["b1", "b2", "b3", "b4", "b5", "b6"];
-    let mut bed = Bed::new(&[
-        ("a.toml", origins(&["a1"], 80)),
-        ("b.toml", origins(&many, 80)),
+    let mut fixture = Fixture::new(&[
+        ("a.toml", origins_toml(&["a1"], 80)),
+        ("b.toml", origins_toml(&many, 80)),
     ]);
     let all: Vec<_> = ["a1"].iter().chain(&many).copied().collect();
-    is(bed.read(How::Start), &all, &[]);
-    bed.write("a.toml", "");
-    is(bed.read(RELOAD), &all, &["a.toml"]);
-    bed.write("a.toml", &origins(&["a1"], 80));
-    is(bed.read(RELOAD), &all, &[]);
+    assert_active_and_held(fixture.read(How::Start), &all, &[]);
+    fixture.replace_file("a.toml", "");
+    assert_active_and_held(fixture.read(RELOAD), &all, &["a.toml"]);
+    fixture.replace_file("a.toml", &origins_toml(&["a1"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &all, &[]);
 
-    bed.write("b.toml", &origins(&many[..2], 80));
-    is(bed.read(RELOAD), &all, &["b.toml"]);
-    bed.restart();
-    is(bed.read(How::Start), &all, &["b.toml"]);
+    fixture.replace_file("b.toml", &origins_toml(&many[..2], 80));
+    assert_active_and_held(fixture.read(RELOAD), &all, &["b.toml"]);
+    fixture.restart();
+    assert_active_and_held(fixture.read(How::Start), &all, &["b.toml"]);
     let allow = How::Reload {
         allow_removals: true,
     };
-    is(bed.read(allow), &["a1", "b1", "b2"], &[]);
+    assert_active_and_held(fixture.read(allow), &["a1", "b1", "b2"], &[]);
 
-    bed.remove("a.toml");
-    is(bed.read(RELOAD), &["b1", "b2"], &[]);
-    bed.remove("b.toml");
-    is(bed.read(RELOAD), &["b1", "b2"], &["b.toml"]);
-    bed.restart();
-    is(bed.read(How::Start), &["b1", "b2"], &["b.toml"]);
-    is(bed.read(allow), &[], &[]);
-    bed.restart();
-    is(bed.read(How::Start), &[], &[]);
+    fixture.remove_file("a.toml");
+    assert_active_and_held(fixture.read(RELOAD), &["b1", "b2"], &[]);
+    fixture.remove_file("b.toml");
+    assert_active_and_held(fixture.read(RELOAD), &["b1", "b2"], &["b.toml"]);
+    fixture.restart();
+    assert_active_and_held(fixture.read(How::Start), &["b1", "b2"], &["b.toml"]);
+    assert_active_and_held(fixture.read(allow), &[], &[]);
+    fixture.restart();
+    assert_active_and_held(fixture.read(How::Start), &[], &[]);
 }
 
 #[test]
-fn whoever_takes_away_little_is_not_held_for_who_takes_away_much() {
+fn a_small_removal_applies_despite_another_files_mass_removal() {
     let many = ["b1", "b2", "b3", "b4", "b5", "b6"];
-    let mut bed = Bed::new(&[
-        ("a.toml", origins(&["a1", "a2", "a3"], 80)),
-        ("b.toml", origins(&many, 80)),
+    let mut fixture = Fixture::new(&[
+        ("a.toml", origins_toml(&["a1", "a2", "a3"], 80)),
+        ("b.toml", origins_toml(&many, 80)),
     ]);
-    bed.read(How::Start);
-    bed.write("b.toml", &origins(&many[..1], 80));
-    bed.write("a.toml", &origins(&["a1", "a2"], 80));
+    fixture.read(How::Start);
+    fixture.replace_file("b.toml", &origins_toml(&many[..1], 80));
+    fixture.replace_file("a.toml", &origins_toml(&["a1", "a2"], 80));
     let kept: Vec<_> = ["a1", "a2"].iter().chain(&many).copied().collect();
-    is(bed.read(RELOAD), &kept, &["b.toml"]);
-    // Little by little it comes to no more.
-    bed.write("a.toml", &origins(&["a1"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &kept, &["b.toml"]);
+    // A further small removal is applied too, and the other file stays rejected.
+    fixture.replace_file("a.toml", &origins_toml(&["a1"], 80));
     let kept: Vec<_> = ["a1"].iter().chain(&many).copied().collect();
-    is(bed.read(RELOAD), &kept, &["b.toml"]);
+    assert_active_and_held(fixture.read(RELOAD), &kept, &["b.toml"]);
 }
 
 #[test]
 fn a_file_may_rename_its_only_origin() {
-    let mut bed = Bed::new(&[
-        ("a.toml", origins(&["a"], 80)),
-        ("b.toml", origins(&["b1", "b2"], 80)),
+    let mut fixture = Fixture::new(&[
+        ("a.toml", origins_toml(&["a"], 80)),
+        ("b.toml", origins_toml(&["b1", "b2"], 80)),
     ]);
-    bed.read(How::Start);
-    bed.write("a.toml", &origins(&["c"], 80));
-    is(bed.read(RELOAD), &["b1", "b2", "c"], &[]);
+    fixture.read(How::Start);
+    fixture.replace_file("a.toml", &origins_toml(&["c"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &["b1", "b2", "c"], &[]);
 }
 
 #[test]
 fn origins_that_move_to_another_file_are_not_lost() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a", "b", "c"], 80))]);
-    bed.read(How::Start);
-    bed.write("a.toml", "");
-    bed.write("b.toml", &origins(&["a", "b", "c"], 80));
-    is(bed.read(RELOAD), &["a", "b", "c"], &[]);
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a", "b", "c"], 80))]);
+    fixture.read(How::Start);
+    fixture.replace_file("a.toml", "");
+    fixture.replace_file("b.toml", &origins_toml(&["a", "b", "c"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &[]);
 }
 
 #[test]
-fn who_had_a_name_keeps_it() {
-    let mut bed = Bed::new(&[
-        ("a.toml", origins(&["a"], 80)),
-        ("b.toml", origins(&["b"], 80)),
+fn the_file_that_already_defines_a_name_wins_a_conflict() {
+    let mut fixture = Fixture::new(&[
+        ("a.toml", origins_toml(&["a"], 80)),
+        ("b.toml", origins_toml(&["b"], 80)),
     ]);
-    bed.read(How::Start);
-    bed.write("a.toml", &origins(&["a", "b"], 81));
-    is(bed.read(RELOAD), &["a", "b"], &["a.toml"]);
-    let port = |bed: &mut Bed| {
-        let read = bed.files.read(&bed.agent, RELOAD).unwrap().unwrap();
+    fixture.read(How::Start);
+    fixture.replace_file("a.toml", &origins_toml(&["a", "b"], 81));
+    assert_active_and_held(fixture.read(RELOAD), &["a", "b"], &["a.toml"]);
+    let port = |fixture: &mut Fixture| {
+        let read = fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
         let origins = read.origins.origins;
         origins.checks[&origins.names["b"].ids()[0]].target.port()
     };
-    assert_eq!(port(&mut bed), 80);
-    bed.write("b.toml", &origins(&["c"], 80));
-    is(bed.read(RELOAD), &["a", "b", "c"], &[]);
-    assert_eq!(port(&mut bed), 81);
+    assert_eq!(port(&mut fixture), 80);
+    fixture.replace_file("b.toml", &origins_toml(&["c"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &[]);
+    assert_eq!(port(&mut fixture), 81);
 }
 
 #[test]
-fn a_look_takes_what_is_at_rest_and_waits_for_the_rest() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a"], 80))]);
-    bed.read(How::Start);
-    let mut look = || bed.files.read(&bed.agent, How::Look).unwrap();
-    assert!(look().is_none());
-    let file = bed.dir.path().join("d/a.toml");
+fn a_poll_applies_a_file_only_once_it_is_stable() {
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
+    fixture.read(How::Start);
+    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    assert!(poll().is_none());
+    let file = fixture.dir.path().join("d/a.toml");
     let open = fs::File::create(&file).unwrap();
-    fs::write(&file, origins(&["a"], 81)).unwrap();
+    fs::write(&file, origins_toml(&["a"], 81)).unwrap();
     for _ in 0..3 {
-        // Another wrote and closed it: that is all that the kernel tells.
-        if look().is_some() {
+        // A second writer closed the file, and inotify does not show that it is still open.
+        if poll().is_some() {
             break;
         }
     }
     open.set_len(0).unwrap();
     for _ in 0..5 {
-        assert!(look().is_none(), "it is open, and cut to nothing");
+        assert!(poll().is_none(), "the file is truncated and still open");
     }
     drop(open);
-    assert!(look().is_none_or(|read| read.held.len() == 1));
-    bed.write("a.toml", &origins(&["a", "b"], 81));
-    let mut look = || bed.files.read(&bed.agent, How::Look).unwrap();
-    assert!(look().is_none(), "once is not twice");
-    let read = look().unwrap();
+    assert!(poll().is_none_or(|read| read.held.len() == 1));
+    fixture.replace_file("a.toml", &origins_toml(&["a", "b"], 81));
+    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    assert!(
+        poll().is_none(),
+        "one poll does not show that the file is stable"
+    );
+    let read = poll().unwrap();
     assert_eq!(read.origins.origins.names.len(), 2);
 }
 
 #[test]
-fn what_a_file_names_counts_as_soon_as_it_is_renewed() {
-    let names_it = origins(&["a"], 80) + "headers_file = \"../secret\"\n";
-    let mut bed = Bed::new(&[("a.toml", names_it)]);
-    let secret = bed.dir.path().join("secret");
+fn a_change_of_a_referenced_file_is_applied() {
+    let names_it = origins_toml(&["a"], 80) + "headers_file = \"../secret\"\n";
+    let mut fixture = Fixture::new(&[("a.toml", names_it)]);
+    let secret = fixture.dir.path().join("secret");
     let renew = |word: &str| {
         let new = secret.with_extension("new");
         fs::write(&new, format!("Authorization: {word}\n")).unwrap();
@@ -244,73 +259,81 @@ fn what_a_file_names_counts_as_soon_as_it_is_renewed() {
     };
     renew("one");
     let id = |read: &Read| read.origins.origins.names["a"].ids()[0];
-    let first = bed.files.read(&bed.agent, How::Start).unwrap().unwrap();
-    let mut look = || bed.files.read(&bed.agent, How::Look).unwrap();
-    assert!(look().is_none());
+    let first = fixture
+        .files
+        .read(&fixture.agent, How::Start)
+        .unwrap()
+        .unwrap();
+    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    assert!(poll().is_none());
     renew("two");
-    assert!(look().is_none(), "once is not twice");
-    let second = look().unwrap();
+    assert!(
+        poll().is_none(),
+        "one poll does not show that the file is stable"
+    );
+    let second = poll().unwrap();
     assert_ne!(id(&first), id(&second));
-    assert!(look().is_none());
+    assert!(poll().is_none());
     fs::remove_file(&secret).unwrap();
-    look();
-    let without = look().unwrap();
+    poll();
+    let without = poll().unwrap();
     assert_eq!((without.held.len(), id(&without)), (1, id(&second)));
     renew("three");
-    look();
-    assert_eq!(look().unwrap().held, []);
+    poll();
+    assert_eq!(poll().unwrap().held, []);
 }
 
 #[test]
-fn a_folder_that_is_not_there_yet_takes_no_origins_away() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a"], 80))]);
-    bed.read(How::Start);
-    let (folder, elsewhere) = (bed.dir.path().join("d"), bed.dir.path().join("e"));
+fn a_directory_that_is_missing_at_startup_removes_no_origins() {
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
+    fixture.read(How::Start);
+    let (folder, elsewhere) = (fixture.dir.path().join("d"), fixture.dir.path().join("e"));
     fs::rename(&folder, &elsewhere).unwrap();
-    bed.restart();
-    is(bed.read(How::Start), &["a"], &["a.toml"]);
+    fixture.restart();
+    assert_active_and_held(fixture.read(How::Start), &["a"], &["a.toml"]);
     fs::rename(&elsewhere, &folder).unwrap();
-    is(bed.read(RELOAD), &["a"], &[]);
+    assert_active_and_held(fixture.read(RELOAD), &["a"], &[]);
 }
 
 #[test]
-fn a_folder_that_vanishes_holds_up_no_other() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a"], 80))]);
-    let other = bed.dir.path().join("other");
+fn a_missing_directory_does_not_block_other_files() {
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
+    let other = fixture.dir.path().join("other");
     fs::create_dir(&other).unwrap();
-    fs::write(other.join("b.toml"), origins(&["b"], 80)).unwrap();
-    bed.agent.origins.push("other/*.toml".into());
-    is(bed.read(How::Start), &["a", "b"], &[]);
-    fs::rename(bed.dir.path().join("d"), bed.dir.path().join("e")).unwrap();
-    fs::write(other.join("b.toml"), origins(&["b", "c"], 80)).unwrap();
-    let mut looks = (0..4).filter_map(|_| bed.files.read(&bed.agent, How::Look).unwrap());
-    let read = looks.next().unwrap();
+    fs::write(other.join("b.toml"), origins_toml(&["b"], 80)).unwrap();
+    fixture.agent.origins.push("other/*.toml".into());
+    assert_active_and_held(fixture.read(How::Start), &["a", "b"], &[]);
+    fs::rename(fixture.dir.path().join("d"), fixture.dir.path().join("e")).unwrap();
+    fs::write(other.join("b.toml"), origins_toml(&["b", "c"], 80)).unwrap();
+    let mut polls = (0..4).filter_map(|_| fixture.files.read(&fixture.agent, How::Poll).unwrap());
+    let read = polls.next().unwrap();
     assert_eq!((read.origins.origins.names.len(), read.held.len()), (3, 1));
-    is(bed.read(RELOAD), &["a", "b", "c"], &["a.toml"]);
-    // Where nothing was ever found the pattern is a mistake, and said.
-    bed.agent.origins.push("nowhere/*.toml".into());
-    assert!(bed.files.read(&bed.agent, RELOAD).is_err());
+    assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &["a.toml"]);
+    // A pattern in a missing directory that never had any files is reported as an error.
+    fixture.agent.origins.push("nowhere/*.toml".into());
+    assert!(fixture.files.read(&fixture.agent, RELOAD).is_err());
 }
 
 #[test]
-fn other_defaults_are_taken_whole_or_not_at_all() {
-    let mut bed = Bed::new(&[("a.toml", origins(&["a"], 80))]);
-    bed.read(How::Start);
-    let config = bed.dir.path().join("agent.toml");
+fn changed_defaults_are_applied_completely_or_not_at_all() {
+    let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
+    fixture.read(How::Start);
+    let config = fixture.dir.path().join("agent.toml");
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, format!("{text}[defaults]\nrise = 0\n")).unwrap();
-    let old = std::mem::replace(&mut bed.agent, AgentConfig::load(&config).unwrap());
-    assert!(bed.files.read(&bed.agent, RELOAD).is_err());
-    bed.agent = old;
-    is(bed.read(RELOAD), &["a"], &[]);
+    let old = std::mem::replace(&mut fixture.agent, AgentConfig::load(&config).unwrap());
+    assert!(fixture.files.read(&fixture.agent, RELOAD).is_err());
+    fixture.agent = old;
+    assert_active_and_held(fixture.read(RELOAD), &["a"], &[]);
     fs::write(&config, format!("{text}[defaults]\nrise = 4\n")).unwrap();
-    bed.agent = AgentConfig::load(&config).unwrap();
-    is(bed.read(RELOAD), &["a"], &[]);
+    fixture.agent = AgentConfig::load(&config).unwrap();
+    assert_active_and_held(fixture.read(RELOAD), &["a"], &[]);
 }
 
 #[test]
 fn a_file_over_its_tenants_quota_keeps_its_last_good_content() {
-    let with = |keys: &str, names: &[&str]| format!("[defaults]\n{keys}\n{}", origins(names, 81));
+    let with =
+        |keys: &str, names: &[&str]| format!("[defaults]\n{keys}\n{}", origins_toml(names, 81));
     let cases = [
         ("checks_max = 2", with("", &["a1", "a2", "a3"])),
         (
@@ -331,101 +354,112 @@ fn a_file_over_its_tenants_quota_keeps_its_last_good_content() {
         ),
     ];
     for (quota, over) in cases {
-        let mut bed = Bed::new(&[
-            ("a.toml", origins(&["a0", "a1"], 80)),
-            ("b.toml", origins(&["b1", "b2"], 80)),
+        let mut fixture = Fixture::new(&[
+            ("a.toml", origins_toml(&["a0", "a1"], 80)),
+            ("b.toml", origins_toml(&["b1", "b2"], 80)),
         ]);
-        let file = bed.dir.path().join("agent.toml");
+        let file = fixture.dir.path().join("agent.toml");
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("{text}[tenants.default]\n{quota}\n")).unwrap();
-        bed.agent = AgentConfig::load(&file).unwrap();
-        is(bed.read(How::Start), &["a0", "a1", "b1", "b2"], &[]);
-        bed.write("a.toml", &over);
-        bed.write("b.toml", &origins(&["b1", "b3"], 80));
-        is(bed.read(RELOAD), &["a0", "a1", "b1", "b3"], &["a.toml"]);
+        fixture.agent = AgentConfig::load(&file).unwrap();
+        assert_active_and_held(fixture.read(How::Start), &["a0", "a1", "b1", "b2"], &[]);
+        fixture.replace_file("a.toml", &over);
+        fixture.replace_file("b.toml", &origins_toml(&["b1", "b3"], 80));
+        assert_active_and_held(fixture.read(RELOAD), &["a0", "a1", "b1", "b3"], &["a.toml"]);
     }
 }
 
-/// One tenant's refused wish is no other's trouble, whichever file sorts first.
+/// A rejected change of one file must not block another file, whichever sorts first.
 #[test]
-fn whoever_is_refused_a_name_holds_up_nobody_who_has_it() {
+fn a_rejected_duplicate_name_does_not_block_the_file_that_defines_it() {
     for (has, wants) in [("b.toml", "a.toml"), ("a.toml", "b.toml")] {
-        let mut bed = Bed::new(&[(has, origins(&["shop"], 80)), (wants, origins(&["x"], 80))]);
-        is(bed.read(How::Start), &["shop", "x"], &[]);
-        bed.write(wants, &origins(&["x", "shop"], 81));
-        is(bed.read(RELOAD), &["shop", "x"], &[wants]);
-        bed.write(has, &origins(&["shop", "more"], 80));
-        is(bed.read(RELOAD), &["more", "shop", "x"], &[wants]);
-        bed.restart();
-        is(bed.read(How::Start), &["more", "shop", "x"], &[wants]);
-        bed.write(has, &origins(&["shop", "more", "most"], 82));
-        let read = bed.files.read(&bed.agent, RELOAD).unwrap().unwrap();
+        let mut fixture = Fixture::new(&[
+            (has, origins_toml(&["shop"], 80)),
+            (wants, origins_toml(&["x"], 80)),
+        ]);
+        assert_active_and_held(fixture.read(How::Start), &["shop", "x"], &[]);
+        fixture.replace_file(wants, &origins_toml(&["x", "shop"], 81));
+        assert_active_and_held(fixture.read(RELOAD), &["shop", "x"], &[wants]);
+        fixture.replace_file(has, &origins_toml(&["shop", "more"], 80));
+        assert_active_and_held(fixture.read(RELOAD), &["more", "shop", "x"], &[wants]);
+        fixture.restart();
+        assert_active_and_held(fixture.read(How::Start), &["more", "shop", "x"], &[wants]);
+        fixture.replace_file(has, &origins_toml(&["shop", "more", "most"], 82));
+        let read = fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
         let error = &read.held[0].errors[0];
         assert!(
             error.file.ends_with(wants),
-            "its own line is named: {error}"
+            "the error must refer to the rejected file: {error}"
         );
         assert_eq!(read.origins.origins.names.len(), 4);
     }
 }
 
 #[test]
-fn whoever_waits_for_more_than_a_quota_holds_up_nobody_within_it() {
-    let of = |names: &[&str], port| format!("[defaults]\ntenant = \"t\"\n{}", origins(names, port));
-    let mut bed = Bed::new(&[
+fn a_file_over_the_quota_does_not_block_changes_within_it() {
+    let of =
+        |names: &[&str], port| format!("[defaults]\ntenant = \"t\"\n{}", origins_toml(names, port));
+    let mut fixture = Fixture::new(&[
         ("a.toml", of(&["a1", "a2"], 80)),
         ("b.toml", of(&["b1", "b2"], 80)),
     ]);
-    let file = bed.dir.path().join("agent.toml");
+    let file = fixture.dir.path().join("agent.toml");
     let text = fs::read_to_string(&file).unwrap() + "[tenants.t]\nchecks_max = 4\n";
     fs::write(&file, text).unwrap();
-    bed.agent = AgentConfig::load(&file).unwrap();
-    is(bed.read(How::Start), &["a1", "a2", "b1", "b2"], &[]);
-    bed.write("a.toml", &of(&["a1", "a2", "a3"], 80));
-    is(bed.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
-    bed.write("b.toml", &of(&["b1", "b2"], 81));
-    is(bed.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
-    bed.restart();
-    is(bed.read(How::Start), &["a1", "a2", "b1", "b2"], &["a.toml"]);
-    // Room is made, and who waited has it.
-    bed.write("b.toml", &of(&["b1"], 81));
-    is(bed.read(RELOAD), &["a1", "a2", "a3", "b1"], &[]);
+    fixture.agent = AgentConfig::load(&file).unwrap();
+    assert_active_and_held(fixture.read(How::Start), &["a1", "a2", "b1", "b2"], &[]);
+    fixture.replace_file("a.toml", &of(&["a1", "a2", "a3"], 80));
+    assert_active_and_held(fixture.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
+    fixture.replace_file("b.toml", &of(&["b1", "b2"], 81));
+    assert_active_and_held(fixture.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
+    fixture.restart();
+    assert_active_and_held(
+        fixture.read(How::Start),
+        &["a1", "a2", "b1", "b2"],
+        &["a.toml"],
+    );
+    // Once the other file frees some of the quota, the rejected change is applied.
+    fixture.replace_file("b.toml", &of(&["b1"], 81));
+    assert_active_and_held(fixture.read(RELOAD), &["a1", "a2", "a3", "b1"], &[]);
 }
 
 /// Returns an origin with `addresses = "each"`.
-fn per_address(name: &str) -> String {
+fn per_address_origin_toml(name: &str) -> String {
     format!("[[origin]]\nname = \"{name}\"\naddress = \"shop.example:80\"\naddresses = \"each\"\n")
 }
 
 #[test]
 fn a_file_cannot_take_the_name_of_another_files_address_entry() {
     let entry = "shop/192.0.2.1:80";
-    let (expanding, fixed) = (per_address("shop"), origins(&[entry], 80));
+    let (expanding, fixed) = (per_address_origin_toml("shop"), origins_toml(&[entry], 80));
     for (first, name, second) in [(&expanding, "shop", &fixed), (&fixed, entry, &expanding)] {
-        let mut bed = Bed::new(&[("m.toml", first.clone())]);
-        is(bed.read(How::Start), &[name], &[]);
+        let mut fixture = Fixture::new(&[("m.toml", first.clone())]);
+        assert_active_and_held(fixture.read(How::Start), &[name], &[]);
         // The first file keeps its names although it changes too, and sorts later.
-        bed.write("a.toml", second);
-        bed.write("m.toml", &(first.clone() + &origins(&["z"], 80)));
-        is(bed.read(RELOAD), &[name, "z"], &["a.toml"]);
-        bed.restart();
-        is(bed.read(How::Start), &[name, "z"], &["a.toml"]);
+        fixture.replace_file("a.toml", second);
+        fixture.replace_file("m.toml", &(first.clone() + &origins_toml(&["z"], 80)));
+        assert_active_and_held(fixture.read(RELOAD), &[name, "z"], &["a.toml"]);
+        fixture.restart();
+        assert_active_and_held(fixture.read(How::Start), &[name, "z"], &["a.toml"]);
     }
 }
 
 #[test]
 fn a_quota_counts_the_most_address_entries_that_an_origin_can_have() {
     for key in ["checks_max", "probes_per_s_max"] {
-        let mut bed = Bed::new(&[("a.toml", per_address("a"))]);
-        let text = fs::read_to_string(&bed.agent.file).unwrap();
+        let mut fixture = Fixture::new(&[("a.toml", per_address_origin_toml("a"))]);
+        let text = fs::read_to_string(&fixture.agent.file).unwrap();
         fs::write(
-            &bed.agent.file,
+            &fixture.agent.file,
             format!("{text}[tenants.default]\n{key} = 64\n"),
         )
         .unwrap();
-        bed.agent = AgentConfig::load(&bed.agent.file).unwrap();
-        is(bed.read(How::Start), &["a"], &[]);
-        bed.write("a.toml", &(per_address("a") + &origins(&["b"], 80)));
-        is(bed.read(RELOAD), &["a"], &["a.toml"]);
+        fixture.agent = AgentConfig::load(&fixture.agent.file).unwrap();
+        assert_active_and_held(fixture.read(How::Start), &["a"], &[]);
+        fixture.replace_file(
+            "a.toml",
+            &(per_address_origin_toml("a") + &origins_toml(&["b"], 80)),
+        );
+        assert_active_and_held(fixture.read(RELOAD), &["a"], &["a.toml"]);
     }
 }

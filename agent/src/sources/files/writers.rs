@@ -7,27 +7,29 @@ use std::time::{Duration, Instant};
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 
-/// Folders that are watched. Files of more are judged by two looks alone.
-const FOLDERS: usize = 1_024;
+/// The maximum number of watched directories. A file in any further directory counts as stable once
+/// two polls agree.
+const WATCHED_DIRECTORIES_MAX: usize = 1_024;
 
-/// A file that was written, was not closed, and was left alone for so long,
-/// counts: somebody forgot the descriptor.
-const FORGOTTEN: Duration = Duration::from_secs(30);
+/// The idle time after which a modified file counts as complete although it is still open. Its
+/// writer has probably leaked the descriptor.
+const IDLE_WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Files that somebody writes at the moment, where the kernel tells.
+/// Tracks the files that are being written, as far as inotify reports them.
 #[derive(Debug)]
 pub(crate) struct Writers {
     inotify: Option<Inotify>,
     folders: HashMap<WatchDescriptor, PathBuf>,
     watched: HashSet<PathBuf>,
-    /// By real path: when it was last written.
+    /// The time of the last write to each unclosed file, by canonical path.
     open: HashMap<PathBuf, Instant>,
-    /// Taken away under one name, and not yet seen under another.
+    /// The last write times of unclosed files that are being renamed, by inotify cookie.
     moving: HashMap<u32, Instant>,
 }
 
 impl Writers {
-    /// Watches nothing yet. Without inotify nobody is ever seen writing.
+    /// Creates a tracker without watches. If inotify is unavailable, no file is ever reported as
+    /// being written.
     pub(crate) fn new() -> Self {
         Self {
             inotify: Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok(),
@@ -38,15 +40,17 @@ impl Writers {
         }
     }
 
-    /// Watches the folders of these files from now on too, those that links
-    /// lead to among them.
-    pub(crate) fn watch<'a>(&mut self, files: impl IntoIterator<Item = &'a Path>) {
+    /// Starts watching the directories that contain `files`, after resolving symlinks.
+    pub(crate) fn watch_parent_directories<'a>(
+        &mut self,
+        files: impl IntoIterator<Item = &'a Path>,
+    ) {
         for file in files {
-            let real = real(file);
+            let real = resolve_symlinks(file);
             let Some(folder) = real.parent() else {
                 continue;
             };
-            if self.watched.contains(folder) || self.watched.len() >= FOLDERS {
+            if self.watched.contains(folder) || self.watched.len() >= WATCHED_DIRECTORIES_MAX {
                 continue;
             }
             let what = AddWatchFlags::IN_MODIFY
@@ -65,23 +69,25 @@ impl Writers {
         }
     }
 
-    /// Takes in what has happened until now.
-    pub(crate) fn update(&mut self) {
+    /// Processes all queued inotify events, and forgets writers that have been idle for too long.
+    pub(crate) fn process_events(&mut self) {
         self.moving.clear();
         while let Some(Ok(events)) = self.inotify.as_ref().map(Inotify::read_events) {
             if events.is_empty() {
                 break;
             }
             for event in events {
-                self.take(event);
+                self.handle_event(event);
             }
         }
-        self.open.retain(|_, written| written.elapsed() < FORGOTTEN);
+        self.open
+            .retain(|_, written| written.elapsed() < IDLE_WRITER_TIMEOUT);
     }
 
-    fn take(&mut self, event: InotifyEvent) {
+    fn handle_event(&mut self, event: InotifyEvent) {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-            // What was missed cannot be known; two looks still guard.
+            // Events were lost, so the state is unknown. Requiring two identical polls still
+            // applies.
             self.open.clear();
             return;
         }
@@ -94,7 +100,7 @@ impl Writers {
         let (Some(folder), Some(name)) = (self.folders.get(&event.wd), event.name) else {
             return;
         };
-        let path = at(folder, name);
+        let path = join_path(folder, name);
         if event.mask.contains(AddWatchFlags::IN_MODIFY) {
             self.open.insert(path, Instant::now());
         } else if event.mask.contains(AddWatchFlags::IN_MOVED_FROM) {
@@ -107,23 +113,24 @@ impl Writers {
                 self.open.insert(path, written);
             }
         } else {
-            // Closed by who wrote it, or gone.
+            // The file was closed by its writer or deleted.
             self.open.remove(&path);
         }
     }
 
-    /// Whether somebody has written it and not closed it yet.
+    /// Returns whether the file at `path` has been modified but not yet closed.
     pub(crate) fn is_writing(&self, path: &Path) -> bool {
-        !self.open.is_empty() && self.open.contains_key(&real(path))
+        !self.open.is_empty() && self.open.contains_key(&resolve_symlinks(path))
     }
 }
 
-fn at(folder: &Path, name: OsString) -> PathBuf {
+fn join_path(folder: &Path, name: OsString) -> PathBuf {
     folder.join(name)
 }
 
-/// Where the links lead; the path itself if nothing is there.
-fn real(path: &Path) -> PathBuf {
+/// Returns the canonical form of `path`. If the file is missing, only its directory is resolved,
+/// and if that is missing too, `path` is returned unchanged.
+fn resolve_symlinks(path: &Path) -> PathBuf {
     if let Ok(real) = path.canonicalize() {
         return real;
     }
@@ -141,28 +148,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_writes_is_seen_until_the_file_is_closed() {
+    fn a_modified_file_counts_as_being_written_until_it_is_closed() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a");
         let link = dir.path().join("link");
         std::fs::write(&file, "one").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
         let mut writers = Writers::new();
-        writers.watch([link.as_path()]);
+        writers.watch_parent_directories([link.as_path()]);
         let mut open = std::fs::File::create(&file).unwrap();
-        writers.update();
-        assert!(writers.is_writing(&file), "it was cut to nothing");
-        assert!(writers.is_writing(&link), "by its other name too");
+        writers.process_events();
+        assert!(writers.is_writing(&file), "the file was truncated");
+        assert!(
+            writers.is_writing(&link),
+            "the symlink refers to the same file"
+        );
         open.write_all(b"two").unwrap();
         let moved = dir.path().join("b");
         std::fs::rename(&file, &moved).unwrap();
-        writers.update();
-        assert!(writers.is_writing(&moved), "it was moved meanwhile");
+        writers.process_events();
+        assert!(writers.is_writing(&moved), "the open file was renamed");
         drop(open);
-        writers.update();
+        writers.process_events();
         assert!(!writers.is_writing(&moved));
         std::fs::write(&moved, "three").unwrap();
-        writers.update();
+        writers.process_events();
         assert!(!writers.is_writing(&moved));
     }
 }

@@ -45,7 +45,7 @@ struct Host {
 pub(super) fn list_servers(socket: &ProxySocket) -> Result<Vec<Server>, FetchError> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build();
-    let runtime = runtime.map_err(|error| request_failed(&error))?;
+    let runtime = runtime.map_err(|error| request_error(&error))?;
     let body = runtime.block_on(async {
         let body = tokio::time::timeout(ENVOY_TIMEOUT, get_clusters(socket)).await;
         body.map_err(|_| {
@@ -53,21 +53,21 @@ pub(super) fn list_servers(socket: &ProxySocket) -> Result<Vec<Server>, FetchErr
             FetchError::new(what, "check whether Envoy is stopped or overloaded")
         })?
     })?;
-    parse(&body).map_err(|error| {
+    parse_clusters(&body).map_err(|error| {
         let what = format!("the response to /clusters is not a list of clusters: {error}");
         FetchError::new(what, CHECK_SOCKET)
     })
 }
 
 async fn get_clusters(socket: &ProxySocket) -> Result<Bytes, FetchError> {
-    let (_, state) = get(socket, "/ready").await?;
+    let (_, state) = http_get(socket, "/ready").await?;
     if state.trim_ascii().ends_with(b"INITIALIZING") {
         return Err(FetchError::new(
             "Envoy is still initializing, so its list of hosts may be incomplete",
             "if this persists, check Envoy's connection to its control plane",
         ));
     }
-    match get(socket, "/clusters?format=json").await? {
+    match http_get(socket, "/clusters?format=json").await? {
         (StatusCode::OK, body) => Ok(body),
         (status, _) => Err(FetchError::new(
             format!("the response to /clusters has status {}", status.as_u16()),
@@ -77,17 +77,21 @@ async fn get_clusters(socket: &ProxySocket) -> Result<Bytes, FetchError> {
 }
 
 /// Connects directly to `socket`. An HTTP proxy in the environment does not apply.
-async fn get(socket: &ProxySocket, path: &str) -> Result<(StatusCode, Bytes), FetchError> {
+async fn http_get(socket: &ProxySocket, path: &str) -> Result<(StatusCode, Bytes), FetchError> {
     let response = async {
         match socket {
-            ProxySocket::Unix(file) => exchange(UnixStream::connect(file).await?, path).await,
-            ProxySocket::Tcp(address) => exchange(TcpStream::connect(address).await?, path).await,
+            ProxySocket::Unix(file) => {
+                send_get_request(UnixStream::connect(file).await?, path).await
+            }
+            ProxySocket::Tcp(address) => {
+                send_get_request(TcpStream::connect(address).await?, path).await
+            }
         }
     };
-    response.await.map_err(|error| request_failed(&*error))
+    response.await.map_err(|error| request_error(&*error))
 }
 
-async fn exchange(
+async fn send_get_request(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     path: &str,
 ) -> Result<(StatusCode, Bytes), Box<dyn Error>> {
@@ -100,11 +104,11 @@ async fn exchange(
     Ok((status, body))
 }
 
-fn request_failed(error: &dyn Error) -> FetchError {
+fn request_error(error: &dyn Error) -> FetchError {
     FetchError::new(format!("the request failed: {error}"), CHECK_SOCKET)
 }
 
-fn parse(body: &[u8]) -> serde_json::Result<Vec<Server>> {
+fn parse_clusters(body: &[u8]) -> serde_json::Result<Vec<Server>> {
     let mut servers = Vec::new();
     for cluster in serde_json::from_slice::<Clusters>(body)?.cluster_statuses {
         for Host { address } in cluster.host_statuses {

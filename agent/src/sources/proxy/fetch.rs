@@ -20,15 +20,15 @@ impl Fetcher for ProxyFetcher {
     const THREAD: &'static str = "origins-proxy";
     const PROVIDER: &'static str = "the proxy";
 
-    fn describe(proxy: &ProxySource) -> (&'static str, String) {
+    fn kind_and_address(proxy: &ProxySource) -> (&'static str, String) {
         (proxy.kind.key(), proxy.to_string())
     }
 
-    fn interval(proxy: &ProxySource) -> Duration {
+    fn poll_interval(proxy: &ProxySource) -> Duration {
         proxy.every
     }
 
-    fn invalidate(&mut self) {
+    fn invalidate_cache(&mut self) {
         self.previous = None;
     }
 
@@ -45,7 +45,7 @@ impl Fetcher for ProxyFetcher {
         if self.previous.as_ref() == Some(&servers) {
             return Ok(None);
         }
-        let notices = servers::convert(&servers, &proxy.pools, file)?;
+        let notices = servers::convert_to_origins(&servers, &proxy.pools, file)?;
         self.previous = Some(servers);
         Ok(Some(notices))
     }

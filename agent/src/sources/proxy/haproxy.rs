@@ -29,11 +29,11 @@ pub(super) fn list_servers(proxy: &ProxySource) -> Result<Vec<Server>, FetchErro
         other => FetchError::new(other.to_string(), "check origins.proxy.socket"),
     })?;
     let servers = servers.into_iter().filter(|it| !it.is_placeholder);
-    let servers = servers.map(|server| convert(server, proxy.name_by_address));
+    let servers = servers.map(|server| convert_server(server, proxy.name_by_address));
     Ok(servers.collect())
 }
 
-fn convert(server: ListedServer, name_by_address: bool) -> Server {
+fn convert_server(server: ListedServer, name_by_address: bool) -> Server {
     let has_check_endpoint = server.check_ip.is_some() || server.check_port.is_some();
     let mut endpoint = match server.check_ip.or(server.ip) {
         _ if server.is_malformed => Err("HAProxy's description of the server is malformed"),

@@ -37,25 +37,25 @@ impl FollowedProxies {
     }
 
     /// Returns the origins file of `proxy`, which does not depend on the order of the sections.
-    fn file_of(&self, proxy: &ProxySource) -> PathBuf {
+    fn origins_file_path(&self, proxy: &ProxySource) -> PathBuf {
         let hash = xxhash_rust::xxh3::xxh3_64(proxy.socket_text.as_bytes());
         let name = format!("{}.{}-{hash:016x}.toml", self.node, proxy.kind.key());
         self.state_dir.join(name)
     }
 
-    fn pollers(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Poller<ProxyFetcher>>> {
+    fn lock_pollers(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Poller<ProxyFetcher>>> {
         self.pollers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl OriginSource for FollowedProxies {
-    fn key(&self) -> &'static str {
+    fn kind_key(&self) -> &'static str {
         "proxy"
     }
 
     fn generated_files(&self, agent: &AgentConfig) -> Vec<PathBuf> {
         let proxies = agent.proxy_sources.iter();
-        proxies.map(|proxy| self.file_of(proxy)).collect()
+        proxies.map(|proxy| self.origins_file_path(proxy)).collect()
     }
 
     fn is_polled(&self) -> bool {
@@ -63,7 +63,7 @@ impl OriginSource for FollowedProxies {
     }
 
     fn configure(&self, agent: &AgentConfig) -> io::Result<()> {
-        let mut pollers = self.pollers();
+        let mut pollers = self.lock_pollers();
         let files = self.generated_files(agent);
         for (_, removed) in pollers.iter().filter(|(file, _)| !files.contains(file)) {
             removed.configure(None, &agent.defaults)?;
@@ -77,13 +77,13 @@ impl OriginSource for FollowedProxies {
         Ok(())
     }
 
-    fn label(&self, file: &Path) -> Option<String> {
-        self.pollers().get(file)?.label()
+    fn source_label(&self, file: &Path) -> Option<String> {
+        self.lock_pollers().get(file)?.provider_address()
     }
 
-    fn report(&self, active: &ActiveFile, status: &mut Status) {
-        if let Some(poller) = self.pollers().get(&active.path) {
-            poller.report(active, status);
+    fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
+        if let Some(poller) = self.lock_pollers().get(&active.path) {
+            poller.add_to_status(active, status);
         }
     }
 }

@@ -32,14 +32,18 @@ pub(super) struct Endpoint {
 /// # Errors
 ///
 /// A template refers to a file that is missing or invalid.
-pub(super) fn convert(
+pub(super) fn convert_to_origins(
     servers: &[Server],
     templates: &[PoolTemplate],
     file: &mut GeneratedFile<'_>,
 ) -> Result<Notices, FetchError> {
     for template in templates.iter().filter(|it| !it.skip) {
         template.validate(file).map_err(|error| {
-            let what = format!("the template for {}: {}", patterns(template), error.what);
+            let what = format!(
+                "the template for {}: {}",
+                format_patterns(template),
+                error.what
+            );
             FetchError::new(what, error.hint)
         })?;
     }
@@ -54,22 +58,22 @@ pub(super) fn convert(
         let template = &templates[index];
         for server in servers.iter().filter(|_| !template.skip) {
             let name = format!("{pool}/{}", server.name);
-            let inserted = origin_of(server, template, file).and_then(|origin| {
+            let inserted = build_origin(server, template, file).and_then(|origin| {
                 let remedy = "rename the pool or the server in the proxy";
                 (file.insert(&name, origin)).map_err(|cause| (cause, remedy.to_owned()))
             });
             match inserted {
                 Ok(()) => drop(pools.insert(pool.clone())),
-                Err((cause, remedy)) => notices.skip(&name, &cause, &remedy),
+                Err((cause, remedy)) => notices.record_skipped_target(&name, &cause, &remedy),
             }
         }
     }
     for (template, is_used) in templates.iter().zip(is_used) {
         if !is_used && !template.skip {
-            notices.warn(&format!(
+            notices.record_warning(&format!(
                 "the template for {} applies to no server; compare its patterns with the proxy's \
                  pools and with the preceding templates",
-                patterns(template)
+                format_patterns(template)
             ));
         }
     }
@@ -78,7 +82,7 @@ pub(super) fn convert(
 }
 
 /// Returns the origin of `server`, or else the cause and the remedy.
-fn origin_of(
+fn build_origin(
     server: &Server,
     template: &PoolTemplate,
     file: &GeneratedFile<'_>,
@@ -101,7 +105,7 @@ fn origin_of(
     Ok(origin)
 }
 
-fn patterns(template: &PoolTemplate) -> String {
+fn format_patterns(template: &PoolTemplate) -> String {
     let patterns = template.patterns.iter();
     let patterns: Vec<_> = patterns.map(|it| format!("{:?}", it.as_str())).collect();
     patterns.join(", ")

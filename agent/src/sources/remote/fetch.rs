@@ -35,15 +35,15 @@ impl Fetcher for RemoteFetcher {
     const THREAD: &'static str = "origins-url";
     const PROVIDER: &'static str = "the control plane";
 
-    fn describe(remote: &Remote) -> (&'static str, String) {
+    fn kind_and_address(remote: &Remote) -> (&'static str, String) {
         ("remote", remote.url.to_string())
     }
 
-    fn interval(remote: &Remote) -> Duration {
+    fn poll_interval(remote: &Remote) -> Duration {
         remote.every
     }
 
-    fn delay(&self, remote: &Remote) -> Duration {
+    fn remaining_retry_delay(&self, remote: &Remote) -> Duration {
         match &self.not_before {
             Some((url, until)) if *url == remote.url => {
                 until.saturating_duration_since(Instant::now())
@@ -52,7 +52,7 @@ impl Fetcher for RemoteFetcher {
         }
     }
 
-    fn invalidate(&mut self) {
+    fn invalidate_cache(&mut self) {
         (self.tag, self.body_hash) = (None, None);
     }
 
@@ -62,7 +62,7 @@ impl Fetcher for RemoteFetcher {
         file: &mut GeneratedFile<'_>,
     ) -> Result<Option<Notices>, FetchError> {
         self.not_before = None;
-        let mut response = self.request(remote)?;
+        let mut response = self.send_request(remote)?;
         match response.status().as_u16() {
             200 => {}
             304 if self.tag.is_some() => return Ok(None),
@@ -76,10 +76,11 @@ impl Fetcher for RemoteFetcher {
         let body = response.body_mut().with_config().limit(BODY_BYTES);
         let body = body.read_to_vec().map_err(|error| {
             let what = format!("failed to read the response: {error}");
-            FetchError::new(what, transport_hint(&error))
+            FetchError::new(what, hint_for_transport_error(&error))
         })?;
         let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
-        let notices = (self.body_hash != body_hash).then(|| groups::convert(&body, remote, file));
+        let notices =
+            (self.body_hash != body_hash).then(|| groups::convert_response(&body, remote, file));
         let notices = notices.transpose();
         let notices = notices.map_err(|what| FetchError::new(what, CORRECT_RESPONSE))?;
         (self.tag, self.body_hash) = (tag, body_hash);
@@ -88,7 +89,7 @@ impl Fetcher for RemoteFetcher {
 }
 
 impl RemoteFetcher {
-    fn request(&self, remote: &Remote) -> Result<Response<ureq::Body>, FetchError> {
+    fn send_request(&self, remote: &Remote) -> Result<Response<ureq::Body>, FetchError> {
         let roots = remote.roots();
         let roots =
             roots.map_err(|error| FetchError::new(error.to_string(), "correct probe.tls_roots"))?;
@@ -108,7 +109,7 @@ impl RemoteFetcher {
         };
         request.send().map_err(|error| {
             let hint = match &error {
-                HttpError::Transport { cause, .. } => transport_hint(cause),
+                HttpError::Transport { cause, .. } => hint_for_transport_error(cause),
                 HttpError::Redirect { .. } => "set origins.remote.url to the final URL",
             };
             FetchError::new(error.to_string(), hint)
@@ -128,7 +129,7 @@ fn status_error(status: u16) -> FetchError {
     FetchError::new(format!("the server responded with status {status}"), hint)
 }
 
-fn transport_hint(error: &ureq::Error) -> &'static str {
+fn hint_for_transport_error(error: &ureq::Error) -> &'static str {
     const UNTRUSTED: &str =
         "check the control plane's TLS certificate, and add its CA to probe.tls_roots";
     match error {

@@ -22,7 +22,7 @@ const LONG_KEY_BYTES: usize = 8;
 /// # Errors
 ///
 /// `body` is not a list of target groups.
-pub(super) fn convert(
+pub(super) fn convert_response(
     body: &[u8],
     remote: &Remote,
     file: &mut GeneratedFile<'_>,
@@ -31,12 +31,12 @@ pub(super) fn convert(
     let known_keys = origin_keys();
     // Groups with the same name are merged.
     let mut by_name = BTreeMap::<Option<String>, Vec<_>>::new();
-    for group in response::parse(body, &mut notices)? {
+    for group in response::parse_target_groups(body, &mut notices)? {
         if group.targets.is_empty() {
             continue;
         }
         let name = group_name(&group.labels, remote, &mut notices);
-        let keys = keys_of(group.labels, &known_keys, remote, &mut notices);
+        let keys = labels_to_origin_keys(group.labels, &known_keys, remote, &mut notices);
         let mut converter = Converter {
             file,
             default_port: remote.default_port,
@@ -45,10 +45,12 @@ pub(super) fn convert(
         let targets = by_name.entry(name).or_default();
         for target in &group.targets {
             match &keys {
-                Ok(keys) => targets.extend(converter.convert(target, keys)),
+                Ok(keys) => targets.extend(converter.convert_target(target, keys)),
                 Err(cause) => {
                     let shown = target.rsplit('@').next().unwrap_or_default();
-                    converter.notices.skip(shown, cause, CORRECT_RESPONSE);
+                    converter
+                        .notices
+                        .record_skipped_target(shown, cause, CORRECT_RESPONSE);
                 }
             }
         }
@@ -73,7 +75,7 @@ fn add_group(
     targets.sort_by(|a, b| (&a.0, a.1.text()).cmp(&(&b.0, b.1.text())));
     targets.dedup_by(|(target, origin), (kept, kept_origin)| {
         if target == kept && !origin.has_checks_of(kept_origin) {
-            notices.skip(
+            notices.record_skipped_target(
                 target,
                 "another group defines a different check for this target under the same name",
                 "give the groups different names with a name label or origins.remote.name",
@@ -87,7 +89,11 @@ fn add_group(
         let member = group.map_or_else(|| target.clone(), |group| format!("{group}/{target}"));
         match file.insert(only_name.unwrap_or(&member), origin) {
             Ok(()) => members.push(member),
-            Err(cause) => notices.skip(&target, &cause, "change the name of the target's group"),
+            Err(cause) => notices.record_skipped_target(
+                &target,
+                &cause,
+                "change the name of the target's group",
+            ),
         }
     }
     if let Some(group) = group {
@@ -108,7 +114,7 @@ fn group_name(
     };
     match remote.name.as_ref().map(|name| name.render(value_of)) {
         Some(Ok(name)) => return Some(name),
-        Some(Err(label)) => notices.warn(&format!(
+        Some(Err(label)) => notices.record_warning(&format!(
             "a group lacks the label {label:?}, so origins.remote.name does not apply to it; the \
              group is named by its name label or by its targets"
         )),
@@ -119,7 +125,7 @@ fn group_name(
 }
 
 /// Returns the labels that are origin keys. Warns about labels that resemble a key.
-fn keys_of(
+fn labels_to_origin_keys(
     mut labels: Map<String, Json>,
     known_keys: &[&str],
     remote: &Remote,
@@ -132,8 +138,8 @@ fn keys_of(
             return !RESERVED_KEYS.contains(&label.as_str());
         }
         let is_used = remote.name.as_ref().is_some_and(|name| name.uses(label));
-        if !is_used && let Some(key) = similar_key(label, known_keys) {
-            notices.warn(&format!(
+        if !is_used && let Some(key) = find_similar_key(label, known_keys) {
+            notices.record_warning(&format!(
                 "ignored the label {label:?}, which resembles the origin key \"{key}\"; correct \
                  its spelling, or add it to origins.remote.ignore_labels"
             ));
@@ -148,7 +154,7 @@ fn keys_of(
 }
 
 /// Returns the key that `label` is probably a misspelling of.
-fn similar_key<'a>(label: &str, known_keys: &[&'a str]) -> Option<&'a str> {
+fn find_similar_key<'a>(label: &str, known_keys: &[&'a str]) -> Option<&'a str> {
     if label.starts_with("__") {
         return None;
     }

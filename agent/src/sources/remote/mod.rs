@@ -28,12 +28,17 @@ impl RemoteSource {
 }
 
 impl OriginSource for RemoteSource {
-    fn key(&self) -> &'static str {
+    fn kind_key(&self) -> &'static str {
         "remote"
     }
 
     fn generated_files(&self, agent: &AgentConfig) -> Vec<PathBuf> {
-        Vec::from_iter(agent.remote.as_ref().map(|_| self.0.file().to_owned()))
+        Vec::from_iter(
+            agent
+                .remote
+                .as_ref()
+                .map(|_| self.0.output_path().to_owned()),
+        )
     }
 
     fn is_polled(&self) -> bool {
@@ -44,12 +49,12 @@ impl OriginSource for RemoteSource {
         self.0.configure(agent.remote.as_ref(), &agent.defaults)
     }
 
-    fn label(&self, _file: &Path) -> Option<String> {
-        self.0.label()
+    fn source_label(&self, _file: &Path) -> Option<String> {
+        self.0.provider_address()
     }
 
-    fn report(&self, active: &ActiveFile, status: &mut Status) {
-        status.origins_remote = self.0.report(active, status).map(|it| RemoteStatus {
+    fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
+        status.origins_remote = self.0.add_to_status(active, status).map(|it| RemoteStatus {
             url: it.source.clone(),
             origins: it.origins,
             answered_ms: it.answered_ms,

@@ -20,7 +20,10 @@ pub(super) struct TargetGroup {
 /// # Errors
 ///
 /// `body` is neither a JSON list nor `null`.
-pub(super) fn parse(body: &[u8], notices: &mut Notices) -> Result<Vec<TargetGroup>, String> {
+pub(super) fn parse_target_groups(
+    body: &[u8],
+    notices: &mut Notices,
+) -> Result<Vec<TargetGroup>, String> {
     let text = String::from_utf8_lossy(body);
     // RFC 8259, section 8.1, allows a parser to ignore a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
@@ -40,7 +43,7 @@ pub(super) fn parse(body: &[u8], notices: &mut Notices) -> Result<Vec<TargetGrou
 fn parse_group(value: Value, number: usize, notices: &mut Notices) -> Option<TargetGroup> {
     let position = format!("group {number}");
     let Value::Object(fields) = value else {
-        notices.skip(&position, "it is not a JSON object", CORRECT_RESPONSE);
+        notices.record_skipped_target(&position, "it is not a JSON object", CORRECT_RESPONSE);
         return None;
     };
     let mut group = TargetGroup::default();
@@ -52,7 +55,7 @@ fn parse_group(value: Value, number: usize, notices: &mut Notices) -> Option<Tar
                 for target in targets {
                     match target {
                         Value::String(text) => group.targets.push(text.trim().to_owned()),
-                        _ => notices.skip(
+                        _ => notices.record_skipped_target(
                             &format!("a target of {position}"),
                             "it is not a string",
                             CORRECT_RESPONSE,
@@ -62,10 +65,10 @@ fn parse_group(value: Value, number: usize, notices: &mut Notices) -> Option<Tar
             }
             ("targets" | "labels", _) => {
                 let cause = "\"targets\" must be a list, and \"labels\" must be an object";
-                notices.skip(&position, cause, CORRECT_RESPONSE);
+                notices.record_skipped_target(&position, cause, CORRECT_RESPONSE);
                 return None;
             }
-            _ => notices.warn(&format!(
+            _ => notices.record_warning(&format!(
                 "ignored the field {field:?}; a group has only \"targets\" and \"labels\""
             )),
         }

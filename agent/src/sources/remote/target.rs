@@ -22,7 +22,11 @@ type Invalid = (String, String);
 
 impl Converter<'_> {
     /// Returns the name and the origin of `target`, whose group has the origin keys `keys`.
-    pub(super) fn convert(&mut self, target: &str, keys: &Table) -> Option<(String, ValidOrigin)> {
+    pub(super) fn convert_target(
+        &mut self,
+        target: &str,
+        keys: &Table,
+    ) -> Option<(String, ValidOrigin)> {
         let authority = target.split_once("://").map_or(target, |(_, rest)| rest);
         let authority = authority.split(['/', '?', '#']).next().unwrap_or_default();
         let result = if authority.contains('@') {
@@ -35,14 +39,16 @@ impl Converter<'_> {
         } else if let Some(host) = host_without_port(target) {
             self.convert_host(target, &host, keys)
         } else {
-            self.origin_at(target.to_owned(), keys.clone())
+            self.build_origin(target.to_owned(), keys.clone())
         };
         let shown = target.rsplit('@').next().unwrap_or_default();
-        let report = |(cause, remedy): Invalid| self.notices.skip(shown, &cause, &remedy);
+        let report =
+            |(cause, remedy): Invalid| self.notices.record_skipped_target(shown, &cause, &remedy);
         result.map_err(report).ok()
     }
 
-    /// The URL provides the address and the path. Its scheme is the kind, unless a label sets one.
+    /// Converts a URL target, which provides the address and the path. The URL's scheme is the
+    /// check's kind, unless a label sets one.
     fn convert_url(
         &mut self,
         text: &str,
@@ -59,11 +65,12 @@ impl Converter<'_> {
             keys.insert("path".to_owned(), path.into());
         }
         let address = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
-        let (_, origin) = self.origin_at(address, keys)?;
+        let (_, origin) = self.build_origin(address, keys)?;
         Ok((text.to_owned(), origin))
     }
 
-    /// Uses `default_port`, or else the standard port of the check's kind.
+    /// Converts a target without a port, using `default_port` or else the standard port of the
+    /// check's kind.
     fn convert_host(
         &mut self,
         target: &str,
@@ -71,15 +78,15 @@ impl Converter<'_> {
         keys: &Table,
     ) -> Result<(String, ValidOrigin), Invalid> {
         // An ICMP check has no port.
-        if let Ok(converted) = self.origin_at(target.to_owned(), keys.clone()) {
+        if let Ok(converted) = self.build_origin(target.to_owned(), keys.clone()) {
             return Ok(converted);
         }
         // The kind can come from `[defaults]`, so it is known only after a validation.
         let port = self.default_port.unwrap_or(80);
-        let (address, origin) = self.origin_at(format!("{host}:{port}"), keys.clone())?;
+        let (address, origin) = self.build_origin(format!("{host}:{port}"), keys.clone())?;
         match self.default_port.or(usual_port(origin.kind)) {
             Some(wanted) if wanted == port => Ok((address, origin)),
-            Some(wanted) => self.origin_at(format!("{host}:{wanted}"), keys.clone()),
+            Some(wanted) => self.build_origin(format!("{host}:{wanted}"), keys.clone()),
             None => Err((
                 format!("a {} check needs a port", origin.kind),
                 "add the port to the target, or set origins.remote.default_port".to_owned(),
@@ -89,7 +96,7 @@ impl Converter<'_> {
 
     /// Returns `address` and its origin. Drops the keys that must have been meant for another
     /// consumer of the response, because their names are common as labels.
-    fn origin_at(
+    fn build_origin(
         &mut self,
         address: String,
         mut keys: Table,
@@ -109,10 +116,10 @@ impl Converter<'_> {
                 continue;
             }
             let remedy = format!("add \"{label}\" to origins.remote.ignore_labels");
-            if !is_foreign(&label, &value, &error) {
+            if !is_unrelated_label(&label, &value, &error) {
                 return Err((error.what, format!("{}, or {remedy}", error.hint)));
             }
-            self.notices.warn(&format!(
+            self.notices.record_warning(&format!(
                 "ignored the label \"{label}\" where it is not valid as an origin key; correct the \
                  label, or {remedy}"
             ));
@@ -121,7 +128,7 @@ impl Converter<'_> {
 }
 
 /// Returns whether the `label` that caused `error` can be dropped without changing the check.
-fn is_foreign(label: &str, value: &Value, error: &InvalidOrigin) -> bool {
+fn is_unrelated_label(label: &str, value: &Value, error: &InvalidOrigin) -> bool {
     error.is_inapplicable_key() || (matches!(label, "version" | "check") && value.is_str())
 }
 

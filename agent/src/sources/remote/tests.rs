@@ -8,7 +8,7 @@ use watchfire_config::generated::GeneratedFile;
 use watchfire_config::{AgentConfig, FileOrigins, OriginSet, Source, merge, parse};
 use watchfire_wire::CheckId;
 
-use super::groups::convert;
+use super::groups::convert_response;
 
 struct Converted {
     set: OriginSet,
@@ -21,13 +21,13 @@ impl Converted {
         self.set.origins.names.keys().map(|it| &**it).collect()
     }
 
-    fn ids(&self, name: &str) -> &[CheckId] {
+    fn check_ids(&self, name: &str) -> &[CheckId] {
         self.set.origins.names[name].ids()
     }
 }
 
 /// Converts `body` with the keys `settings`, and merges the result with the origins file `own`.
-fn load(body: &[u8], settings: &str, own: &str) -> Result<Converted, String> {
+fn convert_and_merge(body: &[u8], settings: &str, own: &str) -> Result<Converted, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("agent.toml");
     let text = format!(
@@ -37,7 +37,7 @@ fn load(body: &[u8], settings: &str, own: &str) -> Result<Converted, String> {
     fs::write(&path, text).unwrap();
     let agent = AgentConfig::load(&path).unwrap();
     let mut file = GeneratedFile::new(&path, &agent.defaults);
-    let notices = convert(body, agent.remote.as_ref().unwrap(), &mut file)?;
+    let notices = convert_response(body, agent.remote.as_ref().unwrap(), &mut file)?;
     let files: [FileOrigins; 2] = [file.render("test"), own.to_owned()].map(|text| {
         let source = Source::from_text(&path, text).unwrap();
         parse(&source, &agent.defaults).unwrap()
@@ -52,14 +52,17 @@ fn load(body: &[u8], settings: &str, own: &str) -> Result<Converted, String> {
     })
 }
 
-fn of(body: &serde_json::Value, settings: &str) -> Converted {
-    load(body.to_string().as_bytes(), settings, "").unwrap()
+fn convert_json(body: &serde_json::Value, settings: &str) -> Converted {
+    convert_and_merge(body.to_string().as_bytes(), settings, "").unwrap()
 }
 
 /// Returns the check IDs of a handwritten origin with `keys`.
-fn ids_of(keys: &str) -> Vec<CheckId> {
+fn check_ids_for_keys(keys: &str) -> Vec<CheckId> {
     let own = format!("origin = [{{ name = \"own\", {keys} }}]\n");
-    load(b"[]", "", &own).unwrap().ids("own").to_vec()
+    convert_and_merge(b"[]", "", &own)
+        .unwrap()
+        .check_ids("own")
+        .to_vec()
 }
 
 /// Prometheus 2.42 accepts each of these responses.
@@ -85,13 +88,13 @@ fn accepts_what_prometheus_accepts() {
         cases.insert(with_labels(labels), 1);
     }
     for (body, count) in cases {
-        let converted = load(&body, "", "").unwrap();
+        let converted = convert_and_merge(&body, "", "").unwrap();
         let body = String::from_utf8_lossy(&body);
         assert_eq!(converted.names(), ["a:1"][..count], "{body}");
         assert_eq!(converted.notices, "", "{body}");
     }
     for body in ["", "<html>", "{}", "[{}"] {
-        let error = load(body.as_bytes(), "", "").err().unwrap();
+        let error = convert_and_merge(body.as_bytes(), "", "").err().unwrap();
         assert!(error.contains("not a JSON list"), "{error}");
     }
 }
@@ -101,10 +104,11 @@ fn a_group_publishes_its_name_and_each_target_without_further_checks() {
     for count in [1, 2, 100] {
         let targets: Vec<_> = (1..=count).map(|it| format!("192.0.2.{it}:80")).collect();
         let labels = json!({"name": "shop", "rise": "3", "headers": {"X-Key": "a"}});
-        let converted = of(&json!([{"targets": targets, "labels": labels}]), "");
-        let expected = ids_of(r#"address = "192.0.2.1:80", rise = 3, headers = { X-Key = "a" }"#);
-        assert_eq!(converted.ids("shop/192.0.2.1:80"), expected);
-        assert_eq!(converted.ids("shop").len(), count);
+        let converted = convert_json(&json!([{"targets": targets, "labels": labels}]), "");
+        let expected =
+            check_ids_for_keys(r#"address = "192.0.2.1:80", rise = 3, headers = { X-Key = "a" }"#);
+        assert_eq!(converted.check_ids("shop/192.0.2.1:80"), expected);
+        assert_eq!(converted.check_ids("shop").len(), count);
         assert_eq!(converted.names().len(), count + 1);
         assert_eq!(converted.set.origins.checks.len(), count);
     }
@@ -118,11 +122,11 @@ fn a_configured_origin_takes_precedence_over_a_derived_name() {
     ]);
     let own = "origin = [{ name = \"two\", address = \"c:1\" }, \
                { name = \"one/a:1\", address = \"c:1\" }]\n";
-    let converted = load(body.to_string().as_bytes(), "", own).unwrap();
+    let converted = convert_and_merge(body.to_string().as_bytes(), "", own).unwrap();
     for (name, address) in [("two", "c:1"), ("one/a:1", "c:1"), ("one", "a:1")] {
         assert_eq!(
-            converted.ids(name),
-            ids_of(&format!("address = {address:?}"))
+            converted.check_ids(name),
+            check_ids_for_keys(&format!("address = {address:?}"))
         );
     }
     assert_eq!(converted.set.shadowed.len(), 2);
@@ -136,7 +140,7 @@ fn the_name_is_built_from_labels_and_groups_of_one_name_are_merged() {
         {"targets": ["a:1"], "labels": {"job": "api", "__meta_dc": "x", "path": "/api"}},
         {"targets": ["c:1"], "labels": {"job": "web"}},
     ]);
-    let converted = of(&body, "name = \"{job}.{__meta_dc}\"");
+    let converted = convert_json(&body, "name = \"{job}.{__meta_dc}\"");
     let expected = [
         "api.x",
         "api.x/a:1",
@@ -171,13 +175,14 @@ fn a_target_can_be_a_url_or_lack_a_port() {
             ", kind = 'icmp'",
         ),
     ] {
-        let converted = of(&json!([{"targets": [target], "labels": labels}]), settings);
-        let expected = ids_of(&format!("address = {name:?}{keys}"));
-        assert_eq!(converted.ids(name), expected, "{target}");
+        let converted = convert_json(&json!([{"targets": [target], "labels": labels}]), settings);
+        let expected = check_ids_for_keys(&format!("address = {name:?}{keys}"));
+        assert_eq!(converted.check_ids(name), expected, "{target}");
     }
-    let converted = of(&json!([{"targets": [url]}]), "default_port = 81");
-    let expected = ids_of("address = 'a.test:443', kind = 'https', path = '/up?full=1'");
-    assert_eq!(converted.ids(url), expected);
+    let converted = convert_json(&json!([{"targets": [url]}]), "default_port = 81");
+    let expected =
+        check_ids_for_keys("address = 'a.test:443', kind = 'https', path = '/up?full=1'");
+    assert_eq!(converted.check_ids(url), expected);
 }
 
 #[test]
@@ -191,7 +196,7 @@ fn an_invalid_target_is_reported_and_affects_no_other() {
         {"targets": "f:1"},
         null,
     ]);
-    let converted = of(&body, "");
+    let converted = convert_json(&body, "");
     let notices = &converted.notices;
     assert_eq!(converted.names(), ["good:1"]);
     assert_eq!((converted.skipped, notices.lines().count()), (12, 12));
@@ -202,9 +207,9 @@ fn an_invalid_target_is_reported_and_affects_no_other() {
 #[test]
 fn the_order_of_the_groups_does_not_decide_between_duplicates() {
     let group = |path| json!({"targets": ["a:1"], "labels": {"path": path}});
-    let one = of(&json!([group("/x"), group("/y"), group("/x")]), "");
-    let other = of(&json!([group("/y"), group("/x")]), "");
-    assert_eq!(one.ids("a:1"), other.ids("a:1"));
+    let one = convert_json(&json!([group("/x"), group("/y"), group("/x")]), "");
+    let other = convert_json(&json!([group("/y"), group("/x")]), "");
+    assert_eq!(one.check_ids("a:1"), other.check_ids("a:1"));
     assert_eq!((one.skipped, other.skipped), (1, 1));
 }
 
@@ -213,11 +218,14 @@ fn a_label_that_resembles_a_key_causes_a_warning_until_it_is_ignored() {
     let labels = json!({"paht": "/", "Rise": "1", "intervall": "1s", "service": "s",
         "version": "7.1", "check": "c", "zone": "z", "role": "r", "instance": "i", "team": "t"});
     let body = json!([{"targets": ["a:1"], "labels": labels}]);
-    let converted = of(&body, "");
-    assert_eq!(converted.ids("a:1"), ids_of("address = 'a:1'"));
+    let converted = convert_json(&body, "");
+    assert_eq!(
+        converted.check_ids("a:1"),
+        check_ids_for_keys("address = 'a:1'")
+    );
     let notices = converted.notices;
     assert_eq!(notices.lines().count(), 6, "{notices}");
     assert!(notices.contains("\"paht\", which resembles the origin key \"path\""));
     let ignored = "ignore_labels = ['paht', 'Rise', 'intervall', 'service', 'version', 'check']";
-    assert_eq!(of(&body, ignored).notices, "");
+    assert_eq!(convert_json(&body, ignored).notices, "");
 }

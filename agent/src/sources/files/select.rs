@@ -10,78 +10,82 @@ use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
 
 use super::candidate::Candidate;
-use super::content::Good;
+use super::content::ValidContent;
 use super::quota;
 
 const ALLOW_REMOVALS: &str = "if the removal is intended, run `watchfire reload --allow-removals`";
 
-/// The set, and what became of each file.
+/// The merged origins, and the outcome for each file.
 pub(super) struct Selection {
     pub(super) set: OriginSet,
     pub(super) candidates: Vec<Candidate>,
 }
 
-/// Decides about all files. Each error holds one file; `judge` says why a check is
-/// not probed here. Origins may leave, however many, if somebody said so.
-pub(super) fn decide(
+/// Selects the content of every file and merges the origins. Each error rejects only one file.
+/// `refusal_for` returns the reason why this agent cannot probe a check, if any. `allow_removals`
+/// disables the limits on removals.
+pub(super) fn select_contents(
     mut candidates: Vec<Candidate>,
     agent: &AgentConfig,
     allow_removals: bool,
-    judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
+    refusal_for: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Selection {
-    quota::hold(&mut candidates, &agent.quotas);
-    let mut set = settle_conflicts(&mut candidates, judge);
-    if !allow_removals && guard_pools(&mut candidates, agent) {
-        set = settle_conflicts(&mut candidates, judge);
+    quota::reject_over_quota(&mut candidates, &agent.quotas);
+    let mut set = merge_resolving_conflicts(&mut candidates, refusal_for);
+    if !allow_removals && reject_excessive_pool_removals(&mut candidates, agent) {
+        set = merge_resolving_conflicts(&mut candidates, refusal_for);
     }
-    if !allow_removals && guard(&mut candidates, &set, agent) {
-        set = settle_conflicts(&mut candidates, judge);
+    if !allow_removals && reject_excessive_removals(&mut candidates, &set, agent) {
+        set = merge_resolving_conflicts(&mut candidates, refusal_for);
     }
     Selection { set, candidates }
 }
 
-/// Puts the files together. Of two that contradict each other the one that had the
-/// name keeps it, though it has changed too, and the other gives way.
-fn settle_conflicts(
+/// Merges the files, and rejects one file for each conflict. The file that already defined the
+/// conflicting name wins, even if it has changed too.
+fn merge_resolving_conflicts(
     candidates: &mut [Candidate],
-    judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
+    refusal_for: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> OriginSet {
     loop {
-        let (places, files): (Vec<_>, Vec<_>) = candidates
+        let (indices, files): (Vec<_>, Vec<_>) = candidates
             .iter()
             .enumerate()
-            .filter_map(|(place, one)| Some((place, Arc::clone(&one.in_force()?.origins))))
+            .filter_map(|(index, one)| Some((index, Arc::clone(&one.selected_content()?.origins))))
             .unzip();
         let files: Vec<_> = files.iter().map(Arc::as_ref).collect();
-        let conflict = match merge(&files, judge) {
+        let conflict = match merge(&files, refusal_for) {
             Ok(set) => return set,
             Err(conflict) => conflict,
         };
-        let [later, earlier] = conflict.files.map(|file| places[file]);
-        let claim = |place: usize| candidates[place].claim(conflict.name.as_ref());
+        let [later, earlier] = conflict.files.map(|file| indices[file]);
+        let claim = |at: usize| candidates[at].name_priority(conflict.name.as_ref());
         let [of_later, of_earlier] = *conflict.errors;
-        let (place, error) = if claim(later) > claim(earlier) {
+        let (index, error) = if claim(later) > claim(earlier) {
             (earlier, of_earlier)
         } else {
             (later, of_later)
         };
-        let one = &mut candidates[place];
-        // Two last good contents never agreed, or there are too many origins.
-        one.out = one.new.is_none();
-        one.hold(vec![error]);
+        let one = &mut candidates[index];
+        // Without new content, either two last valid contents conflict or there are too many
+        // origins, so the file is excluded completely.
+        one.is_excluded = one.new.is_none();
+        one.reject(vec![error]);
     }
 }
 
-/// Holds each followed proxy's file that loses too many of its pools, or all of them. A pool is
-/// lost when it has no server left. Returns whether any file was held.
-fn guard_pools(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
-    fn pools(content: Option<&Good>) -> Option<&BTreeSet<String>> {
+/// Rejects the change of each followed proxy's file that loses too many of its pools, or all of
+/// them. A pool is lost when it has no server left. Returns whether any file was rejected.
+fn reject_excessive_pool_removals(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
+    fn pool_names(content: Option<&ValidContent>) -> Option<&BTreeSet<String>> {
         content?.origins.pools()
     }
     let mut held = false;
     for index in 0..candidates.len() {
         let candidate = &candidates[index];
-        let Some(old) = pools(candidate.old.as_ref()).filter(|_| candidate.is_news()) else {
+        let Some(old) =
+            pool_names(candidate.old.as_ref()).filter(|_| candidate.has_accepted_change())
+        else {
             continue;
         };
         // If the proxy's socket changes in `agent.toml`, its pools move to another file.
@@ -89,8 +93,10 @@ fn guard_pools(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
             true => &*candidates,
             false => std::slice::from_ref(candidate),
         };
-        let successors: Vec<_> =
-            (successors.iter().filter_map(|it| pools(it.in_force()))).collect();
+        let successors: Vec<_> = (successors
+            .iter()
+            .filter_map(|it| pool_names(it.selected_content())))
+        .collect();
         let is_lost = |pool: &&String| successors.iter().all(|it| !it.contains(*pool));
         let lost: Vec<_> = old.iter().filter(is_lost).collect();
         let percent = usize::from(agent.removals_max_percent);
@@ -105,19 +111,27 @@ fn guard_pools(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
             lost[0]
         );
         let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
-        candidates[index].hold(vec![error]);
+        candidates[index].reject(vec![error]);
         held = true;
     }
     held
 }
 
-/// Holds files that took away more than anybody means by accident: those that are
-/// empty now, and, if more than the share of the whole would leave, those that lose more
-/// than that share of their own. Who takes away less hurts nobody, whatever others do.
-/// Says whether it did.
-fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> bool {
+/// Rejects changes whose removals are probably accidental. Returns whether any file was rejected.
+///
+/// A file that has become empty is rejected. If the total removals exceed
+/// `origins.removals_max_percent`, so is each file that loses more than that share of its own
+/// origins. Smaller removals still apply, unless no origin would remain.
+fn reject_excessive_removals(
+    candidates: &mut [Candidate],
+    set: &OriginSet,
+    agent: &AgentConfig,
+) -> bool {
     let lost_of = |candidate: &Candidate| -> Vec<Arc<str>> {
-        let old = candidate.old.iter().filter(|_| !candidate.by_name);
+        let old = candidate
+            .old
+            .iter()
+            .filter(|_| !candidate.has_explicit_removals);
         let old = old.filter(|old| old.origins.pools().is_none());
         let old = old.flat_map(|old| &old.origins.origins);
         old.map(|entry| &entry.name)
@@ -145,7 +159,7 @@ fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> 
             .old
             .as_ref()
             .map_or(0, |old| old.origins.origins.len());
-        if own == 0 || !candidate.is_news() {
+        if own == 0 || !candidate.has_accepted_change() {
             continue;
         }
         let what = if too_many && (own > share_of(had) || is_empty) {
@@ -165,7 +179,7 @@ fn guard(candidates: &mut [Candidate], set: &OriginSet, agent: &AgentConfig) -> 
             continue;
         };
         let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
-        candidate.hold(vec![error]);
+        candidate.reject(vec![error]);
         held = true;
     }
     held
