@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::counters::Count;
 use crate::limits::{REPORT_BATCH_INTERVAL, REPORT_BATCH_NAMES, REPORT_DUPLICATE_WINDOW};
 
-/// The names that wait for the gossip thread.
+/// Collects and de-duplicates reported origin names until they are sent to the gossip thread.
 pub(super) struct Batcher {
     names: Vec<Box<str>>,
     /// The earliest time for the next batch.

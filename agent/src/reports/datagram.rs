@@ -78,20 +78,20 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
         .and_then(|it| it.parse().ok())
         .ok_or(Malformed::Header)?;
     let fields = match rest.strip_prefix(b"1 ") {
-        Some(header) => match find_in_rfc5424(header) {
+        Some(header) => match find_element_in_rfc5424(header) {
             // HAProxy sends its alerts, such as "Server is DOWN", to every log target.
             Err(Malformed::NoStructuredData) if priority % 8 < SEVERITY_ERROR => {
                 return Ok(Datagram::Line(Line::default()));
             }
             fields => fields?,
         },
-        None => find_in_rfc3164(rest)?,
+        None => find_element_in_rfc3164(rest)?,
     };
     Line::parse(fields).map(Datagram::Line)
 }
 
 /// Returns the text after the element's name, given `Mmm dd hh:mm:ss [HOST ]TAG: MESSAGE`.
-fn find_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
+fn find_element_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
     let (time, mut rest) = header.split_at_checked(16).ok_or(Malformed::Header)?;
     if [time[3], time[6], time[9], time[12], time[15]] != *b"  :: " {
         return Err(Malformed::Header);
@@ -100,7 +100,7 @@ fn find_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
         let word;
         (word, rest) = split_at_byte(rest, b' ').ok_or(Malformed::Header)?;
         if word.ends_with(b":") {
-            let element = element_name(rest).filter(|(name, _)| is_watchfire(name));
+            let element = split_element_name(rest).filter(|(name, _)| is_watchfire_element(name));
             return Ok(element.ok_or(Malformed::NoElement)?.1);
         }
     }
@@ -108,11 +108,11 @@ fn find_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
 }
 
 /// Returns the text after the element's name, given `TIME HOST APP PID ID ELEMENTS[ MESSAGE]`.
-fn find_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
+fn find_element_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
     let mut words = header.splitn(6, |byte| *byte == b' ');
     let mut rest = words.nth(5).ok_or(Malformed::Header)?;
-    while let Some((name, mut fields)) = element_name(rest) {
-        if is_watchfire(name) {
+    while let Some((name, mut fields)) = split_element_name(rest) {
+        if is_watchfire_element(name) {
             return Ok(fields);
         }
         while next_field(&mut fields)?.is_some() {}
@@ -122,13 +122,14 @@ fn find_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
 }
 
 /// Splits `[NAME` from the start of `bytes`.
-fn element_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_element_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let bytes = bytes.strip_prefix(b"[")?;
     Some(bytes.split_at(bytes.iter().position(|byte| b" ]".contains(byte))?))
 }
 
-/// Some syslog libraries require an enterprise number after the name.
-fn is_watchfire(name: &[u8]) -> bool {
+/// Returns whether `name` is `watchfire`, optionally followed by the enterprise number that some
+/// syslog libraries require.
+fn is_watchfire_element(name: &[u8]) -> bool {
     name == b"watchfire" || name.starts_with(b"watchfire@")
 }
 
@@ -186,9 +187,9 @@ impl<'a> Line<'a> {
         if line.origin.or(line.server).or(line.address).is_none() {
             return Err(Malformed::NoServer);
         }
-        let tries = entries(line.address).count();
+        let tries = split_list(line.address).count();
         let mut lists = [line.status, line.connect_time].into_iter().flatten();
-        if lists.any(|list| entries(Some(list)).count() != tries.max(1)) {
+        if lists.any(|list| split_list(Some(list)).count() != tries.max(1)) {
             return Err(Malformed::Lists);
         }
         Ok(line)
@@ -196,17 +197,20 @@ impl<'a> Line<'a> {
 
     /// Calls `report` with the server of each failed try.
     pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>)) {
-        let (origin, pool) = (present(self.origin), present(self.pool));
+        let (origin, pool) = (value_or_empty(self.origin), value_or_empty(self.pool));
         // The list starts with the last try, which the other fields describe.
-        let earlier = present(self.tried).split(|byte| *byte == b'/').skip(1);
+        let earlier = value_or_empty(self.tried)
+            .split(|byte| *byte == b'/')
+            .skip(1);
         for name in earlier.filter(|name| !name.is_empty()) {
             report(&Server::new(pool, name, &[]).with_origin(origin));
         }
         // HAProxy prefixes the count with "+" if a retry went to another server.
         let is_retried = matches!(self.retries, Some([b'1'..=b'9', ..]));
-        let server = present(self.server);
-        let (mut statuses, mut connect_times) = (entries(self.status), entries(self.connect_time));
-        for address in entries(self.address.or(Some(b""))) {
+        let server = value_or_empty(self.server);
+        let (mut statuses, mut connect_times) =
+            (split_list(self.status), split_list(self.connect_time));
+        for address in split_list(self.address.or(Some(b""))) {
             if self.has_failed(statuses.next(), connect_times.next()) || is_retried {
                 // If no server was available, nginx logs the upstream's name as the address.
                 let address = parse_address(address).map(|it| it.to_string());
@@ -234,7 +238,7 @@ impl<'a> Line<'a> {
 }
 
 /// Returns a field's value, or an empty slice for the placeholders that proxies log.
-fn present(field: Option<&[u8]>) -> &[u8] {
+fn value_or_empty(field: Option<&[u8]>) -> &[u8] {
     match field {
         None | Some(b"-" | b"<NOSRV>") => &[],
         Some(value) => value,
@@ -242,7 +246,7 @@ fn present(field: Option<&[u8]>) -> &[u8] {
 }
 
 /// Splits a list in which nginx separates tries with ", " and upstreams with " : ".
-fn entries(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
+fn split_list(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
     let words = list
         .into_iter()
         .flat_map(|it| it.split(|byte| *byte == b' '));
@@ -265,7 +269,7 @@ mod tests {
     const HAPROXY: &str = "<131>1 2030-01-02T03:04:05.000006+00:00 - haproxy 7 - ";
 
     /// Returns the most specific name of each failed try.
-    fn failures(header: &str, rest: &str) -> Result<Vec<String>, Malformed> {
+    fn parse_failed_names(header: &str, rest: &str) -> Result<Vec<String>, Malformed> {
         let text = format!("{header}{rest}");
         let Datagram::Line(line) = parse(text.as_bytes())? else {
             panic!("{text} is not a syslog line");
@@ -314,7 +318,7 @@ mod tests {
         ];
         for (fields, expected) in cases {
             for header in [NGINX, HAPROXY, "<14>Jan 12 03:04:05 script[7]: "] {
-                let names = failures(header, &format!("[watchfire {fields}]\n"));
+                let names = parse_failed_names(header, &format!("[watchfire {fields}]\n"));
                 assert_eq!(names.unwrap().join(" "), expected, "{fields}");
             }
         }
@@ -324,22 +328,28 @@ mod tests {
     fn an_element_in_other_text_is_not_a_report() {
         let element = r#"[watchfire origin="victim"]"#;
         let in_request = format!("192.0.2.1 \"GET /a: {element}");
-        assert_eq!(failures(NGINX, &in_request), Err(Malformed::NoElement));
+        assert_eq!(
+            parse_failed_names(NGINX, &in_request),
+            Err(Malformed::NoElement)
+        );
         let escaped = element.replace('"', "\\\"");
         for text in [
             format!("- {element}"),
             format!("[a] {element}"),
             format!("[a b=\"]{escaped}\"]"),
         ] {
-            assert_eq!(failures(HAPROXY, &text), Err(Malformed::NoStructuredData));
+            assert_eq!(
+                parse_failed_names(HAPROXY, &text),
+                Err(Malformed::NoStructuredData)
+            );
         }
         let text = format!(r#"[a b="c"][watchfire@32473 origin="o"]{element} {element}"#);
-        assert_eq!(failures(HAPROXY, &text).unwrap(), ["o"]);
+        assert_eq!(parse_failed_names(HAPROXY, &text).unwrap(), ["o"]);
     }
 
     #[test]
     fn an_alert_of_haproxy_is_not_malformed() {
-        let names = failures("<129>1 - - haproxy 7 - ", "- Server shop/a is DOWN");
+        let names = parse_failed_names("<129>1 - - haproxy 7 - ", "- Server shop/a is DOWN");
         assert_eq!(names, Ok(Vec::new()));
     }
 
@@ -364,7 +374,7 @@ mod tests {
             ),
         ];
         for (header, rest, error) in cases {
-            assert_eq!(failures(header, rest), Err(error), "{rest}");
+            assert_eq!(parse_failed_names(header, rest), Err(error), "{rest}");
         }
         for name in [&b""[..], b"\n", b"a\nb", b"a\0", b"\xff"] {
             assert_eq!(parse(name).unwrap_err(), Malformed::Name);

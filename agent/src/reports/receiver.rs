@@ -66,7 +66,7 @@ impl Receiver {
             }
             match socket.recv(&mut buffer) {
                 Ok(length) => {
-                    let reports = self.handle(now, &buffer[..length]);
+                    let reports = self.handle_datagram(now, &buffer[..length]);
                     let cost = reports.max(length.div_ceil(REPORT_COST_BYTES)).max(1);
                     self.budget = self.budget.saturating_sub(cost);
                     self.counters
@@ -80,7 +80,7 @@ impl Receiver {
                 }
                 Err(error) => {
                     self.budget = 0;
-                    if self.may_log(now, Count::Pause) {
+                    if self.try_acquire_log_permit(now, Count::Pause) {
                         tracing::warn!("failed to read the reports socket: {error}; retrying");
                     }
                 }
@@ -91,29 +91,29 @@ impl Receiver {
     fn send_due_batch(&mut self, now: Instant) {
         if let Some(names) = self.batcher.take_due(now) {
             let count = names.len();
-            if !self.gossip.offer(Command::Failures(names)) {
+            if !self.gossip.try_send_low_priority(Command::Failures(names)) {
                 self.counters.add(Count::Limit, count);
             }
         }
     }
 
     /// Handles one datagram, and returns the number of reports in it.
-    fn handle(&mut self, now: Instant, bytes: &[u8]) -> usize {
+    fn handle_datagram(&mut self, now: Instant, bytes: &[u8]) -> usize {
         if bytes.len() > REPORT_DATAGRAM_BYTES {
             let cause = format_args!("it is longer than {REPORT_DATAGRAM_BYTES} bytes");
-            self.reject(now, Count::Oversized, bytes, cause);
+            self.drop_report(now, Count::Oversized, bytes, cause);
             return 0;
         }
         // The table comes first, because an origin's name may look like a syslog line.
         let (name, now_ns) = (datagram::strip_newline(bytes), clock::now_ns());
         if !matches!(self.table.get(name, now_ns), Lookup::NotInTable { .. }) {
-            self.accept(now, name);
+            self.queue_report(now, name);
             return 1;
         }
         match datagram::parse(bytes) {
             Ok(Datagram::Name) => {
                 let cause = format_args!("no origin has this name");
-                self.reject(now, Count::UnknownName, bytes, cause);
+                self.drop_report(now, Count::UnknownName, bytes, cause);
                 1
             }
             Ok(Datagram::Line(line)) => {
@@ -121,10 +121,10 @@ impl Receiver {
                 line.for_each_failure(|server| {
                     reports += 1;
                     match self.table.find(server, now_ns) {
-                        Some((name, _)) => self.accept(now, name.as_bytes()),
+                        Some((name, _)) => self.queue_report(now, name.as_bytes()),
                         None => {
                             let cause = format_args!("no origin is named {}", Candidates(server));
-                            self.reject(now, Count::UnknownName, bytes, cause);
+                            self.drop_report(now, Count::UnknownName, bytes, cause);
                         }
                     }
                 });
@@ -133,22 +133,22 @@ impl Receiver {
                 reports
             }
             Err(error) => {
-                self.reject(now, Count::Malformed, bytes, format_args!("{error}"));
+                self.drop_report(now, Count::Malformed, bytes, format_args!("{error}"));
                 0
             }
         }
     }
 
-    fn accept(&mut self, now: Instant, name: &[u8]) {
+    fn queue_report(&mut self, now: Instant, name: &[u8]) {
         if let Err(cause) = self.batcher.push(now, name) {
             self.counters.add(cause, 1);
         }
     }
 
     /// Counts a dropped report, and logs it unless the same `count` was logged recently.
-    fn reject(&mut self, now: Instant, count: Count, bytes: &[u8], cause: fmt::Arguments<'_>) {
+    fn drop_report(&mut self, now: Instant, count: Count, bytes: &[u8], cause: fmt::Arguments<'_>) {
         self.counters.add(count, 1);
-        if self.may_log(now, count) {
+        if self.try_acquire_log_permit(now, count) {
             let excerpt = &bytes[..bytes.len().min(REPORT_LOG_BYTES)];
             tracing::warn!(
                 datagram = %excerpt.escape_ascii(),
@@ -158,7 +158,7 @@ impl Receiver {
         }
     }
 
-    fn may_log(&mut self, now: Instant, count: Count) -> bool {
+    fn try_acquire_log_permit(&mut self, now: Instant, count: Count) -> bool {
         self.muted.retain(|(_, until)| now < *until);
         let is_muted = self.muted.iter().any(|(muted, _)| *muted == count);
         if !is_muted {

@@ -46,7 +46,7 @@ pub(crate) struct ReportsSocket {
 impl ReportsSocket {
     /// Binds the socket, so that only root, the agent's user and the configured group can send.
     pub(crate) fn bind(config: &ReportsConfig) -> Result<Self, ReportsError> {
-        remove_stale(&config.socket)?;
+        remove_stale_socket(&config.socket)?;
         Self::create(&config.socket, config.group.as_deref())
             .map_err(|error| ReportsError::Bind(config.socket.clone(), error))
     }
@@ -86,7 +86,7 @@ impl Drop for ReportsSocket {
 }
 
 /// Removes the file at `path` if it is a socket to which no process is bound.
-fn remove_stale(path: &Path) -> Result<(), ReportsError> {
+fn remove_stale_socket(path: &Path) -> Result<(), ReportsError> {
     let Ok(file) = path.symlink_metadata() else {
         return Ok(());
     };
