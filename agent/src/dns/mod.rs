@@ -18,20 +18,21 @@ use watchfire_probe::Families;
 use watchfire_wire::CheckId;
 
 pub(crate) use self::join::resolve_join_name;
-use self::lock::lock;
+use self::lock::lock_ignoring_poison;
 pub(crate) use self::resolver::once;
 use self::resolver::{Resolver, SharedCache};
 pub(crate) use self::status::{entry_status, name_status, names_status};
 use crate::clock;
 use crate::limits::NAME_CHANGES_PER_TURN;
-use crate::state::names::KeptNames;
+use crate::state::names::ResolvedNamesFile;
 
-/// The names of an agent's origins. Dropping it ends the resolver thread.
+/// Resolves and persists the host names of an agent's origins. Dropping it ends the resolver
+/// thread.
 pub(crate) struct Names {
     book: Arc<Mutex<Book>>,
     resolver: Resolver,
-    kept: KeptNames,
-    /// The book may differ from the file.
+    names_file: ResolvedNamesFile,
+    /// Whether the resolved addresses may differ from the persisted ones.
     is_dirty: bool,
     /// The address families that this server had when addresses were last validated.
     families: Families,
@@ -47,11 +48,11 @@ pub(crate) struct NamesView {
 impl Names {
     /// Starts the resolver thread, with the addresses that the previous run persisted.
     pub(crate) fn start(config: &AgentConfig) -> std::io::Result<Self> {
-        let (kept, remembered) = KeptNames::load(&config.state_dir, &config.name);
+        let (names_file, remembered) = ResolvedNamesFile::load(&config.state_dir, &config.name);
         Ok(Self {
             book: Arc::new(Mutex::new(Book::restoring(remembered))),
             resolver: Resolver::start(&config.resolver)?,
-            kept,
+            names_file,
             is_dirty: false,
             families: Families::here(),
         })
@@ -65,8 +66,8 @@ impl Names {
     }
 
     /// Gives the checks in `origins` their known addresses, and passes their names to the resolver.
-    pub(crate) fn open(&mut self, origins: &mut Origins, judge: Judge<'_>) {
-        let mut book = lock(&self.book);
+    pub(crate) fn register_origins(&mut self, origins: &mut Origins, judge: Judge<'_>) {
+        let mut book = lock_ignoring_poison(&self.book);
         let wanted = book.open(origins, judge);
         self.is_dirty = true;
         self.resolver.cache().update(|cache| {
@@ -82,7 +83,7 @@ impl Names {
 
     /// Sets which checks' names the resolver keeps fresh.
     pub(crate) fn set_demand(&self, changes: &[(CheckId, NameDemand)], origins: &Origins) {
-        let names = lock(&self.book).set_demand(changes, origins);
+        let names = lock_ignoring_poison(&self.book).set_demand(changes, origins);
         self.resolver.cache().update(|cache| {
             let now = clock::now();
             for (name, demand) in &names {
@@ -99,50 +100,52 @@ impl Names {
     ) -> Option<OriginChange> {
         let changes = self.resolver.cache().take_changes(NAME_CHANGES_PER_TURN);
         self.is_dirty = true;
-        told(lock(&self.book).hear(changes, origins, judge))
+        log_warnings(lock_ignoring_poison(&self.book).hear(changes, origins, judge))
     }
 
-    /// Judges addresses again where this server has gained or lost what checks need of it.
-    pub(crate) fn look_at_ways(
+    /// Validates the resolved addresses again, because this server may have gained or lost an
+    /// address family, source address or interface. Returns the resulting change of `origins`, if
+    /// any.
+    pub(crate) fn revalidate_egress(
         &mut self,
         origins: &mut Origins,
         judge: Judge<'_>,
     ) -> Option<OriginChange> {
         let here = Families::here();
         let same = std::mem::replace(&mut self.families, here) == here;
-        let mut book = lock(&self.book);
-        told(match same {
+        let mut book = lock_ignoring_poison(&self.book);
+        log_warnings(match same {
             true => book.look_at_ways(origins, judge),
             false => book.look_at_all(origins, judge),
         })
     }
 
-    /// Keeps the addresses for the next start.
-    pub(crate) fn keep(&mut self) {
+    /// Persists the resolved addresses for the next start, if they may have changed.
+    pub(crate) fn persist_addresses(&mut self) {
         if std::mem::take(&mut self.is_dirty) {
-            self.kept.store(&lock(&self.book));
+            self.names_file.store(&lock_ignoring_poison(&self.book));
         }
     }
 }
 
 impl NamesView {
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
-        lock(&self.book)
+        lock_ignoring_poison(&self.book)
     }
 
-    /// What was asked and answered until now.
+    /// Returns the counters of DNS queries and their outcomes.
     pub(crate) fn asked(&self) -> Queries {
         self.cache.counters()
     }
 
-    /// Waits until there is something for [`Names::apply_changes`].
-    pub(crate) async fn changed(&self) {
-        self.cache.changed().await;
+    /// Waits until the resolver has results for [`Names::apply_changes`].
+    pub(crate) async fn wait_for_change(&self) {
+        self.cache.wait_for_change().await;
     }
 }
 
-/// Says in the log what a person should know of a change.
-fn told((change, lines): (Option<OriginChange>, Vec<String>)) -> Option<OriginChange> {
+/// Logs each of `lines` as a warning, and returns `change`.
+fn log_warnings((change, lines): (Option<OriginChange>, Vec<String>)) -> Option<OriginChange> {
     for line in lines {
         tracing::warn!("{line}");
     }

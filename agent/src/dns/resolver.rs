@@ -14,7 +14,7 @@ use watchfire_host::resolve::{NameChange, Queries, Resolution, Wanted};
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
-use super::lock::lock;
+use super::lock::lock_ignoring_poison;
 use super::servers::NameServers;
 use super::system::SystemFiles;
 use crate::clock;
@@ -38,18 +38,18 @@ pub(super) struct SharedCache {
 impl SharedCache {
     /// Changes the cache from outside the resolver thread.
     pub(super) fn update(&self, change: impl FnOnce(&mut Cache)) {
-        change(&mut lock(&self.cache));
+        change(&mut lock_ignoring_poison(&self.cache));
         self.scheduled.notify_one();
     }
 
     /// Waits until a resolution has changed.
-    pub(super) async fn changed(&self) {
+    pub(super) async fn wait_for_change(&self) {
         self.changed.notified().await;
     }
 
     /// Removes and returns up to `limit` changes.
     pub(super) fn take_changes(&self, limit: usize) -> Vec<NameChange> {
-        let mut cache = lock(&self.cache);
+        let mut cache = lock_ignoring_poison(&self.cache);
         let changes = cache.take_changes(limit);
         if cache.has_changes() {
             self.changed.notify_one();
@@ -58,11 +58,11 @@ impl SharedCache {
     }
 
     pub(super) fn counters(&self) -> Queries {
-        lock(&self.cache).counters()
+        lock_ignoring_poison(&self.cache).counters()
     }
 }
 
-/// The handle of the thread. Dropping it ends the thread.
+/// The handle of the resolver thread. Dropping it ends the thread.
 #[derive(Debug)]
 pub(super) struct Resolver {
     cache: Arc<SharedCache>,
@@ -71,7 +71,7 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn start(config: &ResolverConfig) -> std::io::Result<Self> {
-        let runtime = runtime()?;
+        let runtime = build_runtime()?;
         let mut driver = QueryDriver::new(config);
         let cache = Arc::clone(&driver.shared);
         let (stop, stopped) = oneshot::channel();
@@ -107,7 +107,7 @@ pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<
     });
     let mut known = Resolution::default();
     let mut next_change = async || {
-        shared.changed().await;
+        shared.wait_for_change().await;
         let change = shared.take_changes(1).pop();
         known = change.map_or(known.clone(), |it| it.known);
         known.is_pending || known == Resolution::default()
@@ -119,7 +119,7 @@ pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<
             let _ = tokio::time::timeout(ONCE_GRACE, complete).await;
         }
     };
-    runtime()?.block_on(async {
+    build_runtime()?.block_on(async {
         tokio::select! {
             () = driver.run() => {}
             () = lookup => {}
@@ -128,7 +128,7 @@ pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<
     Ok(known)
 }
 
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -153,7 +153,7 @@ impl QueryDriver {
             changed: Notify::new(),
         });
         Self {
-            stamps: SystemFiles::stamps(config),
+            stamps: SystemFiles::current_stamps(config),
             servers: load_system_files(config, &shared),
             config: config.clone(),
             shared,
@@ -162,7 +162,7 @@ impl QueryDriver {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Sends due queries and processes their answers until the future is dropped.
     async fn run(&mut self) {
         let mut poll_files = tokio::time::interval(FILES_POLL);
         poll_files.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -172,14 +172,14 @@ impl QueryDriver {
             tokio::select! {
                 () = self.shared.scheduled.notified() => {}
                 Some(ended) = self.tasks.join_next_with_id() => {
-                    self.finish(ended);
+                    self.on_query_finished(ended);
                     while let Some(ended) = self.tasks.try_join_next_with_id() {
-                        self.finish(ended);
+                        self.on_query_finished(ended);
                     }
                 }
                 () = sleep, if due != Time::NEVER => {}
                 _ = poll_files.tick(), if has_names => {
-                    let stamps = SystemFiles::stamps(&self.config);
+                    let stamps = SystemFiles::current_stamps(&self.config);
                     if std::mem::replace(&mut self.stamps, stamps) != stamps {
                         self.servers = load_system_files(&self.config, &self.shared);
                     }
@@ -188,9 +188,10 @@ impl QueryDriver {
         }
     }
 
-    /// Returns when the next query is due, and whether any name is configured.
+    /// Starts the queries that are due. Returns when the next one is due, and whether any name is
+    /// configured.
     fn start_due_queries(&mut self) -> (Time, bool) {
-        let mut cache = lock(&self.shared.cache);
+        let mut cache = lock_ignoring_poison(&self.shared.cache);
         let now = clock::now();
         while let Some(question) = cache.poll_query(now) {
             let (servers, asked) = (Arc::clone(&self.servers), question.clone());
@@ -203,11 +204,11 @@ impl QueryDriver {
         (cache.next_timeout(), !cache.is_empty())
     }
 
-    fn finish(&mut self, ended: Result<(Id, DnsAnswer), JoinError>) {
+    fn on_query_finished(&mut self, ended: Result<(Id, DnsAnswer), JoinError>) {
         let internal = |error: JoinError| (error.id(), DnsAnswer::Error("internal error".into()));
         let (task, answer) = ended.unwrap_or_else(internal);
         if let Some(question) = self.questions.remove(&task) {
-            lock(&self.shared.cache).answer(clock::now(), &question, answer);
+            lock_ignoring_poison(&self.shared.cache).answer(clock::now(), &question, answer);
         }
     }
 }
@@ -215,6 +216,6 @@ impl QueryDriver {
 fn load_system_files(config: &ResolverConfig, shared: &SharedCache) -> Arc<NameServers> {
     let files = SystemFiles::read(config);
     let servers = NameServers::new(&files.servers, config.timeout, files.conf.use_tcp);
-    lock(&shared.cache).set_system(clock::now(), files.conf, files.hosts);
+    lock_ignoring_poison(&shared.cache).set_system(clock::now(), files.conf, files.hosts);
     Arc::new(servers)
 }

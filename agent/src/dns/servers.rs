@@ -12,12 +12,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 use watchfire_host::dns::message::{CNAME_HOPS, DnsResponse, decode_response, encode_query};
 use watchfire_host::dns::{DnsAnswer, DnsQuestion, RecordKind};
 
-use super::lock::lock;
+use super::lock::lock_ignoring_poison;
 
 /// The receive buffer for a datagram, in bytes. Some servers exceed the advertised size.
 const DATAGRAM_BYTES: usize = 4_096;
 
-/// Transmissions of a UDP query, spread evenly over the timeout.
+/// The number of transmissions of a UDP query, which are spread evenly over the timeout.
 const TRANSMISSIONS: u32 = 3;
 
 /// After this many consecutive queries without a response, a server is tried last.
@@ -51,21 +51,26 @@ struct ServerState {
     last_response: Option<Instant>,
     /// Consecutive queries during which the server responded to nothing.
     timeouts: u32,
-    /// Until when the server is tried last.
-    last_until: Option<Instant>,
+    /// The time until which the server is tried last because it was unresponsive.
+    deprioritized_until: Option<Instant>,
 }
 
 impl ServerState {
     /// Records whether the server responded to the query that began at `started`.
-    fn record(&mut self, started: Instant, question: &DnsQuestion, has_responded: bool) {
+    fn record_query_outcome(
+        &mut self,
+        started: Instant,
+        question: &DnsQuestion,
+        has_responded: bool,
+    ) {
         let now = Instant::now();
         if has_responded {
-            (self.last_response, self.timeouts, self.last_until) = (Some(now), 0, None);
+            (self.last_response, self.timeouts, self.deprioritized_until) = (Some(now), 0, None);
         } else if question.kind != RecordKind::Aaaa && self.last_response < Some(started) {
             // Dropped AAAA queries are common, and do not show that the server is down.
             self.timeouts = self.timeouts.saturating_add(1);
             if self.timeouts >= UNRESPONSIVE_AFTER {
-                self.last_until = Some(now + UNRESPONSIVE_FOR);
+                self.deprioritized_until = Some(now + UNRESPONSIVE_FOR);
             }
         }
     }
@@ -109,15 +114,19 @@ impl NameServers {
         let now = Instant::now();
         let mut order: Vec<_> = self.servers.iter().collect();
         order.sort_by_key(|server| {
-            lock(&server.state)
-                .last_until
+            lock_ignoring_poison(&server.state)
+                .deprioritized_until
                 .is_some_and(|until| until > now)
         });
         let mut failure = DnsAnswer::NoResponse("no name server is configured".into());
         for server in order {
             let started = Instant::now();
             let result = self.query_server(server, question).await;
-            lock(&server.state).record(started, question, result.is_ok());
+            lock_ignoring_poison(&server.state).record_query_outcome(
+                started,
+                question,
+                result.is_ok(),
+            );
             let describe = |cause: &dyn std::fmt::Display| -> Arc<str> {
                 format!("name server {}: {cause}", server.address).into()
             };
@@ -138,31 +147,34 @@ impl NameServers {
         server: &NameServer,
         question: &DnsQuestion,
     ) -> io::Result<DnsResponse> {
-        let state = *lock(&server.state);
+        let state = *lock_ignoring_poison(&server.state);
         if state
             .without_edns_until
             .is_some_and(|until| until > Instant::now())
         {
-            return self.exchange(server.address, question, false).await;
+            return self.send_query(server.address, question, false).await;
         }
         let is_error =
             |it: &DnsResponse| matches!(it, DnsResponse::Complete(DnsAnswer::Error(_), _));
-        let result = self.exchange(server.address, question, true).await;
+        let result = self.send_query(server.address, question, true).await;
         let may_lack_edns = match &result {
             // A server that supports EDNS includes an OPT record in its errors (RFC 6891).
             Ok(DnsResponse::Complete(DnsAnswer::Error(_), has_opt)) => !has_opt,
             Ok(_) => {
-                lock(&server.state).accepts_edns = true;
+                lock_ignoring_poison(&server.state).accepts_edns = true;
                 false
             }
-            Err(error) => error.kind() == ErrorKind::TimedOut && !lock(&server.state).accepts_edns,
+            Err(error) => {
+                error.kind() == ErrorKind::TimedOut
+                    && !lock_ignoring_poison(&server.state).accepts_edns
+            }
         };
         if !may_lack_edns {
             return result;
         }
-        match self.exchange(server.address, question, false).await {
+        match self.send_query(server.address, question, false).await {
             Ok(plain) if !is_error(&plain) => {
-                let mut state = lock(&server.state);
+                let mut state = lock_ignoring_poison(&server.state);
                 state.accepts_edns = false;
                 state.without_edns_until = Some(Instant::now() + WITHOUT_EDNS_FOR);
                 Ok(plain)
@@ -171,7 +183,7 @@ impl NameServers {
         }
     }
 
-    async fn exchange(
+    async fn send_query(
         &self,
         server: SocketAddr,
         question: &DnsQuestion,

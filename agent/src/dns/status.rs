@@ -9,8 +9,8 @@ use watchfire_wire::Time;
 
 use crate::clock;
 
-/// What is known of a check's name; nothing if it has none. `last` says what the last
-/// probe of a part of it came to.
+/// Returns the resolution state of the host name in `spec`, or `None` if the check has no host
+/// name. `last` returns the reason of the last probe of one of the check's addresses.
 pub(crate) fn name_status(
     book: &Book,
     spec: &CheckSpec,
@@ -21,17 +21,17 @@ pub(crate) fn name_status(
     let zero_ms = clock::wall_at_zero().at_zero_ms;
     let wall = |at: Time| zero_ms.saturating_add(at.as_millis());
     let of_service = spec.service().is_some();
-    let place = |target: SocketAddr| match of_service {
+    let format_address = |target: SocketAddr| match of_service {
         true => target.to_string(),
         false => target.ip().to_string(),
     };
     let parts = spec.parts().map(|part| AddressStatus {
-        address: place(part.target),
+        address: format_address(part.target),
         reason: last(&part),
     });
     Some(NameStatus {
         name: name.to_string(),
-        address: spec.has_address().then(|| place(spec.target)),
+        address: spec.has_address().then(|| format_address(spec.target)),
         counts: spec.addresses.to_string(),
         probed: parts.collect(),
         addresses: known.addresses.iter().map(|it| shown(*it)).collect(),
@@ -62,7 +62,7 @@ pub(crate) fn entry_status(
     Some(status)
 }
 
-/// All names in short.
+/// Summarizes the resolution state of all host names.
 pub(crate) fn names_status(book: &Book) -> NamesStatus {
     let mut status = NamesStatus::default();
     // Both iterators are sorted by name.

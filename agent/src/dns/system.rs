@@ -20,7 +20,7 @@ pub(super) struct SystemFiles {
 
 impl SystemFiles {
     /// Returns a value that changes when one of the files does.
-    pub(super) fn stamps(config: &ResolverConfig) -> [FileStamp; 2] {
+    pub(super) fn current_stamps(config: &ResolverConfig) -> [FileStamp; 2] {
         [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::of(path))
     }
 
