@@ -3,13 +3,14 @@
 
 use watchfire_wire::Time;
 
-use super::{Happening, Recorder};
+use super::{Recorder, RecorderMessage};
 use crate::limits::{HAPPENINGS_GATHERED, HAPPENINGS_WAIT};
 
-/// Verdicts of other members wait a moment. Anything else goes at once, and behind them.
+/// Buffers messages to the recorder. Transitions decided by other members are delayed briefly. Any
+/// other message flushes the buffer, so the order is preserved.
 pub(crate) struct RecorderBatch {
     recorder: Recorder,
-    waiting: Vec<Happening>,
+    waiting: Vec<RecorderMessage>,
     due: Time,
 }
 
@@ -22,24 +23,24 @@ impl RecorderBatch {
         }
     }
 
-    pub(crate) fn tell(&mut self, now: Time, happening: Happening) {
-        let waits = happening.is_anothers_verdict();
-        self.waiting.push(happening);
+    pub(crate) fn submit(&mut self, now: Time, message: RecorderMessage) {
+        let waits = message.is_remote_transition();
+        self.waiting.push(message);
         self.due = self.due.min(now + HAPPENINGS_WAIT);
         if !waits || self.waiting.len() >= HAPPENINGS_GATHERED {
             self.flush();
         }
     }
 
-    /// When it is time to [`flush`](Self::flush).
-    pub(crate) const fn due(&self) -> Time {
+    /// Returns the time at which [`flush`](Self::flush) must be called.
+    pub(crate) const fn flush_deadline(&self) -> Time {
         self.due
     }
 
     pub(crate) fn flush(&mut self) {
         self.due = Time::NEVER;
-        for happening in self.waiting.drain(..) {
-            self.recorder.tell(happening);
+        for message in self.waiting.drain(..) {
+            self.recorder.submit(message);
         }
     }
 }
@@ -57,10 +58,10 @@ mod tests {
     use watchfire_wire::{CheckId, Reason, Verdict};
 
     use super::*;
-    use crate::history::Turned;
+    use crate::history::Transition;
 
-    fn turned(at_ms: u64, mine: bool) -> Happening {
-        Happening::Turned(Turned {
+    fn transition_message(at_ms: u64, mine: bool) -> RecorderMessage {
+        RecorderMessage::Transition(Transition {
             at_ms,
             check: CheckId([1; 16]),
             origins: ["a".into()].into(),
@@ -76,29 +77,32 @@ mod tests {
     }
 
     #[test]
-    fn only_verdicts_of_others_wait_and_none_is_overtaken_or_lost() {
+    fn only_remote_transitions_are_delayed_and_order_is_preserved() {
         let (sender, receiver) = crossbeam::channel::unbounded();
         let mut batch = RecorderBatch::new(Recorder {
             sender,
             shared: Arc::default(),
         });
-        let came = || -> Vec<u64> {
+        let received = || -> Vec<u64> {
             let at_ms = |it| match it {
-                Happening::Turned(turned) => turned.at_ms,
+                RecorderMessage::Transition(transition) => transition.at_ms,
                 other => panic!("{other:?}"),
             };
             receiver.try_iter().map(at_ms).collect()
         };
-        batch.tell(Time::ZERO, turned(1, false));
-        batch.tell(Time::from_millis(9), turned(2, false));
+        batch.submit(Time::ZERO, transition_message(1, false));
+        batch.submit(Time::from_millis(9), transition_message(2, false));
         assert_eq!(
-            (came(), batch.due()),
+            (received(), batch.flush_deadline()),
             (vec![], Time::ZERO + HAPPENINGS_WAIT)
         );
-        batch.tell(Time::from_millis(9), turned(3, true));
-        assert_eq!((came(), batch.due()), (vec![1, 2, 3], Time::NEVER));
-        batch.tell(Time::from_millis(9), turned(4, false));
+        batch.submit(Time::from_millis(9), transition_message(3, true));
+        assert_eq!(
+            (received(), batch.flush_deadline()),
+            (vec![1, 2, 3], Time::NEVER)
+        );
+        batch.submit(Time::from_millis(9), transition_message(4, false));
         drop(batch);
-        assert_eq!(came(), [4]);
+        assert_eq!(received(), [4]);
     }
 }

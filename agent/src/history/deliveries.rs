@@ -7,15 +7,16 @@ use std::collections::HashMap;
 
 use crate::limits::TRANSITIONS;
 
-/// Of [`TRANSITIONS`] origins at most. At the limit the older half gives way.
+/// The time of the last event delivery for up to [`TRANSITIONS`] origins. At the limit, the older
+/// half is evicted.
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
-    /// Milliseconds since 1970.
+    /// The time of the last delivery in Unix milliseconds, by origin name.
     last_ms: HashMap<String, u64>,
 }
 
 impl Deliveries {
-    pub(super) fn note(&mut self, origin: String, at_ms: u64) {
+    pub(super) fn record_delivery(&mut self, origin: String, at_ms: u64) {
         if self.last_ms.len() >= TRANSITIONS {
             let mut all: Vec<_> = self.last_ms.drain().collect();
             all.sort_unstable_by_key(|&(_, at_ms)| at_ms);
@@ -24,8 +25,8 @@ impl Deliveries {
         self.last_ms.insert(origin, at_ms);
     }
 
-    /// An event of this origin was delivered then or later.
-    pub(super) fn any_since(&self, origin: &str, since_ms: u64) -> bool {
+    /// Returns whether an event of `origin` was delivered at or after `since_ms`.
+    pub(super) fn has_delivery_since(&self, origin: &str, since_ms: u64) -> bool {
         self.last_ms.get(origin).is_some_and(|&ms| ms >= since_ms)
     }
 }
@@ -35,15 +36,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_delivery_is_known_until_it_is_among_the_oldest_of_too_many() {
+    fn the_oldest_deliveries_are_evicted_at_the_limit() {
         let mut deliveries = Deliveries::default();
         let last = TRANSITIONS as u64;
         for at_ms in 0..=last {
-            deliveries.note(at_ms.to_string(), at_ms);
+            deliveries.record_delivery(at_ms.to_string(), at_ms);
         }
-        assert!(!deliveries.any_since("0", 0));
+        assert!(!deliveries.has_delivery_since("0", 0));
         let recent = (last - 1).to_string();
-        assert!(deliveries.any_since(&recent, last - 1));
-        assert!(!deliveries.any_since(&recent, last));
+        assert!(deliveries.has_delivery_since(&recent, last - 1));
+        assert!(!deliveries.has_delivery_since(&recent, last));
     }
 }

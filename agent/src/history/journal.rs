@@ -17,10 +17,11 @@ use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
 const REBUILD_AT: usize = TRANSITIONS + TRANSITIONS / 8;
 const _: () = assert!(REBUILD_AT <= u16::MAX as usize);
 
-/// See the module.
+/// The in-memory history of recent transitions, indexed by origin.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// In order of their numbers. A dropped entry stays in place until the next rebuild.
+    /// The entries in order of their sequence numbers. A dropped entry stays in place until the
+    /// next rebuild.
     entries: Vec<Entry>,
     /// The origin names of all entries, concatenated.
     names: String,
@@ -29,8 +30,8 @@ pub(crate) struct Journal {
     hasher: RandomState,
     /// All entries before this index are dropped.
     oldest: usize,
-    kept: usize,
-    /// The number of the last record.
+    live_entries: usize,
+    /// The sequence number of the newest record.
     last: u64,
 }
 
@@ -45,39 +46,41 @@ struct Entry {
     is_dropped: bool,
 }
 
-fn origin_at<'a>(entries: &[Entry], names: &'a str, index: usize) -> &'a str {
+fn origin_name_at<'a>(entries: &[Entry], names: &'a str, index: usize) -> &'a str {
     let start = index.checked_sub(1).map_or(0, |at| entries[at].name_end);
     &names[start as usize..entries[index].name_end as usize]
 }
 
-/// What is asked for.
+/// A filter for the records of the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Query {
-    /// Only those with a greater number.
+    /// Only records with a greater sequence number match.
     pub(crate) after: u64,
-    /// Only those that this agent heard of then or later.
+    /// Only records that this agent received at or after this time match, in Unix milliseconds.
     pub(crate) since_ms: u64,
-    /// Only origins of such a name.
+    /// If set, only origins whose name matches this pattern match.
     pub(crate) name: Option<Pattern>,
-    /// At most so many, the newest of them.
+    /// The maximum number of records to return. The newest ones are preferred.
     pub(crate) limit: usize,
 }
 
 impl Journal {
-    /// Keeps a record, unless it is one that this version does not know how to. `sent`:
-    /// to where events go, by this agent.
+    /// Appends `record`, unless this version does not support its format. `sent` specifies whether
+    /// this agent has sent the record to the event destinations.
     pub(crate) fn push(&mut self, record: &Record, sent: bool) {
-        let Some(mut packed) = PackedRecord::of(record) else {
+        let Some(mut packed) = PackedRecord::from_record(record) else {
             return;
         };
         packed.sent = sent;
         self.last += 1;
-        self.append(self.last, &record.origin, packed);
-        let excess = self.indices_of(&record.origin).nth(TRANSITIONS_PER_ORIGIN);
+        self.append_entry(self.last, &record.origin, packed);
+        let excess = self
+            .entry_indices_for(&record.origin)
+            .nth(TRANSITIONS_PER_ORIGIN);
         if let Some(excess) = excess {
             self.drop_entry(excess);
         }
-        while self.kept > TRANSITIONS {
+        while self.live_entries > TRANSITIONS {
             self.drop_entry(self.oldest);
             self.oldest += 1;
         }
@@ -86,9 +89,9 @@ impl Journal {
         }
     }
 
-    fn append(&mut self, number: u64, origin: &str, record: PackedRecord) {
-        let index = u16::try_from(self.entries.len()).expect("it is below REBUILD_AT");
-        let origin_of = |&at: &u16| origin_at(&self.entries, &self.names, at.into());
+    fn append_entry(&mut self, number: u64, origin: &str, record: PackedRecord) {
+        let index = u16::try_from(self.entries.len()).expect("the length is below REBUILD_AT");
+        let origin_of = |&at: &u16| origin_name_at(&self.entries, &self.names, at.into());
         let latest = self.latest.entry(
             self.hasher.hash_one(origin),
             |at| origin_of(at) == origin,
@@ -104,12 +107,12 @@ impl Journal {
             is_dropped: false,
         };
         compact::push(&mut self.entries, entry);
-        self.kept += 1;
+        self.live_entries += 1;
     }
 
     fn drop_entry(&mut self, index: usize) {
         let was_dropped = std::mem::replace(&mut self.entries[index].is_dropped, true);
-        self.kept -= usize::from(!was_dropped);
+        self.live_entries -= usize::from(!was_dropped);
     }
 
     /// Frees the dropped entries.
@@ -117,20 +120,20 @@ impl Journal {
         let entries = std::mem::take(&mut self.entries);
         let names = std::mem::take(&mut self.names);
         self.latest.clear();
-        (self.oldest, self.kept) = (0, 0);
+        (self.oldest, self.live_entries) = (0, 0);
         let mut start = 0;
         for entry in entries {
             let end = entry.name_end as usize;
             if !entry.is_dropped {
-                self.append(entry.number, &names[start..end], entry.record);
+                self.append_entry(entry.number, &names[start..end], entry.record);
             }
             start = end;
         }
     }
 
     /// Returns the indices of the entries of `origin`, the latest first.
-    fn indices_of(&self, origin: &str) -> impl Iterator<Item = usize> {
-        let is_match = |&at: &u16| origin_at(&self.entries, &self.names, at.into()) == origin;
+    fn entry_indices_for(&self, origin: &str) -> impl Iterator<Item = usize> {
+        let is_match = |&at: &u16| origin_name_at(&self.entries, &self.names, at.into()) == origin;
         let latest = self.latest.find(self.hasher.hash_one(origin), is_match);
         let previous = |&at: &u16| Some(self.entries[at as usize].previous).filter(|&it| it != at);
         std::iter::successors(latest.copied(), previous)
@@ -138,63 +141,76 @@ impl Journal {
             .take_while(|&at| !self.entries[at].is_dropped)
     }
 
-    fn unpack(&self, index: usize) -> Record {
-        let origin = origin_at(&self.entries, &self.names, index);
+    fn unpack_entry(&self, index: usize) -> Record {
+        let origin = origin_name_at(&self.entries, &self.names, index);
         self.entries[index].record.unpack(origin)
     }
 
-    /// What is kept of an origin, the oldest first.
+    /// Returns the stored transitions of `origin`, oldest first.
     pub(crate) fn of(&self, origin: &str) -> impl DoubleEndedIterator<Item = Record> {
-        let indices: Vec<_> = self.indices_of(origin).collect();
-        indices.into_iter().rev().map(|at| self.unpack(at))
+        let indices: Vec<_> = self.entry_indices_for(origin).collect();
+        indices.into_iter().rev().map(|at| self.unpack_entry(at))
     }
 
-    /// What an origin last turned to.
-    pub(super) fn verdict_of(&self, origin: &str) -> Option<Verdict> {
-        Some(self.entries[self.indices_of(origin).next()?].record.to)
+    /// Returns the verdict of the latest transition of `origin`.
+    pub(super) fn last_verdict(&self, origin: &str) -> Option<Verdict> {
+        Some(
+            self.entries[self.entry_indices_for(origin).next()?]
+                .record
+                .to,
+        )
     }
 
-    /// What this agent has not sent of an origin since it last did, or since then, the
-    /// oldest first. It counts as sent from now on.
+    /// Returns the transitions of `origin` that follow the last one this agent sent and are not
+    /// older than `since_ms`, oldest first. Marks them as sent.
     pub(crate) fn take_unsent(&mut self, origin: &str, since_ms: u64) -> Vec<Record> {
         let is_unsent = |&at: &usize| {
             let record = &self.entries[at].record;
             !record.sent && record.at_ms >= since_ms
         };
-        let unsent: Vec<_> = self.indices_of(origin).take_while(is_unsent).collect();
+        let unsent: Vec<_> = self
+            .entry_indices_for(origin)
+            .take_while(is_unsent)
+            .collect();
         let take = |at: usize| {
             self.entries[at].record.sent = true;
-            self.unpack(at)
+            self.unpack_entry(at)
         };
         unsent.into_iter().rev().map(take).collect()
     }
 
-    /// What is asked for, the oldest first, and the number to go on after.
+    /// Returns the records that match `query`, oldest first, and the sequence number to pass as
+    /// `after` in the next query.
     pub(crate) fn find(&self, query: &Query) -> (Vec<Record>, u64) {
         let from = self.entries.partition_point(|it| it.number <= query.after);
         let is_match = |&at: &usize| {
             let (entry, name) = (&self.entries[at], query.name.as_ref());
             !entry.is_dropped
                 && entry.record.at_ms >= query.since_ms
-                && name.is_none_or(|name| fits(name, origin_at(&self.entries, &self.names, at)))
+                && name
+                    .is_none_or(|name| fits(name, origin_name_at(&self.entries, &self.names, at)))
         };
         let latest = (from..self.entries.len()).rev().filter(is_match);
-        let mut found: Vec<_> = latest.take(query.limit).map(|at| self.unpack(at)).collect();
+        let mut found: Vec<_> = latest
+            .take(query.limit)
+            .map(|at| self.unpack_entry(at))
+            .collect();
         found.reverse();
         (found, self.last)
     }
 
-    /// The number of the last record.
+    /// Returns the sequence number of the newest record.
     pub(crate) const fn last(&self) -> u64 {
         self.last
     }
 
-    /// Origins by how often they changed since then, those that did the most first.
+    /// Returns up to `limit` origins that had several transitions since `since_ms`, with the most
+    /// transitions first.
     pub(crate) fn flapping(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
         let flapper = |&latest: &u16| {
-            let origin = origin_at(&self.entries, &self.names, latest.into());
+            let origin = origin_name_at(&self.entries, &self.names, latest.into());
             let is_recent = |&at: &usize| self.entries[at].record.at_ms >= since_ms;
-            let transitions = self.indices_of(origin).filter(is_recent).count();
+            let transitions = self.entry_indices_for(origin).filter(is_recent).count();
             (transitions > 1).then(|| Flapper {
                 origin: origin.to_owned(),
                 transitions,
@@ -216,10 +232,10 @@ impl Journal {
             + self.latest.allocation_size()
     }
 
-    /// How many are kept.
+    /// Returns the number of stored records.
     #[cfg(test)]
     pub(crate) const fn len(&self) -> usize {
-        self.kept
+        self.live_entries
     }
 }
 
@@ -227,7 +243,7 @@ impl Journal {
 mod tests {
     use super::*;
 
-    fn record(origin: &str, at_ms: u64) -> Record {
+    fn sample_record(origin: &str, at_ms: u64) -> Record {
         Record {
             id: format!("{}-{at_ms}-{origin}", "07".repeat(16)),
             at_ms,
@@ -244,17 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_an_origin_gives_way_and_then_the_oldest_of_all() {
+    fn the_oldest_record_is_dropped_per_origin_and_in_total() {
         let mut journal = Journal::default();
-        journal.push(&record("quiet", 0), false);
+        journal.push(&sample_record("quiet", 0), false);
         for at in 0..TRANSITIONS as u64 {
-            journal.push(&record("flaps", at), false);
+            journal.push(&sample_record("flaps", at), false);
         }
-        // One that flaps pushes out nobody but itself.
+        // A flapping origin evicts only its own records.
         assert_eq!(journal.of("quiet").count(), 1);
         assert_eq!(journal.of("flaps").count(), TRANSITIONS_PER_ORIGIN);
         for at in 0..TRANSITIONS as u64 {
-            journal.push(&record(&format!("o{at}"), at), false);
+            journal.push(&sample_record(&format!("o{at}"), at), false);
             assert!(journal.len() <= TRANSITIONS && journal.entries.len() < REBUILD_AT);
         }
         assert_eq!(journal.of("quiet").count(), 0);
@@ -262,10 +278,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_is_found_in_order_and_can_be_followed() {
+    fn a_query_returns_matching_records_in_order_and_can_be_resumed() {
         let mut journal = Journal::default();
         for at in 0..10 {
-            journal.push(&record(if at % 2 == 0 { "a" } else { "b" }, at), at == 4);
+            journal.push(
+                &sample_record(if at % 2 == 0 { "a" } else { "b" }, at),
+                at == 4,
+            );
         }
         let mut query = Query {
             since_ms: 3,
@@ -278,7 +297,7 @@ mod tests {
         assert_eq!(at, [6, 8]);
         query.after = last;
         assert!(journal.find(&query).0.is_empty());
-        journal.push(&record("a", 11), false);
+        journal.push(&sample_record("a", 11), false);
         assert_eq!(journal.find(&query).0.len(), 1);
         let flapper = Flapper {
             origin: "a".to_owned(),
@@ -286,7 +305,7 @@ mod tests {
         };
         assert_eq!(journal.flapping(4, 1), [flapper]);
         assert_eq!(journal.len(), 11);
-        // What was not sent since the last that was, and once.
+        // Only the records after the last sent one are returned, and each only once.
         let mut unsent = |name, since_ms| -> Vec<u64> {
             let taken = journal.take_unsent(name, since_ms);
             taken.iter().map(|record| record.at_ms).collect()
@@ -300,12 +319,15 @@ mod tests {
     fn twenty_thousand_origins_fit_beside_their_probes() {
         let mut journal = Journal::default();
         for at in 0..2 * TRANSITIONS as u64 {
-            journal.push(&record(&format!("origin-{}", at % 20_000), at), false);
+            journal.push(
+                &sample_record(&format!("origin-{}", at % 20_000), at),
+                false,
+            );
         }
         assert_eq!(journal.len(), TRANSITIONS);
         assert!(journal.bytes() < 4_500_000, "{} bytes", journal.bytes());
-        // What came of it is the same.
+        // A record is unchanged by packing and unpacking.
         let kept: Vec<Record> = journal.of("origin-7").collect();
-        assert_eq!(kept[0], record("origin-7", kept[0].at_ms));
+        assert_eq!(kept[0], sample_record("origin-7", kept[0].at_ms));
     }
 }

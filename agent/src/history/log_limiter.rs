@@ -5,19 +5,20 @@ use std::collections::BTreeMap;
 
 use crate::limits::TRANSITION_LINES_PER_SECOND;
 
-/// See the module.
+/// A rate limiter for the log lines about transitions.
 #[derive(Debug, Default)]
 pub(super) struct LogLimiter {
-    /// The second that is counted, since 1970.
+    /// The Unix second to which `lines` applies.
     second: u64,
     lines: u32,
-    /// What got no line of its own, by verdict and reason.
-    rest: BTreeMap<(String, String), u64>,
+    /// The number of transitions that were not logged, by verdict and reason.
+    suppressed: BTreeMap<(String, String), u64>,
 }
 
 impl LogLimiter {
-    /// Whether a transition gets a line of its own; otherwise it is counted.
-    pub(super) fn has_line(&mut self, at_ms: u64, to: &str, reason: &str) -> bool {
+    /// Returns `true` if the rate limit allows logging this transition. Otherwise counts it for the
+    /// next summary.
+    pub(super) fn admit_or_count(&mut self, at_ms: u64, to: &str, reason: &str) -> bool {
         let second = at_ms / 1_000;
         if second != self.second {
             self.second = second;
@@ -28,27 +29,27 @@ impl LogLimiter {
             return true;
         }
         let cause = (to.to_owned(), reason.to_owned());
-        *self.rest.entry(cause).or_default() += 1;
+        *self.suppressed.entry(cause).or_default() += 1;
         false
     }
 
-    /// Whether there is nothing left to sum up.
-    pub(super) fn is_said(&self) -> bool {
-        self.rest.is_empty()
+    /// Returns `true` if no suppressed transition is waiting for a summary.
+    pub(super) fn has_no_suppressed_lines(&self) -> bool {
+        self.suppressed.is_empty()
     }
 
-    /// What got no line of its own up to a second that is over: how many, and by
-    /// cause, like `down bad_status 12, up passed 3`.
-    pub(super) fn summary(&mut self, now_ms: u64) -> Option<(u64, String)> {
-        if self.rest.is_empty() || now_ms / 1_000 == self.second {
+    /// Removes and returns the number of suppressed transitions and their breakdown, such as `down
+    /// bad_status 12, up passed 3`. Returns `None` if there are none or their second is not over.
+    pub(super) fn take_summary(&mut self, now_ms: u64) -> Option<(u64, String)> {
+        if self.suppressed.is_empty() || now_ms / 1_000 == self.second {
             return None;
         }
-        let rest = std::mem::take(&mut self.rest);
-        let causes = rest.iter();
+        let suppressed = std::mem::take(&mut self.suppressed);
+        let causes = suppressed.iter();
         let causes: Vec<_> = causes
             .map(|((to, reason), count)| format!("{to} {reason} {count}"))
             .collect();
-        Some((rest.values().sum(), causes.join(", ")))
+        Some((suppressed.values().sum(), causes.join(", ")))
     }
 }
 
@@ -57,19 +58,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_have_lines_and_of_many_none_is_lost_to_the_counts() {
-        let mut told = LogLimiter::default();
+    fn every_transition_is_either_logged_or_counted() {
+        let mut log_limiter = LogLimiter::default();
         let mut lines = 0;
         let mut counted = 0;
         for n in 0..10_000_u64 {
             let reason = if n % 3 == 0 { "late" } else { "bad_status" };
-            lines += u64::from(told.has_line(5_000 + n / 5, "down", reason));
-            counted += told.summary(5_000 + n / 5).map_or(0, |(count, _)| count);
+            lines += u64::from(log_limiter.admit_or_count(5_000 + n / 5, "down", reason));
+            counted += log_limiter
+                .take_summary(5_000 + n / 5)
+                .map_or(0, |(count, _)| count);
         }
-        let (count, causes) = told.summary(9_000).unwrap();
+        let (count, causes) = log_limiter.take_summary(9_000).unwrap();
         assert_eq!(lines + counted + count, 10_000);
         assert_eq!(lines, 2 * u64::from(TRANSITION_LINES_PER_SECOND));
         assert!(causes.starts_with("down bad_status "), "{causes}");
-        assert_eq!(told.summary(10_000), None);
+        assert_eq!(log_limiter.take_summary(10_000), None);
     }
 }

@@ -9,11 +9,11 @@ pub(crate) mod batch;
 mod deliveries;
 mod delivery;
 mod journal;
-mod lines;
 mod log_limiter;
 mod overrides;
 mod packed;
 mod probes;
+mod rotating_file;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -32,65 +32,65 @@ use watchfire_config::EventsConfig;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 use self::deliveries::Deliveries;
-use self::delivery::{Post, Posting};
+use self::delivery::{DeliveryQueue, DeliveryThread};
 pub(crate) use self::journal::{Journal, Query};
-use self::lines::Lines;
 use self::log_limiter::LogLimiter;
 pub(crate) use self::overrides::{DecisionHistory, DecisionRecord};
 pub(crate) use self::probes::told;
+use self::rotating_file::RotatingFile;
 use crate::clock;
 use crate::limits::{HAPPENINGS, HISTORY_BYTES, RETOLD_MS, TRANSITIONS};
 
-/// How often it is tried again to write what waits, and to say the log's summary.
-const EVERY: Duration = Duration::from_millis(250);
+/// The interval at which buffered lines are written or retried, and the log summary is emitted.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the gossip thread saw.
+/// A message to the recorder thread.
 #[derive(Debug)]
-pub(crate) enum Happening {
-    /// What the POP holds of a check changed its verdict.
-    Turned(Turned),
-    /// This agent is at these origins' check now, for who was has died.
+pub(crate) enum RecorderMessage {
+    /// The verdict of a check changed.
+    Transition(Transition),
+    /// This agent took over the check of these origins from a failed owner.
     TookOver(Vec<Arc<str>>),
-    /// Events of these origins were delivered, at once or late.
-    Arrived(BTreeSet<String>),
-    /// An operator decided, here or at another member.
+    /// Events of these origins were delivered to a destination, possibly after a delay.
+    Delivered(BTreeSet<String>),
+    /// An operator made an override, on this agent or on another member.
     Decided(DecisionRecord),
-    /// A round of second opinions is over.
+    /// A round of second opinions on a check has finished.
     Opinions(Box<(CheckId, Vec<Said>)>),
-    /// Nothing happened: somebody waits until all that came before is in the journal.
+    /// Requests a reply once all earlier messages have been recorded in the journal.
     Barrier(oneshot::Sender<()>),
 }
 
-impl Happening {
-    const fn is_anothers_verdict(&self) -> bool {
-        matches!(self, Self::Turned(turned) if !turned.mine)
+impl RecorderMessage {
+    const fn is_remote_transition(&self) -> bool {
+        matches!(self, Self::Transition(transition) if !transition.mine)
     }
 }
 
-/// A change of verdict.
+/// A change of a check's verdict, and the origins that it affects.
 #[derive(Debug)]
-pub(crate) struct Turned {
+pub(crate) struct Transition {
     pub(crate) at_ms: u64,
     pub(crate) check: CheckId,
     pub(crate) origins: SmallVec<[Arc<str>; 1]>,
-    /// What it was; nothing if this agent saw it for the first time since its start
-    /// or the check's definition. Then, and where it was unknown, history may know more.
+    /// The previous verdict, or `None` if this is the first verdict since the agent started or the
+    /// check was defined. For `None` or Unknown, the recorder uses the last verdict in the journal.
     pub(crate) from: Option<Verdict>,
     pub(crate) to: Verdict,
     pub(crate) reason: Cause,
     pub(crate) since_ms: u64,
     pub(crate) latency_us: u32,
     pub(crate) owner: String,
-    /// This agent decided it.
+    /// Whether this agent decided the verdict.
     pub(crate) mine: bool,
-    /// See [`Record::reported_by`].
+    /// The member whose failure report revealed the failure, as in [`Record::reported_by`].
     pub(crate) reported_by: Option<String>,
 }
 
 /// A handle for submitting transitions to the recorder and for querying its history.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorder {
-    sender: Sender<Happening>,
+    sender: Sender<RecorderMessage>,
     shared: Arc<Shared>,
 }
 
@@ -98,63 +98,64 @@ pub(crate) struct Recorder {
 struct Shared {
     journal: Mutex<Journal>,
     decisions: Mutex<DecisionHistory>,
-    /// What found no room on its way to the thread.
+    /// The number of messages that were dropped because the recorder's queue was full.
     lost: AtomicU64,
-    /// Events that found no room to wait for the file.
+    /// The number of events that were dropped because the buffer of the events file was full.
     unwritten: AtomicU64,
-    /// Those that take events over the network.
-    posts: Vec<Post>,
+    /// The queues of the network destinations, such as a webhook or NATS.
+    posts: Vec<DeliveryQueue>,
 }
 
-/// The thread; dropping it ends it, with all that was told written.
+/// The guard of the recorder thread. Dropping it writes all submitted records and stops the thread.
 pub(crate) struct Recording {
     quit: Sender<()>,
     thread: Option<JoinHandle<()>>,
-    /// They end after it.
-    _postings: Vec<Posting>,
+    /// The delivery threads, which are stopped after the recorder thread.
+    _delivery_threads: Vec<DeliveryThread>,
 }
 
 impl Drop for Recording {
     fn drop(&mut self) {
         let _ = self.quit.try_send(());
         if let Some(thread) = self.thread.take() {
-            // Its panic was printed when it happened.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
 }
 
 impl Recorder {
-    /// Reads what an earlier start of this node left in its state folder, and goes on
-    /// from there.
+    /// Starts the recorder and delivery threads, and loads the history that the previous run of
+    /// `node` left in `state_dir`.
     pub(crate) fn start(
         node: &str,
         state_dir: &Path,
         events: &EventsConfig,
     ) -> std::io::Result<(Self, Recording)> {
         let history = state_dir.join(format!("{node}.history"));
-        // Bounded by `tell`: one that is bounded by itself takes its 4 MB at once.
+        // `submit` enforces the bound, because a bounded channel would allocate its 4 MB up front.
         let (sender, receiver) = unbounded();
-        let arrived = {
+        let on_delivered = {
             let sender = sender.clone();
-            // Nobody listens any more once the agent ends.
-            move |origins| drop(sender.send(Happening::Arrived(origins)))
+            // Sending fails only during shutdown, when the recorder thread has exited.
+            move |origins| drop(sender.send(RecorderMessage::Delivered(origins)))
         };
-        let (posts, postings) = delivery::start(node, state_dir, events, &arrived)?;
+        let (posts, delivery_threads) =
+            delivery::start_delivery_threads(node, state_dir, events, &on_delivered)?;
         let shared = Arc::new(Shared {
             posts,
             ..Shared::default()
         });
         let (quit, quits) = bounded(1);
-        let mut thread = Thread {
+        let mut thread = RecorderWorker {
             shared: Arc::clone(&shared),
-            history: Lines::new(&history, HISTORY_BYTES, 1),
+            history: RotatingFile::new(&history, HISTORY_BYTES, 1),
             events: events.file.as_ref().map(|file| {
-                let lines = Lines::new(&file.path, file.max_bytes, file.keep);
+                let lines = RotatingFile::new(&file.path, file.max_bytes, file.keep);
                 (lines, file.all)
             }),
             node: node.to_owned(),
-            told: LogLimiter::default(),
+            log_limiter: LogLimiter::default(),
             urgent: false,
             opinions: HashMap::new(),
             deliveries: Deliveries::default(),
@@ -162,43 +163,44 @@ impl Recorder {
         let thread = std::thread::Builder::new()
             .name("recorder".into())
             .spawn(move || {
-                thread.load(&history);
+                thread.load_history(&history);
                 thread.run(&receiver, &quits);
             })?;
         let recording = Recording {
             quit,
             thread: Some(thread),
-            _postings: postings,
+            _delivery_threads: delivery_threads,
         };
         Ok((Self { sender, shared }, recording))
     }
 
-    /// Takes what happened, or counts it as lost.
-    pub(crate) fn tell(&self, happening: Happening) {
-        let is_news = !matches!(happening, Happening::Barrier(_));
-        if self.sender.len() >= HAPPENINGS || self.sender.send(happening).is_err() {
+    /// Queues `message` for the recorder thread, or counts it as lost if the queue is full.
+    pub(crate) fn submit(&self, message: RecorderMessage) {
+        let is_record = !matches!(message, RecorderMessage::Barrier(_));
+        if self.sender.len() >= HAPPENINGS || self.sender.send(message).is_err() {
             self.shared
                 .lost
-                .fetch_add(is_news.into(), Ordering::Relaxed);
+                .fetch_add(is_record.into(), Ordering::Relaxed);
         }
     }
 
-    /// What is kept.
+    /// Locks and returns the history of transitions.
     pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
         self.shared.journal()
     }
 
-    /// What operators decided.
+    /// Locks and returns the history of overrides.
     pub(crate) fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
         self.shared.decisions()
     }
 
-    /// Those that take events over the network.
-    pub(crate) fn posts(&self) -> &[Post] {
+    /// Returns the queues of the network destinations, such as a webhook or NATS.
+    pub(crate) fn posts(&self) -> &[DeliveryQueue] {
         &self.shared.posts
     }
 
-    /// What found no room: on its way here, and on its way to the file.
+    /// Returns the number of messages dropped from the recorder's queue, and the number of events
+    /// dropped from the buffer of the events file.
     pub(crate) fn lost(&self) -> (u64, u64) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (read(&self.shared.lost), read(&self.shared.unwritten))
@@ -216,24 +218,24 @@ impl Shared {
     }
 }
 
-struct Thread {
+struct RecorderWorker {
     node: String,
     shared: Arc<Shared>,
-    history: Lines,
-    events: Option<(Lines, bool)>,
-    told: LogLimiter,
-    /// Something is to be written at once. What others decided, and only history gets, waits a
-    /// moment: it is still on its way to other members.
+    history: RotatingFile,
+    events: Option<(RotatingFile, bool)>,
+    log_limiter: LogLimiter,
+    /// Whether to flush immediately. Other members' transitions that go only to the history are
+    /// flushed later, so that writing does not delay their propagation.
     urgent: bool,
-    /// What was said of checks that have not turned since.
+    /// The second opinions on each check that has had no transition since they arrived.
     opinions: HashMap<CheckId, Vec<Said>>,
     deliveries: Deliveries,
 }
 
-impl Thread {
-    /// Takes up what an earlier start wrote. A line that cannot be read is one that
-    /// a crash cut, or of another version: the others count.
-    fn load(&self, history: &Path) {
+impl RecorderWorker {
+    /// Loads the `history` file of a previous run and its rotated predecessor. Skips lines that
+    /// cannot be parsed, because a crash truncated them or another version wrote them.
+    fn load_history(&self, history: &Path) {
         let mut older = history.as_os_str().to_owned();
         older.push(".1");
         let mut journal = self.shared.journal();
@@ -249,26 +251,26 @@ impl Thread {
         }
     }
 
-    fn run(&mut self, receiver: &Receiver<Happening>, quits: &Receiver<()>) {
+    fn run(&mut self, receiver: &Receiver<RecorderMessage>, quits: &Receiver<()>) {
         let mut due: Option<Instant> = None;
         loop {
-            // Nothing wakes an agent at which nothing happens.
-            let again = if self.is_done() {
+            // Set no timer when there is nothing to flush, so that an idle agent does not wake up.
+            let again = if self.is_flushed() {
                 never()
             } else {
-                at(*due.get_or_insert_with(|| Instant::now() + EVERY))
+                at(*due.get_or_insert_with(|| Instant::now() + FLUSH_INTERVAL))
             };
             let mut last = false;
             select! {
-                recv(receiver) -> happening => match happening {
-                    Ok(happening) => self.take(happening),
+                recv(receiver) -> message => match message {
+                    Ok(message) => self.handle_message(message),
                     Err(_) => last = true,
                 },
                 recv(quits) -> _ => last = true,
                 recv(again) -> _ => {}
             }
-            while let Ok(happening) = receiver.try_recv() {
-                self.take(happening);
+            while let Ok(message) = receiver.try_recv() {
+                self.handle_message(message);
             }
             let is_due = due.take_if(|due| *due <= Instant::now()).is_some();
             if std::mem::take(&mut self.urgent) || is_due || last {
@@ -280,123 +282,129 @@ impl Thread {
         }
     }
 
-    /// Whether all that was told is written and said.
-    fn is_done(&self) -> bool {
-        let written = |lines: &Lines| !lines.has_waiting();
-        self.told.is_said()
+    /// Returns whether all submitted records have been written and logged.
+    fn is_flushed(&self) -> bool {
+        let written = |lines: &RotatingFile| !lines.has_unwritten();
+        self.log_limiter.has_no_suppressed_lines()
             && written(&self.history)
             && self
                 .events
                 .as_ref()
                 .is_none_or(|(events, _)| written(events))
-            && self.shared.posts.iter().all(Post::is_written)
+            && self.shared.posts.iter().all(DeliveryQueue::is_written)
     }
 
-    fn take(&mut self, happening: Happening) {
+    fn handle_message(&mut self, message: RecorderMessage) {
         let all = self.events.as_ref().is_some_and(|(_, all)| *all);
-        self.urgent |= all || !happening.is_anothers_verdict();
-        match happening {
-            Happening::Opinions(opinions) => {
+        self.urgent |= all || !message.is_remote_transition();
+        match message {
+            RecorderMessage::Opinions(opinions) => {
                 let (check, said) = *opinions;
                 if self.opinions.len() >= TRANSITIONS {
                     self.opinions.clear();
                 }
                 self.opinions.insert(check, said);
             }
-            Happening::Turned(turned) => self.turned(&turned),
-            // Whoever waited may have given up.
-            Happening::Barrier(reply) => drop(reply.send(())),
-            Happening::Decided(decided) => {
-                for line in decided.lines() {
+            RecorderMessage::Transition(transition) => self.record_transition(&transition),
+            // The requester may have stopped waiting.
+            RecorderMessage::Barrier(reply) => drop(reply.send(())),
+            RecorderMessage::Decided(decided) => {
+                for line in decided.to_json_lines() {
                     self.history.push(line);
                 }
                 self.shared.decisions().push(decided);
             }
-            Happening::TookOver(origins) => {
+            RecorderMessage::TookOver(origins) => {
                 for origin in &origins {
-                    self.send_missing(origin, lately());
+                    self.resend_unsent_events(origin, resend_window_start_ms());
                 }
             }
-            Happening::Arrived(origins) => {
+            RecorderMessage::Delivered(origins) => {
                 let now_ms = clock::wall_ms();
                 for origin in origins {
-                    self.send_missing(&origin, 0);
-                    self.deliveries.note(origin, now_ms);
+                    self.resend_unsent_events(&origin, 0);
+                    self.deliveries.record_delivery(origin, now_ms);
                 }
             }
         }
     }
 
-    fn turned(&mut self, turned: &Turned) {
-        let mut opinions = self.opinions.remove(&turned.check).unwrap_or_default();
-        if !turned.mine || turned.to != Verdict::Down {
+    fn record_transition(&mut self, transition: &Transition) {
+        let mut opinions = self.opinions.remove(&transition.check).unwrap_or_default();
+        if !transition.mine || transition.to != Verdict::Down {
             opinions.clear();
         }
-        for origin in &turned.origins {
-            let from = match turned.from {
+        for origin in &transition.origins {
+            let from = match transition.from {
                 Some(from) if from != Verdict::Unknown => from,
-                // After a start, and under a new definition, it is measured anew: that it is
-                // still what it was is no news.
-                _ => self.shared.journal().verdict_of(origin).unwrap_or_default(),
+                // After a restart or a redefinition, the check reaches its verdict again. That is
+                // only a transition if it differs from the last recorded verdict.
+                _ => self
+                    .shared
+                    .journal()
+                    .last_verdict(origin)
+                    .unwrap_or_default(),
             };
-            if from == turned.to {
+            if from == transition.to {
                 continue;
             }
             let record = Record {
-                id: packed::id(turned.check, turned.since_ms, origin),
-                at_ms: turned.at_ms,
-                since_ms: turned.since_ms,
+                id: packed::transition_id(transition.check, transition.since_ms, origin),
+                at_ms: transition.at_ms,
+                since_ms: transition.since_ms,
                 origin: origin.to_string(),
                 from: from.as_str().to_owned(),
-                to: turned.to.as_str().to_owned(),
-                reason: turned.reason.key().to_owned(),
-                owner: turned.owner.clone(),
-                latency_us: turned.latency_us,
+                to: transition.to.as_str().to_owned(),
+                reason: transition.reason.key().to_owned(),
+                owner: transition.owner.clone(),
+                latency_us: transition.latency_us,
                 opinions: opinions.clone(),
-                reported_by: turned.reported_by.clone(),
+                reported_by: transition.reported_by.clone(),
             };
-            self.log(&record, turned);
+            self.log_transition(&record, transition);
             let line = record.json() + "\n";
             if let Some((events, all)) = &mut self.events
-                && (turned.mine || *all)
+                && (transition.mine || *all)
             {
                 events.push(line.clone());
             }
-            if turned.mine {
-                self.send_missing(origin, lately());
-                for post in &self.shared.posts {
-                    post.push(line.trim_end().to_owned());
+            if transition.mine {
+                self.resend_unsent_events(origin, resend_window_start_ms());
+                for queue in &self.shared.posts {
+                    queue.push(line.trim_end().to_owned());
                 }
             }
             self.history.push(line);
-            self.shared.journal().push(&record, turned.mine);
-            // Whatever its owner's clock says, it was decided before it was heard here.
-            let decided_ms = turned.since_ms.min(turned.at_ms);
-            if self.deliveries.any_since(origin, decided_ms) {
-                self.send_missing(origin, 0);
+            self.shared.journal().push(&record, transition.mine);
+            // The verdict was decided before it arrived here, even if the owner's clock is ahead.
+            let decided_ms = transition.since_ms.min(transition.at_ms);
+            if self.deliveries.has_delivery_since(origin, decided_ms) {
+                self.resend_unsent_events(origin, 0);
             }
         }
     }
 
-    /// Sends what others decided of an origin since then, after what this agent last sent:
-    /// they may have died before they did, and whoever is told shall hear of it in order.
-    fn send_missing(&mut self, origin: &str, since_ms: u64) {
+    /// Queues the transitions of `origin` that other members decided since `since_ms` and after
+    /// this agent's last sent event. Their owner may have failed before delivering them, and
+    /// destinations must receive events in order.
+    fn resend_unsent_events(&mut self, origin: &str, since_ms: u64) {
         if self.shared.posts.is_empty() {
             return;
         }
         let missing = self.shared.journal().take_unsent(origin, since_ms);
         for record in missing {
             let mut event = record.json();
-            delivery::mark_again(&mut event);
-            for post in &self.shared.posts {
-                post.push(event.clone());
+            delivery::mark_as_possible_duplicate(&mut event);
+            for queue in &self.shared.posts {
+                queue.push(event.clone());
             }
         }
     }
 
-    /// Who decided says it for the POP.
-    fn log(&mut self, record: &Record, turned: &Turned) {
-        if !turned.mine {
+    /// Logs a transition. Only the member that decided it logs above debug level, so the POP logs
+    /// it once.
+    fn log_transition(&mut self, record: &Record, transition: &Transition) {
+        if !transition.mine {
             tracing::debug!(
                 origin = record.origin,
                 from = record.from,
@@ -407,26 +415,29 @@ impl Thread {
             );
             return;
         }
-        if !self.told.has_line(turned.at_ms, &record.to, &record.reason) {
+        if !self
+            .log_limiter
+            .admit_or_count(transition.at_ms, &record.to, &record.reason)
+        {
             return;
         }
-        let because = turned.reason.words();
-        if turned.to == Verdict::Down {
+        let because = transition.reason.words();
+        if transition.to == Verdict::Down {
             tracing::warn!(
                 origin = record.origin, from = record.from, to = record.to,
-                reason = record.reason, because, check = %turned.check,
+                reason = record.reason, because, check = %transition.check,
                 reported_by = record.reported_by, "verdict changed"
             );
         } else {
             tracing::info!(
                 origin = record.origin, from = record.from, to = record.to,
-                reason = record.reason, because, check = %turned.check, "verdict changed"
+                reason = record.reason, because, check = %transition.check, "verdict changed"
             );
         }
     }
 
     fn flush(&mut self) {
-        if let Some((count, causes)) = self.told.summary(clock::wall_ms()) {
+        if let Some((count, causes)) = self.log_limiter.take_summary(clock::wall_ms()) {
             let said = "more verdicts changed, but the log rate limit suppressed their lines";
             match causes.contains("down ") {
                 true => tracing::warn!(count, causes, "{said}"),
@@ -437,15 +448,16 @@ impl Thread {
             events.flush();
             self.shared.unwritten.store(events.lost, Ordering::Relaxed);
         }
-        for post in &self.shared.posts {
-            post.flush();
+        for queue in &self.shared.posts {
+            queue.flush();
         }
-        // Last: what a killed agent finds in its history it has sent.
+        // The history is written last, so that after a crash it implies that the events were
+        // queued.
         self.history.flush();
     }
 }
 
-/// From when on a member that has gone may not have sent what it decided.
-fn lately() -> u64 {
+/// Returns the Unix time in milliseconds from which a failed owner's events may be undelivered.
+fn resend_window_start_ms() -> u64 {
     clock::wall_ms().saturating_sub(RETOLD_MS)
 }

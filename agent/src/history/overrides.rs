@@ -8,37 +8,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::DECISIONS;
 
-/// A decision about some names. In the history it is a line of its own.
+/// An override of one or more origins, or a freeze, as a line of the history file stores it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct DecisionRecord {
-    /// Origins; an empty name is the POP itself.
+    /// The affected origins. An empty name refers to the whole POP.
     pub(crate) names: Vec<String>,
-    /// auto, up, down, drain or freeze.
+    /// The operation: `auto`, `up`, `down`, `drain` or `freeze`.
     pub(crate) op: String,
-    /// Who decided.
+    /// The operator who made the override.
     pub(crate) who: String,
-    /// Why.
+    /// The reason that the operator gave.
     pub(crate) why: String,
-    /// When, milliseconds since 1970.
+    /// The time of the override, in Unix milliseconds.
     pub(crate) at_ms: u64,
-    /// When it was to end, milliseconds since 1970.
+    /// The scheduled expiry, in Unix milliseconds.
     pub(crate) until_ms: Option<u64>,
 }
 
-/// Names of a line, so that the longest names make none that cannot be read again.
-const NAMES_OF_LINE: usize = 256;
+/// The maximum number of names per history line, so that a line stays readable even with the
+/// longest names.
+const NAMES_PER_LINE: usize = 256;
 
-/// See the module.
+/// The recent overrides of the POP, including those that have ended.
 #[derive(Debug, Default)]
 pub(crate) struct DecisionHistory {
-    /// One for each name that was decided of, in the order in which that was heard.
+    /// One entry for each name of each override, in the order in which they were received.
     all: VecDeque<(Arc<str>, Arc<DecisionRecord>)>,
 }
 
 impl DecisionRecord {
-    /// As the history has it.
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        self.names.chunks(NAMES_OF_LINE).map(|names| {
+    /// Serializes the record as lines for the history file, splitting a long list of names.
+    pub(super) fn to_json_lines(&self) -> impl Iterator<Item = String> {
+        self.names.chunks(NAMES_PER_LINE).map(|names| {
             let part = Self {
                 names: names.to_vec(),
                 ..self.clone()
@@ -50,7 +51,7 @@ impl DecisionRecord {
 }
 
 impl DecisionHistory {
-    /// Keeps a decision. At the limit the oldest give way.
+    /// Stores the override `decided`. At the limit, the oldest entries are evicted.
     pub(super) fn push(&mut self, mut decided: DecisionRecord) {
         let names = std::mem::take(&mut decided.names);
         let decided = Arc::new(decided);
@@ -62,11 +63,11 @@ impl DecisionHistory {
         self.all.drain(..over);
     }
 
-    /// What was in force of a name then, milliseconds since 1970.
-    pub(crate) fn at(&self, name: &str, at_ms: u64) -> Option<&DecisionRecord> {
+    /// Returns the override that was active for `name` at `at_ms`, in Unix milliseconds.
+    pub(crate) fn active_at(&self, name: &str, at_ms: u64) -> Option<&DecisionRecord> {
         let of_it = self.all.iter().filter(|(of, _)| **of == *name);
         let before = of_it.filter(|(_, it)| it.at_ms <= at_ms);
-        // Heard later is not decided later: the POP may have been parted.
+        // After a partition, overrides can arrive out of order, so select by their timestamps.
         let (_, last) = before.max_by_key(|(_, it)| it.at_ms)?;
         let is_over = last.until_ms.is_some_and(|until_ms| until_ms <= at_ms);
         (last.op != "auto" && !is_over).then_some(last)
@@ -77,7 +78,12 @@ impl DecisionHistory {
 mod tests {
     use super::*;
 
-    fn decided(names: &[&str], op: &str, at_ms: u64, until_ms: Option<u64>) -> DecisionRecord {
+    fn decision_record(
+        names: &[&str],
+        op: &str,
+        at_ms: u64,
+        until_ms: Option<u64>,
+    ) -> DecisionRecord {
         DecisionRecord {
             names: names.iter().map(ToString::to_string).collect(),
             op: op.into(),
@@ -89,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_in_force_at_a_moment_is_known_after_its_end() {
+    fn the_override_of_a_past_time_is_known_after_it_has_ended() {
         let mut decisions = DecisionHistory::default();
-        decisions.push(decided(&["a", "b"], "down", 10, None));
-        decisions.push(decided(&["a"], "drain", 30, Some(40)));
-        decisions.push(decided(&["a"], "auto", 20, None));
-        let op = |name: &str, at_ms| decisions.at(name, at_ms).map(|it| it.op.clone());
+        decisions.push(decision_record(&["a", "b"], "down", 10, None));
+        decisions.push(decision_record(&["a"], "drain", 30, Some(40)));
+        decisions.push(decision_record(&["a"], "auto", 20, None));
+        let op = |name: &str, at_ms| decisions.active_at(name, at_ms).map(|it| it.op.clone());
         let of_a = [9, 10, 19, 20, 30, 39, 40].map(|at_ms| op("a", at_ms));
         let of_a = of_a.each_ref().map(|op| op.as_deref().unwrap_or("-"));
         assert_eq!(of_a, ["-", "down", "down", "-", "drain", "drain", "-"]);
@@ -102,17 +108,20 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_about_more_than_is_kept_leaves_the_last_names() {
+    fn an_override_with_too_many_names_keeps_the_last_ones() {
         let mut decisions = DecisionHistory::default();
         let names: Vec<String> = (0..=DECISIONS).map(|n| format!("o{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let all = decided(&names, "up", 1, None);
-        let lines: Vec<String> = all.lines().collect();
-        assert_eq!(lines.len(), DECISIONS / NAMES_OF_LINE + 1);
+        let all = decision_record(&names, "up", 1, None);
+        let lines: Vec<String> = all.to_json_lines().collect();
+        assert_eq!(lines.len(), DECISIONS / NAMES_PER_LINE + 1);
         for line in lines {
             decisions.push(serde_json::from_str(&line).unwrap());
         }
-        assert!(decisions.at("o0", 2).is_none());
-        assert_eq!(decisions.at("o1", 2), decisions.at(names[DECISIONS], 2));
+        assert!(decisions.active_at("o0", 2).is_none());
+        assert_eq!(
+            decisions.active_at("o1", 2),
+            decisions.active_at(names[DECISIONS], 2)
+        );
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use watchfire_api::{Record, Said};
 use watchfire_wire::{Cause, CheckId, Verdict};
 
-/// A [`Record`], without its origin's name.
+/// The compact form of a [`Record`], without the origin's name.
 #[derive(Debug)]
 pub(super) struct PackedRecord {
     pub(super) at_ms: u64,
@@ -18,7 +18,7 @@ pub(super) struct PackedRecord {
     from: Verdict,
     pub(super) to: Verdict,
     reason: Cause,
-    /// This agent has sent it to where events go.
+    /// Whether this agent has sent the transition to the event destinations.
     pub(super) sent: bool,
 }
 
@@ -30,22 +30,22 @@ struct Authors {
     reported_by: Option<String>,
 }
 
-/// Names of owners that are remembered, so that each is there once. Above it those
-/// that nothing speaks of any more are forgotten.
-const OWNERS: usize = 1_024;
+/// The number of interned owner names at which those that no record refers to are evicted.
+const INTERNED_OWNERS_MAX: usize = 1_024;
 
 impl PackedRecord {
-    /// Nothing if it is not of the shape that this version writes.
-    pub(super) fn of(record: &Record) -> Option<Self> {
-        let check = check_of(&record.id)?;
+    /// Packs `record`. Returns `None` if its ID, verdicts or reason are not in this version's
+    /// format.
+    pub(super) fn from_record(record: &Record) -> Option<Self> {
+        let check = parse_check_id(&record.id)?;
         Some(Self {
             at_ms: record.at_ms,
             since_ms: record.since_ms,
             check,
-            authors: authors(record),
+            authors: intern_authors(record),
             latency_us: record.latency_us,
-            from: verdict(&record.from)?,
-            to: verdict(&record.to)?,
+            from: parse_verdict(&record.from)?,
+            to: parse_verdict(&record.to)?,
             reason: Cause::from_key(&record.reason)?,
             sent: false,
         })
@@ -53,7 +53,7 @@ impl PackedRecord {
 
     pub(super) fn unpack(&self, origin: &str) -> Record {
         Record {
-            id: id(self.check, self.since_ms, origin),
+            id: transition_id(self.check, self.since_ms, origin),
             at_ms: self.at_ms,
             since_ms: self.since_ms,
             origin: origin.to_owned(),
@@ -68,28 +68,28 @@ impl PackedRecord {
     }
 }
 
-/// What a transition is called at every member: the check, and the moment at which its
-/// verdict was first decided. That goes on from word to word, whoever takes the check over
-/// and writes it again, which neither the writer nor its sequence number does.
-pub(super) fn id(check: CheckId, since_ms: u64, origin: &str) -> String {
+/// Returns the ID of a transition, which is the same on every member. It contains the time at which
+/// the verdict was first decided, because that time is preserved when another member takes over the
+/// check, unlike the writer and its sequence number.
+pub(super) fn transition_id(check: CheckId, since_ms: u64, origin: &str) -> String {
     let mut id = String::with_capacity(48 + origin.len());
-    write!(id, "{check}-{since_ms}-{origin}").expect("a string takes anything");
+    write!(id, "{check}-{since_ms}-{origin}").expect("writing to a string cannot fail");
     id
 }
 
-/// The check that an id begins with.
-fn check_of(id: &str) -> Option<CheckId> {
+/// Parses the check ID at the start of the transition ID `id`.
+fn parse_check_id(id: &str) -> Option<CheckId> {
     let check = u128::from_str_radix(id.get(..32)?, 16).ok()?;
     Some(CheckId(check.to_be_bytes()))
 }
 
-fn verdict(text: &str) -> Option<Verdict> {
+fn parse_verdict(text: &str) -> Option<Verdict> {
     let mut all = [Verdict::Unknown, Verdict::Up, Verdict::Down].into_iter();
     all.find(|verdict| verdict.as_str() == text)
 }
 
 /// Returns the authors of `record`. Records that name only an owner share one value per owner.
-fn authors(record: &Record) -> Arc<Authors> {
+fn intern_authors(record: &Record) -> Arc<Authors> {
     static BY_OWNER: LazyLock<Mutex<HashMap<String, Arc<Authors>>>> = LazyLock::new(Mutex::default);
     let create = || {
         Arc::new(Authors {
@@ -105,7 +105,7 @@ fn authors(record: &Record) -> Arc<Authors> {
     if let Some(known) = shared.get(&record.owner) {
         return Arc::clone(known);
     }
-    if shared.len() >= OWNERS {
+    if shared.len() >= INTERNED_OWNERS_MAX {
         shared.retain(|_, authors| Arc::strong_count(authors) > 1);
     }
     let fresh = create();
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_record_of_ours_comes_back_as_it_was() {
+    fn packing_round_trips_for_every_reason() {
         let check = CheckId::of_canonical(b"check");
         let reasons = Reason::ALL.iter().map(|it| it.key());
         for reason in reasons.chain(Unmeasured::ALL.iter().map(|it| it.key())) {
@@ -140,13 +140,13 @@ mod tests {
                 }],
                 reported_by: Some("edge-3".into()),
             };
-            let packed = PackedRecord::of(&record).unwrap();
+            let packed = PackedRecord::from_record(&record).unwrap();
             assert_eq!(packed.unpack("shop-1"), record);
         }
     }
 
     #[test]
-    fn what_another_version_wrote_is_passed_over() {
+    fn a_record_in_an_unknown_format_is_skipped() {
         let record = Record {
             id: "7-edge-1-17".into(),
             at_ms: 0,
@@ -160,17 +160,17 @@ mod tests {
             opinions: Vec::new(),
             reported_by: None,
         };
-        assert!(PackedRecord::of(&record).is_none());
+        assert!(PackedRecord::from_record(&record).is_none());
         let id = format!("{}-e-1", CheckId([1; 16]));
         assert!(
-            PackedRecord::of(&Record {
+            PackedRecord::from_record(&Record {
                 id: id.clone(),
                 ..record.clone()
             })
             .is_some()
         );
         assert!(
-            PackedRecord::of(&Record {
+            PackedRecord::from_record(&Record {
                 id,
                 reason: "phase_of_moon".into(),
                 ..record

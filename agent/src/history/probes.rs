@@ -4,9 +4,8 @@ use watchfire_api::{AnswerRecord, ProbeRecord};
 use watchfire_probe::Traced;
 use watchfire_wire::Time;
 
-/// What is remembered of a check's last probes, the oldest first, and of what
-/// came when they turned its verdict; `zero_ms` is the wall clock at the probes'
-/// time zero.
+/// Converts `traced` to API records of a check's recent probes, oldest first, and of the responses
+/// that changed its verdict. `zero_ms` is the Unix time in milliseconds at monotonic time zero.
 pub(crate) fn told(traced: Traced, zero_ms: u64) -> (Vec<ProbeRecord>, Vec<AnswerRecord>) {
     let wall_ms = |at: Time| zero_ms + at.as_millis();
     let probes = traced.probes.into_iter().map(|probe| ProbeRecord {

@@ -6,11 +6,11 @@
 //! `"again":true`. If a late delivery arrives after another member's newer event, the newer event
 //! is sent again, so that the last event of an origin is always its newest.
 
-mod carrier;
 #[cfg(feature = "nats")]
 mod nats;
 mod retry;
 mod spool;
+mod transport;
 mod webhook;
 
 use std::collections::BTreeSet;
@@ -22,16 +22,16 @@ use std::thread::JoinHandle;
 use tokio::sync::Notify;
 use watchfire_config::{Destination, EventsConfig};
 
-pub(crate) use self::carrier::mark_again;
-use self::carrier::{Carrier, DeliveryFailure, EventKey, Rejection, SizeFault};
 use self::retry::RetryState;
 use self::spool::Spool;
+pub(crate) use self::transport::mark_as_possible_duplicate;
+use self::transport::{DeliveryFailure, EventKey, Rejection, SizeFault, Transport};
 use crate::limits::DELIVERY_GOODBYE;
 
-/// One destination, for who has events.
+/// A handle for queueing events for one destination.
 #[derive(Clone, Debug)]
-pub(crate) struct Post {
-    /// What it is called in metrics and in the log.
+pub(crate) struct DeliveryQueue {
+    /// The name of the destination in metrics and logs.
     pub(crate) name: &'static str,
     shared: Arc<Shared>,
 }
@@ -39,172 +39,172 @@ pub(crate) struct Post {
 #[derive(Debug)]
 struct Shared {
     spool: Mutex<Spool>,
-    /// Something was pushed, or the agent ends.
-    news: Notify,
-    /// The agent ends.
-    ends: AtomicBool,
-    ending: Notify,
+    /// Wakes the delivery loop when events were queued or the agent is stopping.
+    wakeup: Notify,
+    /// Whether the agent is stopping.
+    is_stopping: AtomicBool,
+    shutdown: Notify,
     delivered: AtomicU64,
 }
 
-/// The thread of a destination. Dropping it ends it: what cannot be delivered at once
-/// is for the next start.
+/// The delivery thread of one destination. Dropping it stops the thread after a short grace period,
+/// and undelivered events stay in the spool for the next start.
 #[derive(Debug)]
-pub(crate) struct Posting {
+pub(crate) struct DeliveryThread {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Posting {
+impl Drop for DeliveryThread {
     fn drop(&mut self) {
-        self.shared.ends.store(true, Ordering::Relaxed);
-        self.shared.news.notify_one();
-        self.shared.ending.notify_one();
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
+        self.shared.wakeup.notify_one();
+        self.shared.shutdown.notify_one();
         if let Some(thread) = self.thread.take() {
-            // Its panic was printed when it happened.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
 }
 
-/// Starts to deliver to each destination that is configured, from where the last start
-/// of this agent stopped. `arrived` hears of which origins something has come there.
-pub(crate) fn start(
+/// Starts a delivery thread for each configured destination, which resumes the spool of the
+/// previous run. `on_delivered` is called with the origins of each delivered batch.
+pub(crate) fn start_delivery_threads(
     node: &str,
     state_dir: &Path,
     events: &EventsConfig,
-    arrived: &(impl Fn(BTreeSet<String>) + Clone + Send + 'static),
-) -> std::io::Result<(Vec<Post>, Vec<Posting>)> {
+    on_delivered: &(impl Fn(BTreeSet<String>) + Clone + Send + 'static),
+) -> std::io::Result<(Vec<DeliveryQueue>, Vec<DeliveryThread>)> {
     let begin = |to: &Destination| {
         let name = to.name();
         let folder = state_dir.join(format!("{node}.{name}"));
         let shared = Arc::new(Shared {
             spool: Mutex::new(Spool::open(folder.clone(), to.spool_bytes())),
-            news: Notify::new(),
-            ends: AtomicBool::new(false),
-            ending: Notify::new(),
+            wakeup: Notify::new(),
+            is_stopping: AtomicBool::new(false),
+            shutdown: Notify::new(),
             delivered: AtomicU64::new(0),
         });
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (to, known, arrived) = (to.clone(), Arc::clone(&shared), arrived.clone());
+        let (to, known, on_delivered) = (to.clone(), Arc::clone(&shared), on_delivered.clone());
         let thread = std::thread::Builder::new()
             .name(name.into())
             .spawn(move || {
                 match to {
                     Destination::Webhook(to) => {
                         let webhook = webhook::Webhook(Arc::new(to));
-                        runtime.block_on(known.serve(name, webhook, arrived));
+                        runtime.block_on(known.deliver_until_shutdown(name, webhook, on_delivered));
                     }
                     #[cfg(feature = "nats")]
                     Destination::Nats(to) => {
                         let nats = nats::Nats::new(to, &folder);
-                        runtime.block_on(known.serve(name, nats, arrived));
+                        runtime.block_on(known.deliver_until_shutdown(name, nats, on_delivered));
                     }
                 }
                 // Dropping the runtime would wait for a blocking request to time out.
                 runtime.shutdown_background();
             })?;
-        let post = Post {
+        let queue = DeliveryQueue {
             name,
             shared: Arc::clone(&shared),
         };
         let thread = Some(thread);
-        Ok((post, Posting { shared, thread }))
+        Ok((queue, DeliveryThread { shared, thread }))
     };
     let started: std::io::Result<Vec<_>> = events.to.iter().map(begin).collect();
     Ok(started?.into_iter().unzip())
 }
 
-impl Post {
-    /// Takes an event: one line of JSON without its end.
+impl DeliveryQueue {
+    /// Queues `event`, which is one line of JSON without the trailing newline.
     pub(crate) fn push(&self, event: String) {
-        self.shared.spool().push(event);
+        self.shared.lock_spool().push(event);
     }
 
-    /// Writes what was pushed to the disk and has it delivered.
+    /// Writes the queued events to the spool's files and wakes the delivery thread.
     pub(crate) fn flush(&self) {
-        let mut spool = self.shared.spool();
+        let mut spool = self.shared.lock_spool();
         if spool.has_unwritten() {
             spool.flush();
-            self.shared.news.notify_one();
+            self.shared.wakeup.notify_one();
         }
     }
 
-    /// Whether all that was pushed is on the disk, or delivered.
+    /// Returns whether every queued event has been written to disk or delivered.
     pub(crate) fn is_written(&self) -> bool {
-        !self.shared.spool().has_unwritten()
+        !self.shared.lock_spool().has_unwritten()
     }
 
-    /// Events that were delivered, that wait, and that had to give way.
+    /// Returns the numbers of delivered, pending and dropped events, in this order.
     pub(crate) fn counts(&self) -> (u64, u64, u64) {
-        let spool = self.shared.spool();
+        let spool = self.shared.lock_spool();
         let delivered = self.shared.delivered.load(Ordering::Relaxed);
         (delivered, spool.len(), spool.lost)
     }
 }
 
 impl Shared {
-    fn spool(&self) -> MutexGuard<'_, Spool> {
+    fn lock_spool(&self) -> MutexGuard<'_, Spool> {
         self.spool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Delivers until the agent ends, and what is left for a moment longer.
-    async fn serve(
+    /// Delivers events until the agent stops, and then for a short grace period.
+    async fn deliver_until_shutdown(
         &self,
         name: &'static str,
-        carrier: impl Carrier,
-        arrived: impl Fn(BTreeSet<String>),
+        transport: impl Transport,
+        on_delivered: impl Fn(BTreeSet<String>),
     ) {
         let end = async {
-            self.ending.notified().await;
+            self.shutdown.notified().await;
             tokio::time::sleep(DELIVERY_GOODBYE).await;
         };
         tokio::select! {
-            () = self.deliver(name, carrier, arrived) => {}
+            () = self.run_delivery_loop(name, transport, on_delivered) => {}
             () = end => {}
         }
     }
 
-    async fn deliver(
+    async fn run_delivery_loop(
         &self,
         name: &'static str,
-        mut carrier: impl Carrier,
-        arrived: impl Fn(BTreeSet<String>),
+        mut transport: impl Transport,
+        on_delivered: impl Fn(BTreeSet<String>),
     ) {
-        let mut retry = RetryState::new(self.spool().len() > 0);
+        let mut retry = RetryState::new(self.lock_spool().len() > 0);
         // The reason that was logged last, while delivery fails.
         let mut logged = None;
         // A long backlog is split again whenever the batch limit has grown.
         let mut has_split = false;
         loop {
-            let lines = self.spool().batch(retry.batch_limit);
+            let lines = self.lock_spool().peek_batch(retry.batch_limit);
             let count = lines.len();
             if count == 0 {
-                if self.ends.load(Ordering::Relaxed) {
+                if self.is_stopping.load(Ordering::Relaxed) {
                     return;
                 }
                 (retry, has_split) = (RetryState::new(false), false);
-                self.news.notified().await;
+                self.wakeup.notified().await;
                 continue;
             }
             let mut batch = Batch::parse(lines, retry.in_doubt);
-            match batch.send(&mut carrier).await {
+            match batch.send(&mut transport).await {
                 Ok(delivered) => {
                     for rejection in &batch.rejected {
-                        self.set_aside(name, rejection);
+                        self.store_rejected_event(name, rejection);
                     }
-                    self.spool().delivered();
+                    self.lock_spool().acknowledge_batch();
                     self.delivered.fetch_add(delivered, Ordering::Relaxed);
-                    arrived(batch.origins);
+                    on_delivered(batch.origins);
                     retry.record_success(count);
                     if delivered > 0 && logged.take().is_some() {
                         tracing::info!(to = name, "event delivery succeeds again");
                     }
                 }
                 Err(failure) => {
-                    self.spool().keep();
+                    self.lock_spool().requeue_batch();
                     let random = getrandom::u32().unwrap_or_default();
                     let delay = retry.record_failure(count, &failure, random);
                     let splits = failure.size == SizeFault::Certain && count > 1;
@@ -232,8 +232,8 @@ impl Shared {
     }
 
     /// Moves an undeliverable event to the file of rejected events, or else into the log.
-    fn set_aside(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
-        let stored = self.spool().set_aside(event);
+    fn store_rejected_event(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
+        let stored = self.lock_spool().store_rejected_event(event);
         match stored {
             Ok(file) => tracing::error!(
                 to = name, error = %reason, bytes = event.len(), file = %file.display(),
@@ -249,7 +249,7 @@ impl Shared {
     }
 }
 
-/// The spool's lines for one attempt.
+/// The events of one delivery attempt, parsed from the spool's lines.
 #[derive(Default)]
 struct Batch {
     events: Vec<String>,
@@ -266,7 +266,7 @@ impl Batch {
             match serde_json::from_str::<EventKey>(&event) {
                 Ok(key) => {
                     if index < in_doubt {
-                        mark_again(&mut event);
+                        mark_as_possible_duplicate(&mut event);
                     }
                     batch.origins.insert(key.origin);
                     batch.events.push(event);
@@ -281,11 +281,11 @@ impl Batch {
     }
 
     /// Sends the events and returns how many were accepted. The others join `rejected`.
-    async fn send(&mut self, carrier: &mut impl Carrier) -> Result<u64, DeliveryFailure> {
+    async fn send(&mut self, transport: &mut impl Transport) -> Result<u64, DeliveryFailure> {
         if self.events.is_empty() {
             return Ok(0);
         }
-        let rejected = carrier.carry(&self.events).await?;
+        let rejected = transport.send_batch(&self.events).await?;
         let accepted = self.events.len() - rejected.len();
         self.rejected.extend(rejected);
         Ok(accepted as u64)

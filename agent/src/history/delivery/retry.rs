@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::carrier::{DeliveryFailure, SizeFault};
+use super::transport::{DeliveryFailure, SizeFault};
 use crate::limits::{BATCH_EVENTS, DELIVERY_RETRY, DELIVERY_RETRY_MOST};
 
 /// A reduced batch limit doubles after this many full batches were accepted in a row.
@@ -70,7 +70,7 @@ impl RetryState {
 mod tests {
     use super::*;
 
-    fn failure(size: SizeFault) -> DeliveryFailure {
+    fn delivery_failure(size: SizeFault) -> DeliveryFailure {
         DeliveryFailure {
             size,
             ..String::new().into()
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_batch_that_is_too_large_is_halved_at_once_and_the_limit_recovers() {
         let mut state = RetryState::new(false);
-        let delay = state.record_failure(250, &failure(SizeFault::Certain), 0);
+        let delay = state.record_failure(250, &delivery_failure(SizeFault::Certain), 0);
         assert_eq!((delay, state.batch_limit), (Duration::ZERO, 125));
         assert_eq!(state.in_doubt, 0);
         for _ in 0..3 * SUCCESSES_TO_GROW {
@@ -96,8 +96,10 @@ mod tests {
     #[test]
     fn both_halves_of_an_interrupted_batch_are_in_doubt() {
         let mut state = RetryState::new(false);
-        assert!(state.record_failure(10, &failure(SizeFault::Possible), 0) > Duration::ZERO);
-        state.record_failure(5, &failure(SizeFault::Unrelated), 0);
+        assert!(
+            state.record_failure(10, &delivery_failure(SizeFault::Possible), 0) > Duration::ZERO
+        );
+        state.record_failure(5, &delivery_failure(SizeFault::Unrelated), 0);
         assert_eq!((state.batch_limit, state.in_doubt), (5, 10));
         state.record_success(5);
         assert_eq!(state.in_doubt, 5);
@@ -108,7 +110,7 @@ mod tests {
         for (seconds, expected) in [(0, DELIVERY_RETRY), (9, Duration::from_secs(9))] {
             let refusal = DeliveryFailure {
                 retry_after: Some(Duration::from_secs(seconds)),
-                ..failure(SizeFault::Certain)
+                ..delivery_failure(SizeFault::Certain)
             };
             let delay = RetryState::new(false).record_failure(1, &refusal, 256);
             assert_eq!(delay, expected);

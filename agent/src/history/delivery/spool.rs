@@ -9,58 +9,60 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::{BATCH_BYTES, LINES_WAITING};
 
-/// A full spool loses one of so many files: the oldest.
-const FILES: u64 = 16;
+/// The number of segment files into which the spool's size limit is divided. A full spool drops its
+/// oldest segment.
+const SEGMENTS: u64 = 16;
 
-/// The file that says how far things were delivered.
+/// The name of the file that persists the delivery cursor: a segment number and a byte offset.
 const DELIVERED: &str = "delivered";
 
 /// The file of events that the destination can never accept, and its predecessor. Each
 /// holds up to half of the spool's limit.
 const REJECTED: [&str; 2] = ["rejected.jsonl", "rejected.jsonl.1"];
 
-/// See the module.
+/// A persistent queue of the undelivered events for one destination.
 #[derive(Debug)]
 pub(super) struct Spool {
     folder: PathBuf,
-    /// The oldest first; the last one is written.
-    files: VecDeque<Part>,
-    /// The last of them, if this start made it.
+    /// The segment files, oldest first. Events are appended to the last one.
+    files: VecDeque<Segment>,
+    /// The open last segment, if this process created it.
     written: Option<File>,
-    /// Bytes of the first file that were delivered.
+    /// The number of bytes of the oldest segment that have been delivered.
     delivered: u64,
-    /// What is not in a file yet.
+    /// The events that have not been written to a segment yet.
     waiting: VecDeque<String>,
-    /// What [`batch`](Self::batch) gave last.
-    lent: Lent,
+    /// The batch that [`peek_batch`](Self::peek_batch) last returned, until it is acknowledged or
+    /// requeued.
+    in_flight: InFlightBatch,
     max_bytes: u64,
-    /// Events that were dropped at a limit or set aside.
+    /// The number of events that were dropped at a limit or rejected by the destination.
     pub(super) lost: u64,
     failing: bool,
 }
 
-/// One file.
+/// One file of the spool.
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct Segment {
     number: u64,
-    /// Of whole lines.
+    /// The size in bytes of the segment's complete lines.
     bytes: u64,
-    /// Lines that were not delivered.
+    /// The number of undelivered lines.
     lines: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Lent {
+enum InFlightBatch {
     #[default]
     Nothing,
-    /// So many lines of a file, up to a place in it.
-    Filed { number: u64, lines: u64, end: u64 },
-    /// The first so many of those that wait.
-    Waiting(usize),
+    /// The batch has `lines` lines of segment `number`, and ends at the byte offset `end`.
+    OnDisk { number: u64, lines: u64, end: u64 },
+    /// The batch consists of this number of events at the front of the memory buffer.
+    InMemory(usize),
 }
 
 impl Spool {
-    /// Takes up what an earlier start left in this folder.
+    /// Opens the spool in `folder`, and recovers the undelivered events of a previous run.
     pub(super) fn open(folder: PathBuf, max_bytes: u64) -> Self {
         let mut spool = Self {
             folder,
@@ -68,19 +70,19 @@ impl Spool {
             written: None,
             delivered: 0,
             waiting: VecDeque::new(),
-            lent: Lent::Nothing,
+            in_flight: InFlightBatch::Nothing,
             max_bytes,
             lost: 0,
             failing: false,
         };
-        let (first, delivered) = spool.read_delivered().unwrap_or_default();
-        for number in numbers_in(&spool.folder) {
+        let (first, delivered) = spool.read_delivery_cursor().unwrap_or_default();
+        for number in list_segment_numbers(&spool.folder) {
             if number < first {
-                spool.remove(number);
+                spool.remove_segment(number);
                 continue;
             }
-            let text = fs::read(spool.path(number)).unwrap_or_default();
-            // What follows the last whole line was cut by a crash.
+            let text = fs::read(spool.segment_path(number)).unwrap_or_default();
+            // Anything after the last newline is a partial line left by a crash.
             let bytes = text.iter().rposition(|byte| *byte == b'\n');
             let bytes = bytes.map_or(0, |last| last + 1);
             let from = if number == first { delivered } else { 0 };
@@ -88,47 +90,47 @@ impl Spool {
             if spool.files.is_empty() {
                 spool.delivered = from as u64;
             }
-            spool.files.push_back(Part {
+            spool.files.push_back(Segment {
                 number,
                 bytes: bytes as u64,
-                lines: lines_in(&text[from..bytes]),
+                lines: count_lines(&text[from..bytes]),
             });
         }
         spool
     }
 
-    /// Takes an event: one line without its end.
+    /// Queues one event, given as a `line` without the trailing newline.
     pub(super) fn push(&mut self, line: String) {
         if self.waiting.len() >= LINES_WAITING {
-            let lent = match self.lent {
-                Lent::Waiting(count) => count,
+            let in_flight = match self.in_flight {
+                InFlightBatch::InMemory(count) => count,
                 _ => 0,
             };
-            self.waiting.remove(lent);
+            self.waiting.remove(in_flight);
             self.lost += 1;
         }
         self.waiting.push_back(line);
     }
 
-    /// How many were not delivered.
+    /// Returns the number of undelivered events.
     pub(super) fn len(&self) -> u64 {
         let filed: u64 = self.files.iter().map(|file| file.lines).sum();
         filed + self.waiting.len() as u64
     }
 
-    /// Whether a file lacks something.
+    /// Returns whether any event is buffered only in memory.
     pub(super) fn has_unwritten(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Writes what waits to the disk. Says once when that begins to fail, and once when
-    /// it no longer does.
+    /// Writes the buffered events to disk. Logs once when writing starts to fail, and once when it
+    /// recovers.
     pub(super) fn flush(&mut self) {
-        // What is being delivered from memory is about to go.
-        if self.waiting.is_empty() || matches!(self.lent, Lent::Waiting(_)) {
+        // Events that are being delivered from memory are about to leave the queue.
+        if self.waiting.is_empty() || matches!(self.in_flight, InFlightBatch::InMemory(_)) {
             return;
         }
-        let written = self.write();
+        let written = self.write_buffered_events();
         let folder = self.folder.display();
         match written {
             Ok(()) if self.failing => {
@@ -151,53 +153,56 @@ impl Spool {
         }
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write_buffered_events(&mut self) -> io::Result<()> {
         let waiting = self.waiting.iter();
         let text: String = waiting.flat_map(|line| [line, "\n"]).collect();
         let lines = self.waiting.len() as u64;
-        let (file, last) = self.last_file()?;
-        // A write that ended early is overwritten by the next.
+        let (file, last) = self.writable_segment()?;
+        // The next write overwrites any partial data of a failed one.
         file.write_all_at(text.as_bytes(), last.bytes)?;
         last.bytes += text.len() as u64;
         last.lines += lines;
         self.waiting.clear();
-        while self.files.len() > 1 && self.bytes() > self.max_bytes {
+        while self.files.len() > 1 && self.total_bytes() > self.max_bytes {
             self.lost += self.files[0].lines;
-            self.drop_first();
+            self.drop_oldest_segment();
         }
         Ok(())
     }
 
-    /// The file to write to: a new one after a start, and when the last is large.
-    fn last_file(&mut self) -> io::Result<(&File, &mut Part)> {
+    /// Returns the segment to append to. Creates a new one after a restart or if the last is full.
+    fn writable_segment(&mut self) -> io::Result<(&File, &mut Segment)> {
         let last = self.files.back();
-        let is_full = last.is_some_and(|file| file.bytes >= self.max_bytes / FILES);
+        let is_full = last.is_some_and(|file| file.bytes >= self.max_bytes / SEGMENTS);
         if self.written.is_none() || is_full {
-            // Never a number again of which it is remembered how far it was delivered.
-            let known = self.read_delivered().map(|(number, _)| number);
+            // Never reuse a segment number that the persisted delivery cursor refers to.
+            let known = self.read_delivery_cursor().map(|(number, _)| number);
             let known = known.max(last.map(|file| file.number));
             let number = known.map_or(0, |known| known + 1);
             fs::create_dir_all(&self.folder)?;
-            self.written = Some(File::create(self.path(number))?);
-            self.files.push_back(Part {
+            self.written = Some(File::create(self.segment_path(number))?);
+            self.files.push_back(Segment {
                 number,
                 bytes: 0,
                 lines: 0,
             });
         }
-        let file = self.written.as_ref().expect("made above");
-        let last = self.files.back_mut().expect("made with it");
+        let file = self.written.as_ref().expect("the segment was opened above");
+        let last = self
+            .files
+            .back_mut()
+            .expect("an open segment is always listed");
         Ok((file, last))
     }
 
-    fn bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
     /// Returns the oldest undelivered events: at most `limit`, and about [`BATCH_BYTES`].
-    pub(super) fn batch(&mut self, limit: usize) -> Vec<String> {
-        while let Some(&Part { number, bytes, .. }) = self.files.front() {
-            let text = self.read(number, bytes);
+    pub(super) fn peek_batch(&mut self, limit: usize) -> Vec<String> {
+        while let Some(&Segment { number, bytes, .. }) = self.files.front() {
+            let text = self.read_undelivered(number, bytes);
             let lines = text.split_inclusive(|byte| *byte == b'\n');
             let lines: Vec<_> = lines
                 .filter_map(|it| it.strip_suffix(b"\n"))
@@ -207,7 +212,7 @@ impl Spool {
                 let length: usize = lines.iter().map(|line| line.len() + 1).sum();
                 let decode = |line| String::from_utf8_lossy(line).into_owned();
                 let batch: Vec<_> = lines.into_iter().map(decode).collect();
-                self.lent = Lent::Filed {
+                self.in_flight = InFlightBatch::OnDisk {
                     number,
                     lines: batch.len() as u64,
                     end: self.delivered + length as u64,
@@ -217,9 +222,9 @@ impl Spool {
             if self.files.len() == 1 && self.written.is_some() {
                 break;
             }
-            // Delivered, or a file that can be read no more.
+            // The segment is fully delivered or no longer readable.
             self.lost += self.files[0].lines;
-            self.drop_first();
+            self.drop_oldest_segment();
         }
         let mut bytes = 0;
         let few = self.waiting.iter().take(limit).take_while(|line| {
@@ -227,22 +232,22 @@ impl Spool {
             bytes <= BATCH_BYTES
         });
         let batch: Vec<String> = few.cloned().collect();
-        self.lent = Lent::Waiting(batch.len());
+        self.in_flight = InFlightBatch::InMemory(batch.len());
         batch
     }
 
     /// Reads up to [`BATCH_BYTES`] of the undelivered part of a file, or nothing on an error.
-    fn read(&self, number: u64, bytes: u64) -> Vec<u8> {
+    fn read_undelivered(&self, number: u64, bytes: u64) -> Vec<u8> {
         let left = usize::try_from(bytes.saturating_sub(self.delivered)).unwrap_or(usize::MAX);
         let mut text = vec![0; left.min(BATCH_BYTES)];
-        let read = File::open(self.path(number))
+        let read = File::open(self.segment_path(number))
             .and_then(|file| file.read_exact_at(&mut text, self.delivered));
         read.map(|()| text).unwrap_or_default()
     }
 
     /// Counts `event` as lost and appends it to the file of rejected events. Returns the
     /// file's path.
-    pub(super) fn set_aside(&mut self, event: &str) -> io::Result<PathBuf> {
+    pub(super) fn store_rejected_event(&mut self, event: &str) -> io::Result<PathBuf> {
         self.lost += 1;
         let [path, older] = REJECTED.map(|name| self.folder.join(name));
         if fs::metadata(&path).is_ok_and(|file| file.len() >= self.max_bytes / 2) {
@@ -254,57 +259,58 @@ impl Spool {
         Ok(path)
     }
 
-    /// The last batch may not have arrived: it is the next one, too.
-    pub(super) fn keep(&mut self) {
-        self.lent = Lent::Nothing;
+    /// Leaves the last batch in the queue after a failed delivery, so that it is sent again.
+    pub(super) fn requeue_batch(&mut self) {
+        self.in_flight = InFlightBatch::Nothing;
     }
 
-    /// The last batch has arrived.
-    pub(super) fn delivered(&mut self) {
-        match std::mem::take(&mut self.lent) {
-            Lent::Nothing => {}
-            Lent::Waiting(count) => drop(self.waiting.drain(..count)),
-            Lent::Filed { number, lines, end } => {
-                // Unless the file had to give way meanwhile.
+    /// Removes the last batch from the queue after a successful delivery.
+    pub(super) fn acknowledge_batch(&mut self) {
+        match std::mem::take(&mut self.in_flight) {
+            InFlightBatch::Nothing => {}
+            InFlightBatch::InMemory(count) => drop(self.waiting.drain(..count)),
+            InFlightBatch::OnDisk { number, lines, end } => {
+                // The segment may have been dropped at the size limit in the meantime.
                 if let Some(first) = self.files.front_mut()
                     && first.number == number
                 {
                     first.lines = first.lines.saturating_sub(lines);
                     self.delivered = end;
-                    self.write_delivered();
+                    self.write_delivery_cursor();
                 }
             }
         }
     }
 
-    fn drop_first(&mut self) {
+    fn drop_oldest_segment(&mut self) {
         if let Some(first) = self.files.pop_front() {
-            self.remove(first.number);
+            self.remove_segment(first.number);
         }
         self.delivered = 0;
     }
 
-    fn path(&self, number: u64) -> PathBuf {
+    fn segment_path(&self, number: u64) -> PathBuf {
         self.folder.join(format!("{number:012}.jsonl"))
     }
 
-    fn remove(&self, number: u64) {
-        // One that stays is removed by the next start.
-        let _ = fs::remove_file(self.path(number));
+    fn remove_segment(&self, number: u64) {
+        // If this fails, the next start removes the file.
+        let _ = fs::remove_file(self.segment_path(number));
     }
 
-    fn read_delivered(&self) -> Option<(u64, u64)> {
+    fn read_delivery_cursor(&self) -> Option<(u64, u64)> {
         let text = fs::read_to_string(self.folder.join(DELIVERED)).ok()?;
         let (number, bytes) = text.trim().split_once(' ')?;
         Some((number.parse().ok()?, bytes.parse().ok()?))
     }
 
-    /// Remembers how far it came. Where that fails, a start delivers more again.
-    fn write_delivered(&self) {
+    /// Persists the delivery cursor. If this fails, some events are delivered again after a
+    /// restart.
+    fn write_delivery_cursor(&self) {
         let Some(first) = self.files.front() else {
             return;
         };
-        // Of one length, so that it is overwritten in place, on a full disk too.
+        // The length is fixed, so the file is overwritten in place even on a full disk.
         let text = format!("{:020} {:020}\n", first.number, self.delivered);
         let file = File::options()
             .create(true)
@@ -315,12 +321,12 @@ impl Spool {
     }
 }
 
-fn lines_in(text: &[u8]) -> u64 {
+fn count_lines(text: &[u8]) -> u64 {
     text.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// The numbers of the files in a folder, in order.
-fn numbers_in(folder: &Path) -> Vec<u64> {
+/// Returns the numbers of the segment files in `folder`, in ascending order.
+fn list_segment_numbers(folder: &Path) -> Vec<u64> {
     let found = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut numbers: Vec<u64> = found
         .filter_map(|entry| {
@@ -337,47 +343,51 @@ mod tests {
     use super::*;
     use crate::limits::BATCH_EVENTS;
 
-    fn spool(folder: &Path) -> Spool {
+    fn open_spool(folder: &Path) -> Spool {
         Spool::open(folder.join("spool"), 64 << 10)
     }
 
-    fn next(spool: &mut Spool) -> Vec<String> {
-        let batch = spool.batch(BATCH_EVENTS);
-        spool.delivered();
+    fn deliver_next_batch(spool: &mut Spool) -> Vec<String> {
+        let batch = spool.peek_batch(BATCH_EVENTS);
+        spool.acknowledge_batch();
         batch
     }
 
     #[test]
-    fn what_is_not_delivered_is_there_after_a_kill_and_nothing_else() {
+    fn exactly_the_undelivered_events_survive_a_crash() {
         let dir = tempfile::tempdir().unwrap();
         let mut expected = 0..;
-        let mut told = 0;
+        let mut pushed = 0;
         for round in 0..5 {
-            let mut one = spool(dir.path());
+            let mut spool = open_spool(dir.path());
             for _ in 0..700 {
-                one.push(format!("{told}"));
-                told += 1;
-                if told % 3 == 0 {
-                    one.flush();
+                spool.push(format!("{pushed}"));
+                pushed += 1;
+                if pushed % 3 == 0 {
+                    spool.flush();
                 }
             }
-            one.flush();
-            // A batch that was under way is not known to have arrived.
-            one.batch(BATCH_EVENTS);
+            spool.flush();
+            // A batch that is never acknowledged must be delivered again.
+            spool.peek_batch(BATCH_EVENTS);
             for _ in 0..=round % 2 {
-                for line in next(&mut one) {
+                for line in deliver_next_batch(&mut spool) {
                     assert_eq!(line, expected.next().unwrap().to_string());
                 }
             }
-            // A crash in the middle of a line.
-            let last = one.files.back().unwrap();
-            let text = fs::read(one.path(last.number)).unwrap();
-            fs::write(one.path(last.number), [&text[..], b"cut"].concat()).unwrap();
+            // Simulate a crash in the middle of writing a line.
+            let last = spool.files.back().unwrap();
+            let text = fs::read(spool.segment_path(last.number)).unwrap();
+            fs::write(
+                spool.segment_path(last.number),
+                [&text[..], b"cut"].concat(),
+            )
+            .unwrap();
         }
-        let mut one = spool(dir.path());
-        assert_eq!(one.len(), 3_500 - expected.clone().next().unwrap());
+        let mut spool = open_spool(dir.path());
+        assert_eq!(spool.len(), 3_500 - expected.clone().next().unwrap());
         loop {
-            let batch = next(&mut one);
+            let batch = deliver_next_batch(&mut spool);
             if batch.is_empty() {
                 break;
             }
@@ -385,81 +395,90 @@ mod tests {
                 assert_eq!(line, expected.next().unwrap().to_string());
             }
         }
-        assert_eq!((expected.next(), one.len(), one.lost), (Some(3_500), 0, 0));
-        assert_eq!(spool(dir.path()).len(), 0);
+        assert_eq!(
+            (expected.next(), spool.len(), spool.lost),
+            (Some(3_500), 0, 0)
+        );
+        assert_eq!(open_spool(dir.path()).len(), 0);
     }
 
     #[test]
-    fn at_its_limit_the_oldest_gives_way_and_is_counted() {
+    fn the_oldest_events_are_dropped_and_counted_at_the_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let mut one = spool(dir.path());
+        let mut spool = open_spool(dir.path());
         for n in 0..20_000 {
-            one.push(format!("event {n:05}"));
-            one.flush();
-            assert!(one.bytes() <= (64 << 10) + 4_096);
+            spool.push(format!("event {n:05}"));
+            spool.flush();
+            assert!(spool.total_bytes() <= (64 << 10) + 4_096);
         }
-        let lost = one.lost;
-        assert!(lost > 0 && one.len() + lost == 20_000);
-        assert_eq!(next(&mut one)[0], format!("event {lost:05}"));
+        let lost = spool.lost;
+        assert!(lost > 0 && spool.len() + lost == 20_000);
+        assert_eq!(
+            deliver_next_batch(&mut spool)[0],
+            format!("event {lost:05}")
+        );
     }
 
     #[test]
     fn a_smaller_batch_advances_by_its_own_bytes_even_if_they_are_not_utf8() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("spool")).unwrap();
-        fs::write(spool(dir.path()).path(0), b"a\n\xff\nc\n").unwrap();
-        let mut one = spool(dir.path());
-        assert_eq!(one.batch(3).len(), 3);
-        one.keep();
-        assert_eq!(one.batch(2), ["a", "\u{fffd}"]);
-        one.delivered();
-        assert_eq!(next(&mut spool(dir.path())), ["c"]);
+        fs::write(open_spool(dir.path()).segment_path(0), b"a\n\xff\nc\n").unwrap();
+        let mut spool = open_spool(dir.path());
+        assert_eq!(spool.peek_batch(3).len(), 3);
+        spool.requeue_batch();
+        assert_eq!(spool.peek_batch(2), ["a", "\u{fffd}"]);
+        spool.acknowledge_batch();
+        assert_eq!(deliver_next_batch(&mut open_spool(dir.path())), ["c"]);
     }
 
     #[test]
     fn rejected_events_are_counted_bounded_and_not_queued_again() {
         let dir = tempfile::tempdir().unwrap();
-        let mut one = spool(dir.path());
+        let mut spool = open_spool(dir.path());
         for n in 0..100 {
-            one.set_aside(&format!("{n:01023}")).unwrap();
+            spool.store_rejected_event(&format!("{n:01023}")).unwrap();
         }
-        let lines = REJECTED.map(|name| lines_in(&fs::read(one.folder.join(name)).unwrap()));
-        assert_eq!((one.lost, lines), (100, [4, 32]));
-        assert_eq!(spool(dir.path()).len(), 0);
+        let lines = REJECTED.map(|name| count_lines(&fs::read(spool.folder.join(name)).unwrap()));
+        assert_eq!((spool.lost, lines), (100, [4, 32]));
+        assert_eq!(open_spool(dir.path()).len(), 0);
     }
 
     #[test]
-    fn while_the_disk_takes_nothing_events_are_delivered_from_memory() {
+    fn events_are_delivered_from_memory_while_writes_fail() {
         let dir = tempfile::tempdir().unwrap();
-        let mut one = spool(dir.path());
-        one.push("0".into());
-        one.flush();
-        // A folder that is a file.
+        let mut spool = open_spool(dir.path());
+        spool.push("0".into());
+        spool.flush();
+        // Replace the directory with a file, so that writes fail.
         let (folder, aside) = (dir.path().join("spool"), dir.path().join("aside"));
         fs::rename(&folder, &aside).unwrap();
         fs::write(&folder, "").unwrap();
-        one.written = None;
-        one.push("1".into());
-        one.flush();
-        assert!(one.failing && one.has_unwritten());
+        spool.written = None;
+        spool.push("1".into());
+        spool.flush();
+        assert!(spool.failing && spool.has_unwritten());
         fs::remove_file(&folder).unwrap();
         fs::rename(&aside, &folder).unwrap();
-        assert_eq!(next(&mut one), ["0"]);
-        assert_eq!(one.batch(BATCH_EVENTS), ["1"]);
-        // What comes meanwhile stays behind it.
-        one.push("2".into());
-        one.flush();
-        one.delivered();
-        one.flush();
-        assert!(!one.failing && !one.has_unwritten());
-        assert_eq!(next(&mut one), ["2"]);
-        one.lent = Lent::Nothing;
+        assert_eq!(deliver_next_batch(&mut spool), ["0"]);
+        assert_eq!(spool.peek_batch(BATCH_EVENTS), ["1"]);
+        // An event that is pushed during a delivery stays queued behind the batch.
+        spool.push("2".into());
+        spool.flush();
+        spool.acknowledge_batch();
+        spool.flush();
+        assert!(!spool.failing && !spool.has_unwritten());
+        assert_eq!(deliver_next_batch(&mut spool), ["2"]);
+        spool.in_flight = InFlightBatch::Nothing;
         fs::remove_dir_all(&folder).unwrap();
         fs::write(&folder, "").unwrap();
-        one.written = None;
+        spool.written = None;
         for n in 0..=LINES_WAITING {
-            one.push(n.to_string());
+            spool.push(n.to_string());
         }
-        assert_eq!((one.lost, one.batch(BATCH_EVENTS)[0].as_str()), (1, "1"));
+        assert_eq!(
+            (spool.lost, spool.peek_batch(BATCH_EVENTS)[0].as_str()),
+            (1, "1")
+        );
     }
 }

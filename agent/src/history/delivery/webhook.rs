@@ -7,17 +7,17 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use watchfire_config::WebhookConfig;
 use watchfire_probe::trusted;
 
-use super::carrier::{Carrier, DeliveryFailure, Rejection, SizeFault};
+use super::transport::{DeliveryFailure, Rejection, SizeFault, Transport};
 use crate::http_client::{HttpError, HttpRequest, retry_after};
 use crate::limits::DELIVERY_ANSWER;
 
 pub(super) struct Webhook(pub(super) Arc<WebhookConfig>);
 
-impl Carrier for Webhook {
-    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
+impl Transport for Webhook {
+    async fn send_batch(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
         let (config, body) = (Arc::clone(&self.0), format!("[{}]", events.join(",")));
         // On another thread, so that shutdown does not wait for the request's timeout.
-        let posted = tokio::task::spawn_blocking(move || post(&config, &body)).await;
+        let posted = tokio::task::spawn_blocking(move || post_json(&config, &body)).await;
         match (posted.map_err(|error| error.to_string())?, events) {
             (Ok(()), _) => Ok(Vec::new()),
             // With `Retry-After`, a 413 is temporary (RFC 9110, section 15.5.14).
@@ -37,7 +37,7 @@ impl Carrier for Webhook {
     }
 }
 
-fn post(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> {
+fn post_json(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> {
     // Read for each request, so that a renewed file needs no restart.
     let roots = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
     let json = HeaderValue::from_static("application/json");

@@ -34,7 +34,7 @@ impl NatsSession {
         let first = getrandom::u32().unwrap_or_default() as usize % count;
         let mut errors = Vec::new();
         for server in config.servers.iter().cycle().skip(first).take(count) {
-            match Self::open_at(config, server).await {
+            match Self::connect_to_server(config, server).await {
                 Ok(session) => return Ok(session),
                 Err(error) => {
                     let (host, port) = (server.address.host(), server.address.port());
@@ -46,8 +46,8 @@ impl NatsSession {
         Err(errors.join("; "))
     }
 
-    async fn open_at(config: &NatsConfig, server: &NatsServer) -> Result<Self, String> {
-        let base = options(config).await?;
+    async fn connect_to_server(config: &NatsConfig, server: &NatsServer) -> Result<Self, String> {
+        let base = build_connect_options(config).await?;
         let mut opened = Self::log_in(base, server, server.login.clone()).await;
         // `name@host` is a token, but it also denotes a user who has no password.
         if let (Err(error), Some(NatsLogin::Token(user))) = (&opened, &server.login)
@@ -55,7 +55,7 @@ impl NatsSession {
         {
             let (user, password) = (user.clone(), String::new());
             let login = NatsLogin::Password { user, password };
-            opened = Self::log_in(options(config).await?, server, Some(login)).await;
+            opened = Self::log_in(build_connect_options(config).await?, server, Some(login)).await;
         }
         opened.map_err(|error| error.to_string())
     }
@@ -104,7 +104,7 @@ impl NatsSession {
 
 /// Builds the options that all servers share. It reads the files again, so that renewed
 /// credentials and certificates apply to the next connection.
-async fn options(config: &NatsConfig) -> Result<ConnectOptions, String> {
+async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, String> {
     let mut options = ConnectOptions::new()
         .name("watchfire")
         .connection_timeout(DELIVERY_ANSWER)
@@ -120,7 +120,9 @@ async fn options(config: &NatsConfig) -> Result<ConnectOptions, String> {
         options = options.nkey(seed);
     }
     if config.requires_tls() {
-        options = options.require_tls(true).tls_client_config(tls(config)?);
+        options = options
+            .require_tls(true)
+            .tls_client_config(build_tls_config(config)?);
     }
     if config.tls_first {
         options = options.tls_first();
@@ -128,7 +130,7 @@ async fn options(config: &NatsConfig) -> Result<ConnectOptions, String> {
     Ok(options)
 }
 
-fn tls(config: &NatsConfig) -> Result<ClientConfig, String> {
+fn build_tls_config(config: &NatsConfig) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     let trusted = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
     roots.add_parsable_certificates(trusted);

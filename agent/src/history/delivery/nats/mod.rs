@@ -16,11 +16,14 @@ use watchfire_config::NatsConfig;
 
 use self::connect::NatsSession;
 use self::positions::{Sequences, StreamPositions};
-use super::carrier::{Carrier, DeliveryFailure, EventKey, Rejection, mark_again};
+use super::transport::{
+    DeliveryFailure, EventKey, Rejection, Transport, mark_as_possible_duplicate,
+};
 
 pub(super) struct Nats {
     config: NatsConfig,
-    /// Dropped after a failure, because it could still send buffered events after newer ones.
+    /// The open connection. It is dropped after a failure, because it could still send buffered
+    /// events after newer ones.
     session: Option<NatsSession>,
     positions: StreamPositions,
 }
@@ -40,7 +43,7 @@ struct Progress {
 }
 
 impl Nats {
-    /// Creates the carrier, which stores its state in the spool's `folder`.
+    /// Creates the NATS transport, which stores its state in the spool's `folder`.
     pub(super) fn new(config: NatsConfig, folder: &Path) -> Self {
         Self {
             config,
@@ -49,7 +52,11 @@ impl Nats {
         }
     }
 
-    async fn publish(&mut self, stream: &Context, events: &[String]) -> Result<Progress, String> {
+    async fn publish_batch(
+        &mut self,
+        stream: &Context,
+        events: &[String],
+    ) -> Result<Progress, String> {
         let mut progress = Progress::default();
         let mut in_flight = Vec::new();
         let mut origins = HashSet::new();
@@ -57,22 +64,26 @@ impl Nats {
             let key: EventKey = serde_json::from_str(event).map_err(|error| error.to_string())?;
             // Of two messages in flight, the second may be stored although the first is not.
             if origins.contains(&key.origin) {
-                self.settle(stream, &mut in_flight, &mut progress).await?;
+                self.await_acks(stream, &mut in_flight, &mut progress)
+                    .await?;
                 origins.clear();
             }
             origins.insert(key.origin.clone());
-            let ack = match self.send(stream, &key.id, event.clone()).await {
-                Err(error) if !is_too_large(&error) => return Err(self.describe(&error)),
+            let ack = match self.publish_event(stream, &key.id, event.clone()).await {
+                Err(error) if !is_message_too_large(&error) => {
+                    return Err(self.describe_publish_error(&error));
+                }
                 sent => sent,
             };
             in_flight.push(InFlight { key, event, ack });
         }
-        self.settle(stream, &mut in_flight, &mut progress).await?;
+        self.await_acks(stream, &mut in_flight, &mut progress)
+            .await?;
         Ok(progress)
     }
 
     /// Waits for the acknowledgements of `in_flight` and adds their results to `progress`.
-    async fn settle(
+    async fn await_acks(
         &mut self,
         stream: &Context,
         in_flight: &mut Vec<InFlight<'_>>,
@@ -80,20 +91,23 @@ impl Nats {
     ) -> Result<(), String> {
         for message in in_flight.drain(..) {
             let event = message.event;
-            match self.confirm(stream, message, &mut progress.stored).await {
+            match self
+                .confirm_stored_in_order(stream, message, &mut progress.stored)
+                .await
+            {
                 Ok(()) => {}
-                Err(error) if is_too_large(&error) => progress.rejected.push(Rejection {
+                Err(error) if is_message_too_large(&error) => progress.rejected.push(Rejection {
                     event: event.to_owned(),
                     reason: error.to_string(),
                 }),
-                Err(error) => return Err(self.describe(&error)),
+                Err(error) => return Err(self.describe_publish_error(&error)),
             }
         }
         Ok(())
     }
 
     /// Ensures that `message` is stored after this agent's previous event of its origin.
-    async fn confirm(
+    async fn confirm_stored_in_order(
         &mut self,
         stream: &Context,
         message: InFlight<'_>,
@@ -102,22 +116,22 @@ impl Nats {
         let InFlight { key, event, ack } = message;
         let mut ack = ack?.await?;
         let previous = stored.get(&key.origin).copied();
-        let previous = previous.unwrap_or_else(|| self.positions.of(&key.origin));
+        let previous = previous.unwrap_or_else(|| self.positions.min_sequence_for(&key.origin));
         if ack.duplicate && ack.sequence < previous {
             let mut event = event.to_owned();
-            mark_again(&mut event);
+            mark_as_possible_duplicate(&mut event);
             // The id is deterministic, so the stream de-duplicates a retry of this message.
             let id = format!("{}-after-{previous}", key.id);
-            ack = self.send(stream, &id, event).await?.await?;
+            ack = self.publish_event(stream, &id, event).await?.await?;
         }
         if !ack.duplicate {
-            self.positions.note_stored(ack.sequence);
+            self.positions.reset_if_stream_recreated(ack.sequence);
         }
         stored.insert(key.origin, ack.sequence);
         Ok(())
     }
 
-    async fn send(
+    async fn publish_event(
         &self,
         stream: &Context,
         id: &str,
@@ -128,7 +142,7 @@ impl Nats {
         stream.send_publish(subject, message).await
     }
 
-    fn describe(&self, error: &PublishError) -> String {
+    fn describe_publish_error(&self, error: &PublishError) -> String {
         let subject = &self.config.subject;
         match error.kind() {
             PublishErrorKind::StreamNotFound => format!(
@@ -142,26 +156,26 @@ impl Nats {
 
 /// Returns whether a message exceeds the server's `max_payload` or the stream's
 /// `max_msg_size`.
-fn is_too_large(error: &PublishError) -> bool {
+fn is_message_too_large(error: &PublishError) -> bool {
     let refusal = error.source();
     let refusal = refusal.and_then(|source| source.downcast_ref::<jetstream::Error>());
     error.kind() == PublishErrorKind::MaxPayloadExceeded
         || refusal.is_some_and(|it| it.error_code() == ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
 }
 
-impl Carrier for Nats {
-    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
+impl Transport for Nats {
+    async fn send_batch(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure> {
         let session = match self.session.take().filter(NatsSession::is_connected) {
             Some(session) => session,
             None => NatsSession::open(&self.config).await?,
         };
-        let published = self.publish(&session.jetstream, events).await;
+        let published = self.publish_batch(&session.jetstream, events).await;
         let server_error = session.take_server_error();
         let progress = published.map_err(|error| match server_error {
             Some(cause) => format!("{error}; the server reported {cause}"),
             None => error,
         })?;
-        self.positions.commit(progress.stored);
+        self.positions.commit_batch(progress.stored);
         self.session = Some(session);
         Ok(progress.rejected)
     }

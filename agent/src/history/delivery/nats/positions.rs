@@ -43,13 +43,13 @@ impl StreamPositions {
     }
 
     /// Returns the sequence number that the next event of `origin` must not precede.
-    pub(super) fn of(&self, origin: &str) -> u64 {
+    pub(super) fn min_sequence_for(&self, origin: &str) -> u64 {
         self.by_origin.get(origin).copied().unwrap_or(self.others)
     }
 
     /// Notes that the stream stored a new message as `sequence`. If the numbers went
     /// backwards, the stream was recreated and all positions are void.
-    pub(super) fn note_stored(&mut self, sequence: u64) {
+    pub(super) fn reset_if_stream_recreated(&mut self, sequence: u64) {
         if sequence <= self.highest {
             self.by_origin.clear();
             (self.others, self.highest) = (0, 0);
@@ -58,7 +58,7 @@ impl StreamPositions {
 
     /// Records the positions of a batch that was delivered completely. Those of a failed
     /// batch are not recorded, so that the stream still drops the duplicates of its retry.
-    pub(super) fn commit(&mut self, batch: Sequences) {
+    pub(super) fn commit_batch(&mut self, batch: Sequences) {
         if self.by_origin.len() + batch.len() > TRANSITIONS {
             self.by_origin.clear();
             self.others = self.highest;
@@ -82,22 +82,25 @@ mod tests {
     fn a_forgotten_position_is_never_underestimated() {
         let dir = tempfile::tempdir().unwrap();
         let mut positions = StreamPositions::open(dir.path());
-        positions.commit([("a".to_owned(), 5), ("b".to_owned(), 7)].into());
-        assert_eq!(["a", "b", "c"].map(|it| positions.of(it)), [5, 7, 0]);
-        assert_eq!(StreamPositions::open(dir.path()).of("a"), 7);
-        positions.commit((0..TRANSITIONS).map(|n| (n.to_string(), 8)).collect());
+        positions.commit_batch([("a".to_owned(), 5), ("b".to_owned(), 7)].into());
+        assert_eq!(
+            ["a", "b", "c"].map(|it| positions.min_sequence_for(it)),
+            [5, 7, 0]
+        );
+        assert_eq!(StreamPositions::open(dir.path()).min_sequence_for("a"), 7);
+        positions.commit_batch((0..TRANSITIONS).map(|n| (n.to_string(), 8)).collect());
         assert_eq!(positions.by_origin.len(), TRANSITIONS);
-        assert_eq!(positions.of("a"), 7);
+        assert_eq!(positions.min_sequence_for("a"), 7);
     }
 
     #[test]
     fn a_recreated_stream_voids_the_positions() {
         let dir = tempfile::tempdir().unwrap();
         let mut positions = StreamPositions::open(dir.path());
-        positions.commit([("a".to_owned(), 5)].into());
-        positions.note_stored(6);
-        assert_eq!(positions.of("a"), 5);
-        positions.note_stored(1);
-        assert_eq!(positions.of("a"), 0);
+        positions.commit_batch([("a".to_owned(), 5)].into());
+        positions.reset_if_stream_recreated(6);
+        assert_eq!(positions.min_sequence_for("a"), 5);
+        positions.reset_if_stream_recreated(1);
+        assert_eq!(positions.min_sequence_for("a"), 0);
     }
 }

@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::LINES_WAITING;
 
-/// Longer than any line: where a cut one at a file's end begins is found in so many
-/// bytes.
+/// An upper bound on the length of a line. This many bytes at the end of the file are searched for
+/// the start of a partial line.
 const LINE_BYTES: u64 = 256 << 10;
 
-/// See the module.
+/// A line-oriented file with buffered writes and rotation by size.
 #[derive(Debug)]
-pub(super) struct Lines {
+pub(super) struct RotatingFile {
     path: PathBuf,
     file: Option<File>,
-    /// Bytes of whole lines in it.
+    /// The size in bytes of the complete lines in the file.
     bytes: u64,
     max_bytes: u64,
     keep: u32,
     waiting: VecDeque<String>,
-    /// Lines that found no room to wait.
+    /// The number of lines that were dropped because the buffer was full.
     pub(super) lost: u64,
     failing: bool,
 }
 
-impl Lines {
+impl RotatingFile {
     pub(super) fn new(path: &Path, max_bytes: u64, keep: u32) -> Self {
         Self {
             path: path.to_owned(),
@@ -44,7 +44,8 @@ impl Lines {
         }
     }
 
-    /// Takes a line, with its end.
+    /// Buffers `line`, which includes its trailing newline. Drops the oldest line if the buffer is
+    /// full.
     pub(super) fn push(&mut self, line: String) {
         if self.waiting.len() >= LINES_WAITING {
             self.waiting.pop_front();
@@ -53,15 +54,14 @@ impl Lines {
         self.waiting.push_back(line);
     }
 
-    /// Whether something was pushed that is not in the file.
-    pub(super) fn has_waiting(&self) -> bool {
+    /// Returns whether any buffered line has not been written to the file.
+    pub(super) fn has_unwritten(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Writes what waits. Says once when that begins to fail, and once when it no
-    /// longer does.
+    /// Writes the buffered lines. Logs once when writing starts to fail, and once when it recovers.
     pub(super) fn flush(&mut self) {
-        let written = self.write();
+        let written = self.write_buffered_lines();
         let path = self.path.display();
         match written {
             Ok(()) if self.failing => {
@@ -84,10 +84,10 @@ impl Lines {
         }
     }
 
-    fn write(&mut self) -> io::Result<()> {
-        // Others may have moved it, or copied it and cut it.
+    fn write_buffered_lines(&mut self) -> io::Result<()> {
+        // An external tool may have renamed the file, or copied and truncated it.
         if let Some(file) = &self.file {
-            match left_at(file, &self.path) {
+            match size_if_still_at_path(file, &self.path) {
                 Some(bytes) => self.bytes = self.bytes.min(bytes),
                 None => (self.file, self.bytes) = (None, 0),
             }
@@ -98,9 +98,9 @@ impl Lines {
             }
             let mut file = match self.file.take() {
                 Some(file) => file,
-                None => self.open()?,
+                None => self.open_and_repair()?,
             };
-            // As many as fit, in one go.
+            // Write all lines up to the rotation size in one call.
             let mut text = String::with_capacity(self.waiting.iter().map(String::len).sum());
             let mut count = 0;
             for line in &self.waiting {
@@ -111,7 +111,7 @@ impl Lines {
                 count += 1;
             }
             if let Err(error) = file.write_all(text.as_bytes()) {
-                // What was written in part must not stay: it comes again, whole.
+                // Remove any partial data, because the retry writes these lines again.
                 let _ = file.set_len(self.bytes);
                 return Err(error);
             }
@@ -122,8 +122,8 @@ impl Lines {
         Ok(())
     }
 
-    /// Opens the file, without what a crash left of its last line.
-    fn open(&mut self) -> io::Result<File> {
+    /// Opens the file for appending, and removes a partial last line that a crash left behind.
+    fn open_and_repair(&mut self) -> io::Result<File> {
         if let Some(folder) = self.path.parent() {
             fs::create_dir_all(folder)?;
         }
@@ -142,7 +142,7 @@ impl Lines {
         self.bytes = match end.iter().rposition(|byte| *byte == b'\n') {
             Some(at) => begin + at as u64 + 1,
             None if end.starts_with(b"{\"id\":") => begin,
-            // Nothing of ours: what is there is left alone.
+            // The agent did not write this content, so leave it unchanged.
             None => length,
         };
         file.set_len(self.bytes)?;
@@ -168,7 +168,7 @@ impl Lines {
             fs::remove_file(&self.path)
         };
         match rotated {
-            // Somebody was faster.
+            // NotFound is harmless: another process has already moved the file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -177,8 +177,8 @@ impl Lines {
     }
 }
 
-/// How many bytes this file has, if the path still names it.
-fn left_at(file: &File, path: &Path) -> Option<u64> {
+/// Returns the size of `file` in bytes, or `None` if `path` no longer refers to it.
+fn size_if_still_at_path(file: &File, path: &Path) -> Option<u64> {
     let (own, named) = (file.metadata().ok()?, fs::metadata(path).ok()?);
     let id = |meta: &fs::Metadata| (meta.dev(), meta.ino());
     (id(&own) == id(&named)).then_some(own.len())
@@ -188,7 +188,7 @@ fn left_at(file: &File, path: &Path) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn all(folder: &Path) -> String {
+    fn read_all_rotated_files(folder: &Path) -> String {
         ["e.2", "e.1", "e"]
             .iter()
             .filter_map(|name| fs::read_to_string(folder.join(name)).ok())
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn files_are_rotated_and_no_line_is_lost_or_cut() {
         let dir = tempfile::tempdir().unwrap();
-        let mut lines = Lines::new(&dir.path().join("e"), 100, 2);
+        let mut lines = RotatingFile::new(&dir.path().join("e"), 100, 2);
         for n in 0..40 {
             lines.push(format!("line {n}\n"));
             if n % 7 == 0 {
@@ -206,7 +206,7 @@ mod tests {
             }
         }
         lines.flush();
-        let text = all(dir.path());
+        let text = read_all_rotated_files(dir.path());
         let expected: String = (0..40).map(|n| format!("line {n}\n")).collect();
         assert!(
             expected.ends_with(&text) && text.lines().count() > 20,
@@ -217,10 +217,10 @@ mod tests {
     }
 
     #[test]
-    fn others_may_rotate_it_too() {
+    fn external_rotation_and_truncation_are_tolerated() {
         let dir = tempfile::tempdir().unwrap();
         let (path, older) = (dir.path().join("e"), dir.path().join("older"));
-        let mut lines = Lines::new(&path, 20, 2);
+        let mut lines = RotatingFile::new(&path, 20, 2);
         let mut write = |line: &str| {
             lines.push(line.to_owned());
             lines.flush();
@@ -240,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_cut_goes_and_what_cannot_be_written_waits() {
+    fn a_partial_line_is_removed_and_failed_writes_are_retried() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sub/e");
-        // A folder that is a file: nothing can be written.
+        // Put a file in place of the directory, so that writes fail.
         fs::write(dir.path().join("sub"), "").unwrap();
-        let mut lines = Lines::new(&path, 1_000, 1);
+        let mut lines = RotatingFile::new(&path, 1_000, 1);
         lines.push("one\n".into());
         lines.flush();
         assert!(lines.failing);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 /// Sends events to one destination.
-pub(super) trait Carrier {
+pub(super) trait Transport {
     /// Sends `events`, each a JSON object. Returns those that the destination can never
     /// accept; it has accepted all the others.
     ///
     /// # Errors
     ///
     /// Some events may not have arrived, and all of them must be sent again.
-    async fn carry(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure>;
+    async fn send_batch(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure>;
 }
 
 /// An event that no retry can deliver.
@@ -50,7 +50,7 @@ impl From<String> for DeliveryFailure {
 }
 
 /// Adds `"again":true` to `event`, which marks it as a possible duplicate.
-pub(crate) fn mark_again(event: &mut String) {
+pub(crate) fn mark_as_possible_duplicate(event: &mut String) {
     const AGAIN: &str = ",\"again\":true}";
     if !event.ends_with(AGAIN) && event.pop().is_some() {
         event.push_str(AGAIN);
