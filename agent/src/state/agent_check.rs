@@ -12,7 +12,7 @@ use watchfire_haproxy::agent_check::SentStore;
 use watchfire_table::agentcheck::SentStates;
 use watchfire_table::{Reader, TableVerdict};
 
-use super::write_whole;
+use super::write_atomically;
 
 /// Minimum interval between attempts to write a file after a write has failed.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
@@ -47,13 +47,13 @@ impl SentStore for SentFiles {
         let sent = SentStates::again(self.drains.read()).with_downs(self.downs.read());
         (self.drains.count, self.downs.count) = (sent.drained().len(), sent.downs().len());
         let sent = sent.with_downs(std::mem::take(&mut self.inherited_downs));
-        self.downs.update(sent.downs(), None);
+        self.downs.persist_if_grown(sent.downs(), None);
         sent
     }
 
     fn store(&mut self, sent: &SentStates, name: &[u8]) {
-        self.drains.update(sent.drained(), Some(name));
-        self.downs.update(sent.downs(), Some(name));
+        self.drains.persist_if_grown(sent.drained(), Some(name));
+        self.downs.persist_if_grown(sent.downs(), Some(name));
     }
 }
 
@@ -98,7 +98,7 @@ impl NamesFile {
     }
 
     /// Persists `names` if the set has grown. `newest` is the name that was added last, if known.
-    fn update<'a>(
+    fn persist_if_grown<'a>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'a [u8]>,
         newest: Option<&[u8]>,
@@ -111,7 +111,7 @@ impl NamesFile {
             Some(name) if self.can_append && self.append(name).is_ok() => Ok(()),
             _ => {
                 let lines: Vec<u8> = names.flat_map(|name| [name, b"\n"].concat()).collect();
-                write_whole(&self.path, lines)
+                write_atomically(&self.path, lines)
             }
         };
         self.can_append = result.is_ok();
@@ -140,8 +140,8 @@ mod tests {
 
     const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 
-    fn grow(file: &mut NamesFile, count: usize) {
-        file.update(NAMES[..count].iter().copied(), Some(NAMES[count - 1]));
+    fn persist_first_names(file: &mut NamesFile, count: usize) {
+        file.persist_if_grown(NAMES[..count].iter().copied(), Some(NAMES[count - 1]));
     }
 
     #[test]
@@ -150,11 +150,11 @@ mod tests {
         let mut file = NamesFile::new(dir.path().join("n.downs"), false);
         fs::write(&file.path, "a").unwrap();
         file.count = file.read().len();
-        grow(&mut file, 2);
-        grow(&mut file, 3);
+        persist_first_names(&mut file, 2);
+        persist_first_names(&mut file, 3);
         assert_eq!(file.read(), NAMES[..3]);
         fs::remove_file(&file.path).unwrap();
-        grow(&mut file, 4);
+        persist_first_names(&mut file, 4);
         assert_eq!(file.read(), NAMES);
     }
 
@@ -163,10 +163,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut file = NamesFile::new(dir.path().join("n.downs"), false);
         fs::create_dir(&file.path).unwrap();
-        grow(&mut file, 1);
+        persist_first_names(&mut file, 1);
         fs::remove_dir(&file.path).unwrap();
         file.failed_at = file.failed_at.map(|at| at - WRITE_RETRY);
-        grow(&mut file, 1);
+        persist_first_names(&mut file, 1);
         assert_eq!(file.read(), NAMES[..1]);
     }
 }

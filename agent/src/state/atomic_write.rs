@@ -5,15 +5,16 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Writes a file whole or not at all, for its owner alone: headers and steps may hold
-/// secrets.
-pub(crate) fn write_whole(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+/// Atomically replaces `file` with `content`. Only the file's owner can read it, because the
+/// headers and steps of checks may contain secrets.
+pub(crate) fn write_atomically(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let folder = file.parent().unwrap_or(Path::new("."));
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(folder)?;
-    // Hidden from whoever reads the folder, and no name that another could have laid a link at.
+    // The temporary name is hidden from directory scans, and random, so that another user cannot
+    // plant a symlink there.
     let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
     let path = folder.join(format!(".tmp{random:016x}"));
     let mut temporary = File::options()
@@ -26,7 +27,7 @@ pub(crate) fn write_whole(file: &Path, content: impl AsRef<[u8]>) -> io::Result<
         .and_then(|()| temporary.sync_all())
         .and_then(|()| fs::rename(&path, file));
     if written.is_err() {
-        // The first error is the one to tell.
+        // Ignore a failed cleanup, because the write error is the one to report.
         let _ = fs::remove_file(&path);
     }
     written
@@ -39,15 +40,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_its_owners_and_a_failed_write_leaves_nothing() {
+    fn the_file_is_private_and_a_failed_write_leaves_no_temporary() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state/file");
         for content in ["first", "next"] {
-            write_whole(&file, content).unwrap();
+            write_atomically(&file, content).unwrap();
             assert_eq!(fs::read_to_string(&file).unwrap(), content);
         }
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
-        assert!(write_whole(&dir.path().join("state"), "a folder is in the way").is_err());
+        assert!(write_atomically(&dir.path().join("state"), "a folder is in the way").is_err());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

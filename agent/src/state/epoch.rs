@@ -3,19 +3,19 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::write_whole;
+use super::write_atomically;
 
-/// The epoch that this node last took, or 0 if no file says.
+/// Returns the persisted epoch of `node`, or 0 if the file is missing or invalid.
 pub(crate) fn load(dir: &Path, node: &str) -> u64 {
-    fs::read_to_string(file(dir, node))
+    fs::read_to_string(epoch_path(dir, node))
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0)
 }
 
-/// An epoch is the time of a start: where the last one lies a day ahead, this server's clock
-/// is wrong now, or was then.
-pub(crate) fn compare(last: u64, wall_ms: u64) {
+/// Logs an error if the epoch `last` is at least a day ahead of `wall_ms`. An epoch is a start
+/// time, so the clock is either wrong now or was wrong at the previous start.
+pub(crate) fn log_if_clock_is_behind(last: u64, wall_ms: u64) {
     const DAY_MS: u64 = 86_400_000;
     let days = last.saturating_sub(wall_ms) / DAY_MS;
     if days > 0 {
@@ -28,10 +28,10 @@ pub(crate) fn compare(last: u64, wall_ms: u64) {
     }
 }
 
-/// Writes the epoch, whole or not at all. A failure is logged: the wall clock
-/// and the peers' memory still keep the next epoch above this one.
+/// Persists `epoch` atomically. A failure is only logged, because the wall clock and the other
+/// members still ensure that the next epoch is higher.
 pub(crate) fn store(dir: &Path, node: &str, epoch: u64) {
-    if let Err(error) = write_whole(&file(dir, node), format!("{epoch}\n")) {
+    if let Err(error) = write_atomically(&epoch_path(dir, node), format!("{epoch}\n")) {
         tracing::warn!(
             dir = %dir.display(),
             %error,
@@ -41,7 +41,7 @@ pub(crate) fn store(dir: &Path, node: &str, epoch: u64) {
     }
 }
 
-fn file(dir: &Path, node: &str) -> PathBuf {
+fn epoch_path(dir: &Path, node: &str) -> PathBuf {
     dir.join(format!("{node}.epoch"))
 }
 
@@ -50,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_stored_is_loaded_and_nothing_is_zero() {
+    fn a_stored_epoch_is_loaded_and_a_missing_or_invalid_one_is_zero() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path(), "a"), 0);
         store(dir.path(), "a", 42);
         store(dir.path(), "a", 43);
         assert_eq!(load(dir.path(), "a"), 43);
-        fs::write(file(dir.path(), "a"), "4x").unwrap();
+        fs::write(epoch_path(dir.path(), "a"), "4x").unwrap();
         assert_eq!(load(dir.path(), "a"), 0);
     }
 }

@@ -11,30 +11,29 @@ use std::{fs, io};
 
 use watchfire_config::Source;
 
-use super::write_whole;
+use super::write_atomically;
 
-/// How the first line of each begins.
-const HEAD: &str = "# last good content of ";
+/// The start of each copy's first line, which continues with the original path.
+const HEADER_PREFIX: &str = "# last good content of ";
 
-/// A folder of last good contents.
+/// The directory that holds a copy of the last valid content of each origins file.
 #[derive(Debug)]
 pub(crate) struct LastGood {
     folder: PathBuf,
-    /// A failure was told.
-    told: bool,
+    /// Whether the current run of failed writes has been logged.
+    has_logged_failure: bool,
 }
 
 impl LastGood {
-    /// Those of one node.
+    /// Creates a handle for the copies of `node` in `state_dir`.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             folder: state_dir.join(format!("{node}.origins")),
-            told: false,
+            has_logged_failure: false,
         }
     }
 
-    /// All of them, by the path that they were read from. One that cannot be
-    /// read is as good as none.
+    /// Returns the text of all copies, keyed by original path. Unreadable copies are skipped.
     pub(crate) fn load(&self) -> BTreeMap<PathBuf, String> {
         let Ok(entries) = fs::read_dir(&self.folder) else {
             return BTreeMap::new();
@@ -42,23 +41,23 @@ impl LastGood {
         let read = entries.flatten().filter_map(|entry| {
             let source = Source::read(&entry.path()).ok()?;
             let (head, text) = source.text().split_once('\n')?;
-            let path = PathBuf::from(head.strip_prefix(HEAD)?);
-            (entry.file_name().to_str() == Some(name(&path).as_str()))
+            let path = PathBuf::from(head.strip_prefix(HEADER_PREFIX)?);
+            (entry.file_name().to_str() == Some(copy_file_name(&path).as_str()))
                 .then(|| (path, text.to_owned()))
         });
         read.collect()
     }
 
-    /// Keeps a content, whole or not at all. A failure is logged once: only a
-    /// start beside a broken file would miss it.
+    /// Atomically stores `text` as the last valid content of `path`. A failure is only logged once,
+    /// because the copy is needed only if the agent starts while the file is invalid.
     pub(crate) fn store(&mut self, path: &Path, text: &str) {
-        self.tell(self.try_store(path, text));
+        self.log_first_failure(self.try_store(path, text));
     }
 
-    /// Forgets a file that is gone for good.
+    /// Deletes the copy of `path`, after that origins file has been removed.
     pub(crate) fn remove(&mut self, path: &Path) {
-        let removed = fs::remove_file(self.folder.join(name(path)));
-        self.tell(match removed {
+        let removed = fs::remove_file(self.folder.join(copy_file_name(path)));
+        self.log_first_failure(match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         });
@@ -70,15 +69,15 @@ impl LastGood {
                 "the path of the origins file contains a newline or is not valid UTF-8",
             ));
         };
-        let text = format!("{HEAD}{shown}\n{text}");
-        write_whole(&self.folder.join(name(path)), &text)
+        let text = format!("{HEADER_PREFIX}{shown}\n{text}");
+        write_atomically(&self.folder.join(copy_file_name(path)), &text)
     }
 
-    fn tell(&mut self, result: io::Result<()>) {
+    fn log_first_failure(&mut self, result: io::Result<()>) {
         match result {
-            Ok(()) => self.told = false,
-            Err(error) if !self.told => {
-                self.told = true;
+            Ok(()) => self.has_logged_failure = false,
+            Err(error) if !self.has_logged_failure => {
+                self.has_logged_failure = true;
                 tracing::warn!(
                     folder = %self.folder.display(), %error,
                     "failed to persist the last valid content of an origins file; check that \
@@ -90,7 +89,7 @@ impl LastGood {
     }
 }
 
-fn name(path: &Path) -> String {
+fn copy_file_name(path: &Path) -> String {
     let hash = xxhash_rust::xxh3::xxh3_128(path.as_os_str().as_bytes());
     format!("{hash:032x}.toml")
 }
@@ -100,24 +99,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_there_after_a_start_and_what_is_broken_is_not() {
+    fn stored_contents_are_loaded_and_damaged_copies_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
-        let mut kept = LastGood::new(dir.path(), "a");
-        assert!(kept.load().is_empty());
+        let mut last_good = LastGood::new(dir.path(), "a");
+        assert!(last_good.load().is_empty());
         let (one, two) = (Path::new("/etc/one.toml"), Path::new("/etc/two.toml"));
-        kept.store(one, "x = 1\n");
-        kept.store(two, "");
-        kept.store(one, "x = 2\n");
+        last_good.store(one, "x = 1\n");
+        last_good.store(two, "");
+        last_good.store(one, "x = 2\n");
         let expected = BTreeMap::from([
             (one.to_owned(), "x = 2\n".to_owned()),
             (two.to_owned(), String::new()),
         ]);
-        assert_eq!(kept.load(), expected);
+        assert_eq!(last_good.load(), expected);
         assert!(LastGood::new(dir.path(), "b").load().is_empty());
-        kept.remove(two);
-        kept.remove(two);
+        last_good.remove(two);
+        last_good.remove(two);
         fs::write(dir.path().join("a.origins/strange"), "x").unwrap();
-        fs::write(dir.path().join("a.origins").join(name(one)), "cut off").unwrap();
-        assert!(kept.load().is_empty());
+        fs::write(
+            dir.path().join("a.origins").join(copy_file_name(one)),
+            "cut off",
+        )
+        .unwrap();
+        assert!(last_good.load().is_empty());
     }
 }

@@ -8,19 +8,22 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-/// Held for as long as the agent runs. The kernel gives it back however that ends.
+/// The lock on the state directory, held while the agent runs. The kernel releases it when the
+/// process exits for any reason.
 #[derive(Debug)]
-pub(crate) struct Alone(#[expect(dead_code, reason = "it is held, not read")] Option<Flock<File>>);
+pub(crate) struct StateLock(
+    #[expect(dead_code, reason = "it is held, not read")] Option<Flock<File>>,
+);
 
-/// Takes the folder for this node. Where no file can be made there nothing is kept, and so
-/// nothing can be taken from another.
+/// Locks `state_dir` for `node`. Succeeds without a lock if the lock file cannot be created,
+/// because the agent then cannot overwrite another agent's state either.
 ///
 /// # Errors
 ///
-/// Another agent of this name has it.
-pub(crate) fn hold(state_dir: &Path, node: &str) -> Result<Alone, String> {
+/// Fails if another agent with the same name holds the lock.
+pub(crate) fn lock_state_dir(state_dir: &Path, node: &str) -> Result<StateLock, String> {
     let file = state_dir.join(format!("{node}.lock"));
-    // Whoever may open it may lock it, and would keep the agent from starting.
+    // The file is private, because any user who can open it could lock it and block startup.
     let options = || {
         File::options()
             .write(true)
@@ -29,22 +32,22 @@ pub(crate) fn hold(state_dir: &Path, node: &str) -> Result<Alone, String> {
             .mode(0o600)
             .open(&file)
     };
-    let is_its_own = |made: File| {
+    let make_private = |made: File| {
         made.set_permissions(Permissions::from_mode(0o600))?;
         Ok(made)
     };
-    let made = fs::create_dir_all(state_dir).and_then(|()| options().and_then(is_its_own));
+    let made = fs::create_dir_all(state_dir).and_then(|()| options().and_then(make_private));
     let Ok(made) = made else {
-        return Ok(Alone(None));
+        return Ok(StateLock(None));
     };
     match Flock::lock(made, FlockArg::LockExclusiveNonblock) {
-        Ok(lock) => Ok(Alone(Some(lock))),
+        Ok(lock) => Ok(StateLock(Some(lock))),
         Err((_, Errno::EWOULDBLOCK)) => Err(format!(
             "another agent named \"{node}\" is already using the state directory {}\n  \
              help: give each agent its own node.state_dir, or stop the other agent first",
             state_dir.display()
         )),
-        Err(_) => Ok(Alone(None)),
+        Err(_) => Ok(StateLock(None)),
     }
 }
 
@@ -53,13 +56,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_one_agents_of_a_name() {
+    fn only_one_agent_per_name_can_lock_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let first = hold(dir.path(), "a").unwrap();
-        assert!(hold(dir.path(), "a").unwrap_err().contains("state_dir"));
-        assert!(hold(dir.path(), "b").is_ok());
+        let first = lock_state_dir(dir.path(), "a").unwrap();
+        assert!(
+            lock_state_dir(dir.path(), "a")
+                .unwrap_err()
+                .contains("state_dir")
+        );
+        assert!(lock_state_dir(dir.path(), "b").is_ok());
         drop(first);
-        assert!(hold(dir.path(), "a").is_ok());
-        assert!(hold(Path::new("/proc/none"), "a").is_ok());
+        assert!(lock_state_dir(dir.path(), "a").is_ok());
+        assert!(lock_state_dir(Path::new("/proc/none"), "a").is_ok());
     }
 }

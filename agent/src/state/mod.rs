@@ -23,4 +23,4 @@ pub(crate) mod names;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 
-pub(crate) use self::atomic_write::write_whole;
+pub(crate) use self::atomic_write::write_atomically;

@@ -14,34 +14,34 @@ use watchfire_host::book::Book;
 use watchfire_host::resolve::Resolution;
 use watchfire_probe_core::HostName;
 
-use super::write_whole;
+use super::write_atomically;
 
 const LOCAL: &str = "local:";
 
-/// The file, and what it says.
+/// The file that persists resolved addresses, and its last written content.
 #[derive(Debug)]
-pub(crate) struct KeptNames {
+pub(crate) struct ResolvedNamesFile {
     file: PathBuf,
     written: String,
-    /// A failure was told.
-    told: bool,
+    /// Whether the current run of failed writes has been logged.
+    has_logged_failure: bool,
 }
 
-impl KeptNames {
-    /// Reads those of one node. A file that is damaged is as good as none.
+impl ResolvedNamesFile {
+    /// Loads the persisted addresses of `node`. An unreadable file and damaged lines are ignored.
     pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, BTreeMap<HostName, Resolution>) {
         let file = state_dir.join(format!("{node}.names"));
         let written = std::fs::read_to_string(&file).unwrap_or_default();
-        let remembered = written.lines().filter_map(of_line).collect();
+        let remembered = written.lines().filter_map(parse_line).collect();
         let kept = Self {
             file,
             written,
-            told: false,
+            has_logged_failure: false,
         };
         (kept, remembered)
     }
 
-    /// Writes what is known now, if that is news.
+    /// Persists the resolved addresses in `book`, if they differ from the last written content.
     pub(crate) fn store(&mut self, book: &Book) {
         let mut text = String::new();
         let resolutions = book
@@ -61,10 +61,10 @@ impl KeptNames {
         if text == self.written {
             return;
         }
-        match write_whole(&self.file, &text) {
-            Ok(()) => self.told = false,
+        match write_atomically(&self.file, &text) {
+            Ok(()) => self.has_logged_failure = false,
             Err(error) => {
-                if !std::mem::replace(&mut self.told, true) {
+                if !std::mem::replace(&mut self.has_logged_failure, true) {
                     tracing::warn!(
                         file = %self.file.display(), %error,
                         "failed to persist resolved DNS addresses for the next start; check that \
@@ -77,7 +77,7 @@ impl KeptNames {
     }
 }
 
-fn of_line(line: &str) -> Option<(HostName, Resolution)> {
+fn parse_line(line: &str) -> Option<(HostName, Resolution)> {
     let parse = |text: &str| -> Option<Arc<[SocketAddr]>> {
         text.split_whitespace().map(|it| it.parse().ok()).collect()
     };
@@ -99,12 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_there_after_a_start_and_what_is_damaged_is_not() {
+    fn persisted_addresses_are_loaded_and_damaged_lines_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let lines = "a.example 192.0.2.1:0 [2001:db8::1]:0\nb.example x\nc.example\n\
                      _http._tcp.a.example 192.0.2.1:80\n";
         std::fs::write(dir.path().join("n.names"), lines).unwrap();
-        let (mut kept, remembered) = KeptNames::load(dir.path(), "n");
+        let (mut kept, remembered) = ResolvedNamesFile::load(dir.path(), "n");
         let names: Vec<_> = remembered.keys().map(ToString::to_string).collect();
         assert_eq!(names, ["_http._tcp.a.example", "a.example"]);
         assert_eq!(
@@ -113,10 +113,10 @@ mod tests {
                 .len(),
             2
         );
-        let (name, known) = of_line("local:srv:web 192.0.2.1:80 | 192.0.2.2:81").unwrap();
+        let (name, known) = parse_line("local:srv:web 192.0.2.1:80 | 192.0.2.2:81").unwrap();
         assert!(name.is_trusted() && name.service_of().is_some() && known.source.is_some());
         assert_eq!((known.addresses.len(), known.backups.len()), (1, 1));
         kept.store(&Book::default());
-        assert!(KeptNames::load(dir.path(), "n").1.is_empty());
+        assert!(ResolvedNamesFile::load(dir.path(), "n").1.is_empty());
     }
 }

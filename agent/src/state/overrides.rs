@@ -9,26 +9,26 @@ use watchfire_core::overrides::{Decision, DecisionId, KeptOverrides, Op};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
-use super::write_whole;
+use super::write_atomically;
 
-/// The file of one node.
+/// The file that persists the overrides known to one agent.
 #[derive(Debug)]
 pub(crate) struct DecisionsFile {
     path: PathBuf,
-    /// A failure was told.
-    told: bool,
+    /// Whether the current run of failed writes has been logged.
+    has_logged_failure: bool,
 }
 
-/// What is on disk.
+/// The result of the latest attempt to persist the overrides.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OnDisk {
-    /// The last version that was tried.
+    /// The version of the overrides that the attempt tried to write.
     pub(crate) version: u64,
-    /// Why it is not there.
+    /// The error, if the attempt failed.
     pub(crate) error: Option<String>,
 }
 
-/// How it looks.
+/// The JSON structure of the overrides file.
 #[derive(Debug, Deserialize, Serialize)]
 struct Content {
     version: u32,
@@ -53,35 +53,36 @@ struct Row {
 const VERSION: u32 = 1;
 
 impl DecisionsFile {
-    /// That of this node.
+    /// Creates a handle for the overrides file of `node` in `state_dir`.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             path: state_dir.join(format!("{node}.overrides")),
-            told: false,
+            has_logged_failure: false,
         }
     }
 
-    /// What an earlier start kept. A file that cannot be read is set aside and
-    /// said: the other members know what it held.
+    /// Loads the overrides that the previous run persisted. If that fails, logs the error and
+    /// returns none, because other members still have them. An invalid file is renamed to
+    /// `.overrides.bad`.
     pub(crate) fn load(&self) -> KeptOverrides {
         let text = match fs::read(&self.path) {
-            // What is no text is no JSON either.
+            // Invalid UTF-8 is left to the JSON parser.
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return KeptOverrides::default();
             }
             Err(error) => {
-                self.complain(&error.to_string());
+                self.log_load_failure(&error.to_string());
                 return KeptOverrides::default();
             }
         };
-        match parse(&text) {
+        match parse_overrides(&text) {
             Ok(kept) => kept,
             Err(error) => {
                 let aside = self.path.with_extension("overrides.bad");
-                // If it stays where it is the next write replaces it.
+                // If the rename fails, the next write replaces the file.
                 let _ = fs::rename(&self.path, &aside);
-                self.complain(&format!(
+                self.log_load_failure(&format!(
                     "{error}; the file was renamed to {}",
                     aside.display()
                 ));
@@ -90,17 +91,17 @@ impl DecisionsFile {
         }
     }
 
-    /// Writes all of them, whole or not at all.
+    /// Atomically replaces the file with the overrides in `kept`, and returns the result.
     pub(crate) fn store(&mut self, kept: &KeptOverrides) -> OnDisk {
         let error = self.try_store(kept).err().map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|_| !self.told) {
+        if let Some(error) = error.as_ref().filter(|_| !self.has_logged_failure) {
             tracing::error!(
                 file = %self.path.display(), error,
                 "failed to persist overrides for the next start; check that node.state_dir is \
                  writable and has free space"
             );
         }
-        self.told = error.is_some();
+        self.has_logged_failure = error.is_some();
         OnDisk {
             version: kept.version,
             error,
@@ -108,12 +109,12 @@ impl DecisionsFile {
     }
 
     fn try_store(&self, kept: &KeptOverrides) -> io::Result<()> {
-        write_whole(&self.path, serde_json::to_vec(&content(kept))?)?;
-        // The rename itself has to last.
+        write_atomically(&self.path, serde_json::to_vec(&to_file_content(kept))?)?;
+        // Sync the directory, so that the rename survives a power failure.
         fs::File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
 
-    fn complain(&self, error: &str) {
+    fn log_load_failure(&self, error: &str) {
         tracing::error!(
             file = %self.path.display(), error,
             "failed to load the persisted overrides; this agent will recover only those that \
@@ -122,7 +123,7 @@ impl DecisionsFile {
     }
 }
 
-fn content(kept: &KeptOverrides) -> Content {
+fn to_file_content(kept: &KeptOverrides) -> Content {
     let row = |(decision, names): &(Arc<Decision>, Vec<Arc<str>>)| Row {
         counter: decision.id.counter,
         node: decision.id.by.node.0,
@@ -142,7 +143,7 @@ fn content(kept: &KeptOverrides) -> Content {
     }
 }
 
-fn parse(text: &str) -> Result<KeptOverrides, String> {
+fn parse_overrides(text: &str) -> Result<KeptOverrides, String> {
     let content: Content = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if content.version != VERSION {
         return Err(format!(
@@ -155,7 +156,7 @@ fn parse(text: &str) -> Result<KeptOverrides, String> {
         ..KeptOverrides::default()
     };
     for row in content.decisions {
-        let said = wire::Decision {
+        let wire_decision = wire::Decision {
             counter: row.counter,
             by: Actor {
                 node: NodeId(row.node),
@@ -170,13 +171,13 @@ fn parse(text: &str) -> Result<KeptOverrides, String> {
             why: row.why,
             names: Vec::new(),
         };
-        let decision = Decision::of_wire(&said)
+        let decision = Decision::of_wire(&wire_decision)
             .ok_or_else(|| format!("override record {} is invalid", row.counter))?;
         debug_assert_eq!(
             decision.id,
             DecisionId {
-                counter: said.counter,
-                by: said.by
+                counter: wire_decision.counter,
+                by: wire_decision.by
             }
         );
         let names = row.names.iter().map(|name| name.as_str().into()).collect();
@@ -189,7 +190,7 @@ fn parse(text: &str) -> Result<KeptOverrides, String> {
 mod tests {
     use super::*;
 
-    fn kept() -> KeptOverrides {
+    fn sample_overrides() -> KeptOverrides {
         let decision = Decision {
             id: DecisionId {
                 counter: 7,
@@ -213,15 +214,15 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_is_there_after_a_start() {
+    fn stored_overrides_are_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = DecisionsFile::new(&dir.path().join("state"), "a");
         assert_eq!(file.load(), KeptOverrides::default());
-        let stored = file.store(&kept());
+        let stored = file.store(&sample_overrides());
         assert_eq!((stored.version, stored.error), (1, None));
         let loaded = file.load();
         assert_eq!(loaded.counter, 9);
-        assert_eq!(loaded.decisions, kept().decisions);
+        assert_eq!(loaded.decisions, sample_overrides().decisions);
     }
 
     #[test]
@@ -236,11 +237,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_written_is_said() {
+    fn an_unwritable_directory_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let blocked = dir.path().join("no-folder");
         fs::write(&blocked, "").unwrap();
         let mut file = DecisionsFile::new(&blocked, "a");
-        assert!(file.store(&kept()).error.is_some());
+        assert!(file.store(&sample_overrides()).error.is_some());
     }
 }

@@ -4,12 +4,13 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::write_whole;
+use super::write_atomically;
 
-/// As many are remembered; one that answers tells of all.
-const REMEMBERED: usize = 8;
+/// The maximum number of persisted addresses. One responding member is enough to discover all
+/// others.
+const PEERS_MAX: usize = 8;
 
-/// The file of one node, an address a line.
+/// The file that persists the addresses of other members, one per line.
 #[derive(Debug)]
 pub(crate) struct Peers {
     file: PathBuf,
@@ -17,27 +18,28 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Those that an earlier life knew. A line that is none is left out.
+    /// Loads the member addresses that the previous run persisted. Invalid lines are skipped.
     pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, Vec<SocketAddr>) {
         let file = state_dir.join(format!("{node}.peers"));
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let known = text.lines().filter_map(|line| line.parse().ok());
-        let known: Vec<SocketAddr> = known.take(REMEMBERED).collect();
+        let known: Vec<SocketAddr> = known.take(PEERS_MAX).collect();
         let written = known.clone();
         (Self { file, written }, known)
     }
 
-    /// Keeps who lives now. Whoever is alone for the moment keeps whom it knew.
-    pub(crate) fn store(&mut self, mut now: Vec<SocketAddr>) {
-        now.sort_unstable();
-        now.truncate(REMEMBERED);
-        if now.is_empty() || now == self.written {
+    /// Persists the addresses in `alive`. An empty list is ignored, so that a temporarily isolated
+    /// agent keeps its previous peers.
+    pub(crate) fn store(&mut self, mut alive: Vec<SocketAddr>) {
+        alive.sort_unstable();
+        alive.truncate(PEERS_MAX);
+        if alive.is_empty() || alive == self.written {
             return;
         }
-        let text = now.iter().map(|addr| format!("{addr}\n"));
-        // A start without it goes by the configuration alone, as the first one did.
-        let _ = write_whole(&self.file, text.collect::<String>());
-        self.written = now;
+        let text = alive.iter().map(|addr| format!("{addr}\n"));
+        // If this fails, the next start relies on `gossip.join` alone, as the first start did.
+        let _ = write_atomically(&self.file, text.collect::<String>());
+        self.written = alive;
     }
 }
 
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_lived_is_known_after_a_start_and_stays_so_while_nobody_does() {
+    fn stored_peers_are_loaded_and_an_empty_list_does_not_replace_them() {
         let dir = tempfile::tempdir().unwrap();
         let (mut peers, known) = Peers::load(dir.path(), "a");
         assert!(known.is_empty());
