@@ -10,27 +10,27 @@ use watchfire_config::ConfigError;
 /// Minimum length of the admin token, in bytes. A shorter token is rejected.
 const TOKEN_BYTES: usize = 16;
 
-/// What the key is made for.
-const READER: &str = "Watchfire 2026-11 admin API: a key that reads";
+/// The BLAKE3 context string for deriving the read-only key from the admin token.
+const READ_ONLY_KEY_CONTEXT: &str = "Watchfire 2026-11 admin API: a key that reads";
 
-/// The secret of a file, which may be another at any time: a new one ends the old one.
+/// Verifies the admin token in a file. When the file changes, the new token replaces the old one.
 pub(crate) struct AdminToken {
     file: PathBuf,
-    now: Mutex<Now>,
+    current: Mutex<TokenHashes>,
 }
 
-/// A secret, by its hash: two hashes are compared in constant time.
-struct Now {
-    /// What its file looked like.
-    seen: Option<Seen>,
+/// The hashes of the admin token and the read-only key. Hashes are compared in constant time.
+struct TokenHashes {
+    /// The version of the token file that was last read.
+    version: Option<FileVersion>,
     token: blake3::Hash,
     reader: blake3::Hash,
 }
 
-/// Which file it is, and when that was written.
-type Seen = (u64, u64, i64, i64);
+/// The inode, size and modification time (seconds, nanoseconds) of a file.
+type FileVersion = (u64, u64, i64, i64);
 
-/// What somebody may do.
+/// The access level that a credential grants to the admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum May {
     Read,
@@ -38,29 +38,32 @@ pub(crate) enum May {
 }
 
 impl AdminToken {
-    /// Reads the first line of a file that is its owner's alone.
+    /// Reads the admin token from the first line of `file`.
     ///
     /// # Errors
     ///
-    /// It cannot be read, others may read it, or it is too short.
+    /// Fails if the file cannot be read, if any user other than its owner has access to it, or if
+    /// the token is too short.
     pub(crate) fn read(file: &Path) -> Result<Self, ConfigError> {
         Ok(Self {
             file: file.to_owned(),
-            now: Mutex::new(Now::read(file)?),
+            current: Mutex::new(TokenHashes::read(file)?),
         })
     }
 
-    /// What who says this may do.
-    pub(crate) fn lets(&self, said: &[u8]) -> Option<May> {
-        let said = blake3::hash(said);
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = seen(&self.file);
-        if seen.is_some() && seen != now.seen {
-            match Now::read(&self.file) {
-                Ok(new) => *now = new,
-                // The old one counts while the new one is no good, and that is said once.
+    /// Returns the access level that the `presented` credential grants, or `None` if it is invalid.
+    /// Reloads the token file first if it has changed.
+    pub(crate) fn lets(&self, presented: &[u8]) -> Option<May> {
+        let presented = blake3::hash(presented);
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = file_version(&self.file);
+        if version.is_some() && version != current.version {
+            match TokenHashes::read(&self.file) {
+                Ok(new) => *current = new,
+                // The old token stays valid while the new file is invalid. The error is logged once
+                // per version of the file.
                 Err(error) => {
-                    now.seen = seen;
+                    current.version = version;
                     tracing::error!(
                         "failed to reload the admin token, so the previous token remains valid: \
                          {error}"
@@ -68,45 +71,46 @@ impl AdminToken {
                 }
             }
         }
-        if said == now.token {
+        if presented == current.token {
             return Some(May::Change);
         }
-        (said == now.reader).then_some(May::Read)
+        (presented == current.reader).then_some(May::Read)
     }
 }
 
-impl Now {
+impl TokenHashes {
     fn read(file: &Path) -> Result<Self, ConfigError> {
-        let seen = seen(file);
-        let token = text(file)?;
+        let version = file_version(file);
+        let token = read_token_file(file)?;
         Ok(Self {
-            seen,
+            version,
             token: blake3::hash(token.as_bytes()),
-            reader: blake3::hash(reader(&token).as_bytes()),
+            reader: blake3::hash(derive_read_only_key(&token).as_bytes()),
         })
     }
 }
 
-fn seen(file: &Path) -> Option<Seen> {
+fn file_version(file: &Path) -> Option<FileVersion> {
     let meta = fs::metadata(file).ok()?;
     Some((meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec()))
 }
 
-/// The key that reads, of the token in this file. The token cannot be told from it.
+/// Returns the read-only key for the admin token in `file`. The token cannot be recovered from the
+/// key.
 ///
 /// # Errors
 ///
-/// Like [`AdminToken::read`].
+/// Fails in the same cases as [`AdminToken::read`].
 pub(crate) fn reader_key(file: &Path) -> Result<String, ConfigError> {
-    text(file).map(|token| reader(&token))
+    read_token_file(file).map(|token| derive_read_only_key(&token))
 }
 
-fn reader(token: &str) -> String {
-    let key = blake3::derive_key(READER, token.as_bytes());
+fn derive_read_only_key(token: &str) -> String {
+    let key = blake3::derive_key(READ_ONLY_KEY_CONTEXT, token.as_bytes());
     blake3::Hash::from_bytes(key).to_hex().to_string()
 }
 
-fn text(file: &Path) -> Result<String, ConfigError> {
+fn read_token_file(file: &Path) -> Result<String, ConfigError> {
     let refuse = |what: String, hint: &str| ConfigError::of_file(file, what, hint);
     let found = fs::metadata(file).and_then(|meta| Ok((meta, fs::read_to_string(file)?)));
     let (meta, text) = found.map_err(|error| {
@@ -142,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_long_and_its_owners_alone_and_its_key_reads() {
+    fn a_token_must_be_long_and_private_and_its_derived_key_is_read_only() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |text: &str, mode| {
             fs::write(file.path(), text).unwrap();

@@ -9,11 +9,13 @@ use watchfire_config::ConfigError;
 use watchfire_core::gate::Sealing;
 use watchfire_wire::keys::KeyRing;
 
-/// Reads a key file; without one, frames carry a checksum only.
+/// Reads the gossip keys from `path`. Without a path, gossip is neither encrypted nor
+/// authenticated, and frames carry only a checksum.
 ///
 /// # Errors
 ///
-/// The file cannot be read, or its text is not a key file's.
+/// Fails if the file is unreadable, is not a regular file, is accessible to all users or is
+/// malformed.
 pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
     let Some(path) = path else {
         return Ok(Sealing::Insecure);
@@ -61,7 +63,7 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
 ///
 /// # Errors
 ///
-/// The file is there already, or cannot be made.
+/// Fails if the file already exists or cannot be written.
 pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
     let mut options = std::fs::File::options();
     let mut file = options
@@ -75,7 +77,7 @@ pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
         file.sync_all()
     };
     write().inspect_err(|_| {
-        // A file without a key would be in the way of the next try. This error matters more.
+        // An incomplete file would make the next attempt fail. Only the write error is reported.
         let _ = std::fs::remove_file(path);
     })
 }
@@ -98,7 +100,7 @@ pub(crate) fn share_with_service(file: &std::fs::File, path: &Path) -> std::io::
     Ok(())
 }
 
-/// The text of a new key file with one random key.
+/// Returns the text of a new key file that holds one random key with the ID `id`.
 pub(crate) fn generate(id: u32) -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the kernel gives random bytes");
@@ -118,13 +120,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_made_key_file_can_be_read_and_two_differ() {
+    fn generated_keys_parse_and_differ() {
         assert!(KeyRing::parse(&generate(7)).is_ok());
         assert_ne!(generate(1), generate(1));
     }
 
     #[test]
-    fn a_key_file_is_its_owners_alone_and_is_not_overwritten() {
+    fn a_key_file_is_private_and_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pop.key");
         create(&file, 1).unwrap();
@@ -133,11 +135,11 @@ mod tests {
         let mode = |mode| std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(&file, mode(0o644)).unwrap();
         assert!(load(Some(&file)).is_err());
-        // What is no key file must not be changed by whoever follows the advice.
+        // The hint must not advise changing the mode of something that is not a key file.
         let error = load(Some(dir.path())).unwrap_err();
         assert!(!error.hint.contains("chmod"), "{error}");
         if nix::unistd::geteuid().is_root() {
-            // As a package has it: the agent's group reads what root makes there.
+            // As in a packaged installation, the agent's group can read keys that root creates.
             std::fs::set_permissions(dir.path(), mode(0o750)).unwrap();
             std::os::unix::fs::chown(dir.path(), None, Some(7)).unwrap();
             let file = dir.path().join("shared.key");
