@@ -81,9 +81,10 @@ impl HttpRequest<'_> {
             if !matches!(status.as_u16(), 301..=303 | 307 | 308) {
                 return Ok(response);
             }
-            let target = self.redirect_target(&url, &response, redirects);
+            let target = self.resolve_redirect_target(&url, &response, redirects);
             let target = target.map_err(|cause| HttpError::Redirect { status, cause })?;
-            // They stay removed, so that another server cannot direct an authenticated request.
+            // The secrets stay removed for all later hops, so that another server cannot direct an
+            // authenticated request.
             if !url.shares_secrets_with(&target) {
                 secrets.clear();
             }
@@ -93,7 +94,7 @@ impl HttpRequest<'_> {
     }
 
     /// Returns the URL that `response` redirects to, or the reason not to follow it.
-    fn redirect_target(
+    fn resolve_redirect_target(
         &self,
         url: &HttpUrl,
         response: &Response<Body>,
@@ -132,7 +133,7 @@ impl HttpRequest<'_> {
         tls: &TlsConfig,
         timeout: Duration,
     ) -> Result<Response<Body>, HttpError> {
-        let proxy = proxy::select(url, |name| std::env::var(name).ok());
+        let proxy = proxy::select_proxy(url, |name| std::env::var(name).ok());
         let mut route = url.server();
         if let Some(proxy) = &proxy {
             route += &format!(" through the proxy {}:{}", proxy.host(), proxy.port());

@@ -9,7 +9,7 @@ use watchfire_config::HttpUrl;
 use watchfire_probe_core::policy::Network;
 
 /// Returns the proxy for `url`, or `None` for a direct connection. `env` reads a variable.
-pub(super) fn select(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) -> Option<Proxy> {
+pub(super) fn select_proxy(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) -> Option<Proxy> {
     let read = |name: &str| {
         let names = [name.to_owned(), name.to_ascii_uppercase()];
         names.into_iter().find_map(|name| {
@@ -24,7 +24,7 @@ pub(super) fn select(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     };
     let (variable, value) = read(of_scheme).or_else(|| read("all_proxy"))?;
     let (_, exempt) = read("no_proxy").unwrap_or_default();
-    if is_exempt(url, &exempt) {
+    if bypasses_proxy(url, &exempt) {
         return None;
     }
     let is_http =
@@ -45,7 +45,7 @@ pub(super) fn select(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) -> Opt
 }
 
 /// Returns whether `url` is on this host or matches an entry of the `no_proxy` list.
-fn is_exempt(url: &HttpUrl, no_proxy: &str) -> bool {
+fn bypasses_proxy(url: &HttpUrl, no_proxy: &str) -> bool {
     let host = url.host().trim_end_matches('.').to_ascii_lowercase();
     let ip = host.parse::<IpAddr>().ok();
     let no_proxy = no_proxy.to_ascii_lowercase();
@@ -81,7 +81,7 @@ mod tests {
             let found = variables.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        select(&HttpUrl::parse(url).unwrap(), env).map(|proxy| proxy.host().to_owned())
+        select_proxy(&HttpUrl::parse(url).unwrap(), env).map(|proxy| proxy.host().to_owned())
     }
 
     #[test]

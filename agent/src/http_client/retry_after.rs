@@ -29,7 +29,7 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn seconds(value: &str, date: Option<&str>) -> Option<u64> {
+    fn retry_after_seconds(value: &str, date: Option<&str>) -> Option<u64> {
         let mut headers = HeaderMap::new();
         headers.insert(header::RETRY_AFTER, value.parse().unwrap());
         headers.extend(date.map(|date| (header::DATE, date.parse().unwrap())));
@@ -52,7 +52,7 @@ mod tests {
             ("soon", None, None),
             ("", None, None),
         ] {
-            assert_eq!(seconds(value, date), expected, "{value}");
+            assert_eq!(retry_after_seconds(value, date), expected, "{value}");
         }
     }
 }
