@@ -9,7 +9,10 @@ use crate::limits::ADDRESS_WATCH;
 
 /// Returns the address that replaces the detected one. An agent that has live peers keeps its
 /// address while the host has it. If the file specifies the address, this function never returns.
-pub(super) async fn wait_for_change(gossip: &GossipConfig, commands: &CommandSender) -> IpAddr {
+pub(super) async fn wait_for_address_change(
+    gossip: &GossipConfig,
+    commands: &CommandSender,
+) -> IpAddr {
     let (Some(detection), Some(current)) = (&gossip.detection, gossip.detected_ip()) else {
         return std::future::pending().await;
     };

@@ -17,7 +17,7 @@ use watchfire_wire::NodeId;
 
 use super::error::ControlError;
 use super::listeners::Listeners;
-use super::signals::{Signalled, Signals};
+use super::signals::{SignalAction, Signals};
 use super::supervisor::Supervisor;
 use super::{address, seeds};
 use crate::admin::handles::Handles;
@@ -25,7 +25,7 @@ use crate::admin::inspector::Inspector;
 use crate::admin::overrides::OverridesHandle;
 use crate::admin::screen::Screens;
 use crate::gossip::command::{Command, CommandSender};
-use crate::gossip::{Ending, Gossip};
+use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
 use crate::limits::{COMMANDS, LEAVE_PATIENCE, PEERS_KEPT, SOCKET_WATCH, WAYS_WATCH};
 use crate::sources::added::Added;
@@ -38,13 +38,13 @@ use crate::state::peers::Peers;
 const GOSSIP_PANICKED: &str = "the gossip thread panicked\n  \
                                help: report this bug, and include the panic message from the log";
 
-/// What was started before the control loop, and is its own from then on.
+/// The components that are started before the control loop, which then takes ownership of them.
 pub(super) struct Services {
     pub(super) configuration: Configuration,
     pub(super) gossip: Gossip,
     pub(super) listeners: Listeners,
     pub(super) recorder: Recorder,
-    /// Log lines that found no room.
+    /// The number of log lines that were dropped because the log queue was full.
     pub(super) lines_lost: ErrorCounter,
     /// SIGHUP stops the agent instead of reloading its configuration.
     pub(super) stops_on_hangup: bool,
@@ -52,7 +52,7 @@ pub(super) struct Services {
 
 /// Why the control loop returned.
 pub(super) enum Exit {
-    Ended(Ending),
+    Ended(ExitReason),
     /// The agent has stopped, and must start again on a new gossip address.
     Restart,
 }
@@ -77,7 +77,7 @@ impl Shutdown {
             );
             self.deadline = Some(now + LEAVE_PATIENCE);
             if let Some(supervisor) = supervisor {
-                supervisor.stopping();
+                supervisor.notify_stopping();
             }
             gossip.send(Command::Leave).await;
         } else {
@@ -93,9 +93,9 @@ impl Shutdown {
         gossip.send(Command::Leave).await;
     }
 
-    fn exit(&self, ending: Ending) -> Exit {
+    fn to_exit(&self, ending: ExitReason) -> Exit {
         match ending {
-            Ending::Left | Ending::Abandoned if self.restarts => Exit::Restart,
+            ExitReason::Left | ExitReason::Abandoned if self.restarts => Exit::Restart,
             ending => Exit::Ended(ending),
         }
     }
@@ -106,17 +106,17 @@ pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Exit, Control
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(ControlError::Set)?;
-    let ending = runtime.block_on(control(parts, config));
+        .map_err(ControlError::Setup)?;
+    let ending = runtime.block_on(run_control_loop(parts, config));
     // Connections that still wait for an answer will not get one.
     runtime.shutdown_background();
     ending
 }
 
-async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
+async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
     let (requests, mut inbox) = mpsc::channel(COMMANDS);
     let (disk, on_disk) = watch::channel(OnDisk::default());
-    let handles = handles(&parts, config, Requests::new(requests), on_disk)?;
+    let handles = build_handles(&parts, config, Requests::new(requests), on_disk)?;
     let Services {
         mut configuration,
         mut gossip,
@@ -126,44 +126,44 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
     } = parts;
     let mut signals = Signals::listen(stops_on_hangup)?;
     let mut sockets = listeners.serve(&handles, config)?;
-    log_start(config, configuration.origins());
+    log_start(config, configuration.origin_count());
 
     let supervisor = Supervisor::from_environment();
     let commands = gossip.commands.clone();
-    let watched_over = watch_over(supervisor.as_ref(), &commands, config);
-    let renumbered = address::wait_for_change(&config.gossip, &commands);
-    tokio::pin!(watched_over, renumbered);
-    let mut look = every(SOCKET_WATCH);
-    let mut ways = every(WAYS_WATCH);
+    let supervision = notify_supervisor(supervisor.as_ref(), &commands, config);
+    let renumbered = address::wait_for_address_change(&config.gossip, &commands);
+    tokio::pin!(supervision, renumbered);
+    let mut socket_timer = new_interval(SOCKET_WATCH);
+    let mut egress_timer = new_interval(WAYS_WATCH);
     spawn_membership_tasks(config, &commands);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
-    let names = configuration.names();
+    let names = configuration.names_view();
     let mut shutdown = Shutdown::default();
-    configuration.start(&gossip.commands).await;
+    configuration.start_watching(&gossip.commands).await;
     loop {
         tokio::select! {
             ended = &mut gossip.ended => {
                 gossip.join();
-                configuration.keep_names();
-                let ending = ended.unwrap_or_else(|_| Ending::Failed(GOSSIP_PANICKED.into()));
-                return Ok(shutdown.exit(ending));
+                configuration.persist_resolved_names();
+                let ending = ended.unwrap_or_else(|_| ExitReason::Failed(GOSSIP_PANICKED.into()));
+                return Ok(shutdown.to_exit(ending));
             }
             Some(request) = inbox.recv() => match request {
-                ControlRequest::Read(for_what, reply) => configuration.ask(Some(reply), for_what),
-                ControlRequest::Diff(reply) => configuration.diff(reply),
+                ControlRequest::Read(scope, reply) => configuration.request_reload(Some(reply), scope),
+                ControlRequest::Diff(reply) => configuration.request_diff(reply),
             },
-            _ = look.tick() => sockets.recreate_deleted(config),
+            _ = socket_timer.tick() => sockets.recreate_deleted_sockets(config),
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
-            () = names.changed() => configuration.apply_name_changes(&gossip.commands).await,
-            _ = ways.tick() => {
-                configuration.look_at_ways(&gossip.commands).await;
-                configuration.keep_names();
+            () = names.wait_for_change() => configuration.apply_name_changes(&gossip.commands).await,
+            _ = egress_timer.tick() => {
+                configuration.revalidate_egress(&gossip.commands).await;
+                configuration.persist_resolved_names();
             }
-            ended = configuration.ended() => match ended {
-                Ok(ended) => configuration.finish(ended, &gossip.commands).await,
-                Err(error) => return Ok(Exit::Ended(Ending::Failed(error))),
+            ended = configuration.wait_for_read() => match ended {
+                Ok(ended) => configuration.on_read_finished(ended, &gossip.commands).await,
+                Err(error) => return Ok(Exit::Ended(ExitReason::Failed(error))),
             },
             Ok(()) = epochs.changed() => {
                 let epoch = *epochs.borrow_and_update();
@@ -173,21 +173,21 @@ async fn control(parts: Services, config: &AgentConfig) -> Result<Exit, ControlE
                 let kept = kept.borrow_and_update().clone();
                 disk.send_replace(decisions.store(&kept));
             }
-            () = &mut watched_over => {}
+            () = &mut supervision => {}
             ip = &mut renumbered, if shutdown.deadline.is_none() => {
                 shutdown.restart(&commands, ip).await;
             }
-            asked = signals.next() => match asked {
+            asked = signals.next_action() => match asked {
                 // Success and refusal are both logged where they happen.
-                Signalled::Reload => configuration.ask(None, ReloadScope::All { allow_removals: false }),
-                Signalled::Leave => shutdown.stop(&commands, supervisor.as_ref()).await,
+                SignalAction::Reload => configuration.request_reload(None, ReloadScope::All { allow_removals: false }),
+                SignalAction::Leave => shutdown.stop(&commands, supervisor.as_ref()).await,
             },
-            () = until(shutdown.deadline) => {
+            () = sleep_until_deadline(shutdown.deadline) => {
                 tracing::warn!(
                     "stopping before the handover has finished; other members will take over the \
                      remaining checks when they detect that this agent has stopped"
                 );
-                return Ok(shutdown.exit(Ending::Abandoned));
+                return Ok(shutdown.to_exit(ExitReason::Abandoned));
             }
         }
     }
@@ -213,20 +213,23 @@ fn log_start(config: &AgentConfig, origins: usize) {
     }
 }
 
-/// Keeps the supervisor informed, if there is one. It never ends.
-async fn watch_over(
+/// Sends readiness and watchdog notifications to `supervisor`, if there is one. The future never
+/// completes.
+async fn notify_supervisor(
     supervisor: Option<&Supervisor>,
     commands: &CommandSender,
     config: &AgentConfig,
 ) {
     if let Some(supervisor) = supervisor {
-        supervisor.watch_over(commands, config).await;
+        supervisor
+            .notify_ready_and_feed_watchdog(commands, config)
+            .await;
     }
     std::future::pending().await
 }
 
-/// What connections get.
-fn handles(
+/// Builds the handles through which admin and metrics connections access the agent.
+fn build_handles(
     parts: &Services,
     config: &AgentConfig,
     requests: Requests,
@@ -242,17 +245,21 @@ fn handles(
         log: parts.lines_lost.clone(),
         recorder: parts.recorder.clone(),
         user_agent: config.probe.user_agent.clone(),
-        names: configuration.names(),
+        names: configuration.names_view(),
         reports: Arc::default(),
     });
     let commands = gossip.commands.clone();
-    // Another at every start: the process's id keeps two of one millisecond apart.
-    let life = crate::clock::wall_ms() << 22 | u64::from(std::process::id());
+    // The ID differs on every start. The PID distinguishes two starts in the same millisecond.
+    let instance_id = crate::clock::wall_ms() << 22 | u64::from(std::process::id());
     Ok(Handles {
-        config: configuration.state(),
+        config: configuration.subscribe_to_state(),
         overrides: OverridesHandle::new(&config.name, commands.clone(), on_disk),
         added: Arc::new(Added::new(config, requests.clone())),
-        screens: Arc::new(Screens::new(life, commands.clone(), Arc::clone(&inspector))),
+        screens: Arc::new(Screens::new(
+            instance_id,
+            commands.clone(),
+            Arc::clone(&inspector),
+        )),
         inspector,
         requests,
         gossip: commands,
@@ -263,7 +270,7 @@ fn handles(
 fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
     let (peers, persisted) = Peers::load(&config.state_dir, &config.name);
     tokio::spawn(persist_peers(peers, gossip.clone()));
-    tokio::spawn(seeds::follow_names(
+    tokio::spawn(seeds::keep_seeds_updated(
         Arc::new(config.clone()),
         persisted,
         gossip.clone(),
@@ -272,7 +279,7 @@ fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
 
 /// Persists the addresses of the live members until the gossip thread ends.
 async fn persist_peers(mut peers: Peers, gossip: CommandSender) {
-    let mut period = every(PEERS_KEPT);
+    let mut period = new_interval(PEERS_KEPT);
     loop {
         period.tick().await;
         let Some(alive) = gossip.ask(Command::Peers).await else {
@@ -282,13 +289,13 @@ async fn persist_peers(mut peers: Peers, gossip: CommandSender) {
     }
 }
 
-fn every(period: Duration) -> tokio::time::Interval {
+fn new_interval(period: Duration) -> tokio::time::Interval {
     let mut every = tokio::time::interval(period);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     every
 }
 
-async fn until(deadline: Option<tokio::time::Instant>) {
+async fn sleep_until_deadline(deadline: Option<tokio::time::Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,

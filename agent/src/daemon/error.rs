@@ -3,7 +3,7 @@
 use crate::admin::socket::AdminError;
 use crate::reports::ReportsError;
 
-/// See the module.
+/// An error that prevents the control thread from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControlError {
     #[error("{0}")]
@@ -27,7 +27,7 @@ pub(crate) enum ControlError {
         "failed to start the control thread: {0}\n  \
          help: check the limit on open files (`ulimit -n`)"
     )]
-    Set(std::io::Error),
+    Setup(std::io::Error),
     #[error("failed to set up signal handling: {0}")]
     Signals(std::io::Error),
 }

@@ -18,7 +18,8 @@ use crate::reports::{Intake, ReportsSocket};
 use crate::state::agent_check::SentFiles;
 use crate::{admin, metrics};
 
-/// They are bound before anything is made that a failed start would leave behind.
+/// The bound listeners of the agent. They are bound early, before the agent creates anything that a
+/// failed start would leave behind.
 pub(crate) struct Listeners {
     admin: AdminSocket,
     admin_tcp: Option<(TcpListener, AdminToken)>,
@@ -35,7 +36,7 @@ pub(super) struct UnixSockets {
 
 impl UnixSockets {
     /// Recreates each socket whose file was deleted.
-    pub(super) fn recreate_deleted(&mut self, config: &AgentConfig) {
+    pub(super) fn recreate_deleted_sockets(&mut self, config: &AgentConfig) {
         self.admin.mend();
         if let (Some(intake), Some(config)) = (&mut self.reports, &config.reports) {
             intake.recreate_if_deleted(config);
@@ -44,7 +45,7 @@ impl UnixSockets {
 }
 
 impl Listeners {
-    /// Binds all of them, or none.
+    /// Binds all configured listeners. If one fails, none stays bound.
     pub(crate) fn bind(config: &AgentConfig) -> Result<Self, ControlError> {
         let listen = |addr: Option<SocketAddr>, what| {
             let listen = |addr| {
@@ -85,16 +86,16 @@ impl Listeners {
         let admin = self.admin.serve(handles.clone())?;
         if let Some((listener, token)) = self.admin_tcp {
             let listener =
-                tokio::net::TcpListener::from_std(listener).map_err(ControlError::Set)?;
+                tokio::net::TcpListener::from_std(listener).map_err(ControlError::Setup)?;
             let most = (ADMIN_CONNECTIONS, ADMIN_PER_USER);
             admin::serve(Few::new(listener, most), handles.clone(), Some(token));
         }
         if let Some(listener) = self.metrics {
-            metrics::serve(listener, handles.clone()).map_err(ControlError::Set)?;
+            metrics::serve(listener, handles.clone()).map_err(ControlError::Setup)?;
         }
         if let Some((listener, sent)) = self.agent_check {
             let table = Reader::open(&config.table.path)?;
-            agent_check::serve(listener, table, sent).map_err(ControlError::Set)?;
+            agent_check::serve(listener, table, sent).map_err(ControlError::Setup)?;
         }
         let reports = self.reports.map(|socket| {
             let counters = Arc::clone(&handles.inspector.reports);

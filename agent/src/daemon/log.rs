@@ -25,18 +25,18 @@ use crate::limits::{LOG_LINES, LOG_VALUE_BYTES};
 /// The socket on which the systemd journal receives structured entries.
 pub(crate) const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// What is logged unless RUST_LOG says otherwise. The resolver has a line for each
-/// datagram that is no answer to it, and whoever forges them chooses how many; what
-/// befalls a connection to NATS is said where events are delivered.
+/// The log filter that applies unless `RUST_LOG` is set. The NATS client is silenced, because the
+/// delivery loop already logs its connection errors.
 const FILTER: &str = "info,async_nats=off";
 
 /// The default filter of a temporary agent, which prints its verdicts to standard output.
 const QUIET_FILTER: &str = "error";
 
-/// Applied on top of RUST_LOG, because these targets log the credentials that they send.
+/// Filter directives that are applied on top of `RUST_LOG`, because these targets log the
+/// credentials that they send.
 const SECRET_TARGETS: [&str; 3] = ["ureq=off", "ureq_proto=off", "async_nats::connection=off"];
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum LogFormat {
     /// Human-readable text
@@ -45,31 +45,41 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Lets lines be written until the guard is dropped; those that found no room are counted.
-/// What goes to the journal is told at its socket, where that answers.
+/// Starts logging, which continues until the returned guard is dropped. The returned counter counts
+/// dropped lines. If standard error is connected to the journal, text logs go to the socket
+/// `journal` instead, provided that it accepts the connection.
 pub(crate) fn start(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
-    start_with(FILTER, format, journal)
+    start_with_filter(FILTER, format, journal)
 }
 
 /// Like [`start`], but logs only errors unless RUST_LOG is set.
-pub(super) fn start_quiet(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
-    start_with(QUIET_FILTER, format, journal)
+pub(super) fn start_quiet_logging(
+    format: LogFormat,
+    journal: &Path,
+) -> (WorkerGuard, ErrorCounter) {
+    start_with_filter(QUIET_FILTER, format, journal)
 }
 
-fn start_with(default: &str, format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
+fn start_with_filter(
+    default: &str,
+    format: LogFormat,
+    journal: &Path,
+) -> (WorkerGuard, ErrorCounter) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let filter = SECRET_TARGETS.iter().fold(filter, |filter, directive| {
         filter.add_directive(directive.parse().expect("a valid directive"))
     });
-    let is_journal = matches!(format, LogFormat::Text) && is_journal();
-    let socket = is_journal.then(|| connect(journal).ok()).flatten();
+    let is_journal = matches!(format, LogFormat::Text) && is_stderr_journal();
+    let socket = is_journal
+        .then(|| connect_to_journal(journal).ok())
+        .flatten();
     if let Some(socket) = socket {
-        let (writer, guard) = queue(Entries(socket));
+        let (writer, guard) = non_blocking_writer(JournalWriter(socket));
         let lost = writer.error_counter();
-        registry().with(filter).with(Fields(writer)).init();
+        registry().with(filter).with(JournalLayer(writer)).init();
         return (guard, lost);
     }
-    let (writer, guard) = queue(io::stderr());
+    let (writer, guard) = non_blocking_writer(io::stderr());
     let lost = writer.error_counter();
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -78,20 +88,20 @@ fn start_with(default: &str, format: LogFormat, journal: &Path) -> (WorkerGuard,
         .with_target(false);
     match format {
         LogFormat::Json => log.json().init(),
-        LogFormat::Text if is_journal => log.event_format(Prefixed::new()).init(),
+        LogFormat::Text if is_journal => log.event_format(PriorityPrefixFormat::new()).init(),
         LogFormat::Text => log.init(),
     }
     (guard, lost)
 }
 
-fn queue(to: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
+fn non_blocking_writer(to: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     let lines = NonBlockingBuilder::default().lossy(true);
     lines.buffered_lines_limit(LOG_LINES).finish(to)
 }
 
-/// Whether standard error goes to the journal, by its own word: the device and
-/// inode of what it gave us.
-fn is_journal() -> bool {
+/// Returns whether standard error is connected to the systemd journal, by comparing its device and
+/// inode with `JOURNAL_STREAM`.
+fn is_stderr_journal() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
         return false;
     };
@@ -99,16 +109,16 @@ fn is_journal() -> bool {
         .is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
-fn connect(journal: &Path) -> io::Result<UnixDatagram> {
+fn connect_to_journal(journal: &Path) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(journal)?;
     Ok(socket)
 }
 
-/// The journal's socket: each write is an entry.
-struct Entries(UnixDatagram);
+/// A writer for the journal's socket, which sends each write as one entry.
+struct JournalWriter(UnixDatagram);
 
-impl Write for Entries {
+impl Write for JournalWriter {
     fn write(&mut self, entry: &[u8]) -> io::Result<usize> {
         self.0.send(entry)?;
         Ok(entry.len())
@@ -119,20 +129,20 @@ impl Write for Entries {
     }
 }
 
-/// Makes an entry of each event.
-struct Fields(NonBlocking);
+/// A tracing layer that converts each event to a structured journal entry.
+struct JournalLayer(NonBlocking);
 
-impl<S: Subscriber> Layer<S> for Fields {
+impl<S: Subscriber> Layer<S> for JournalLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut entry = JournalLine::default();
         event.record(&mut entry);
-        let entry = entry.finish(*event.metadata().level());
-        // What finds no room is counted by the queue.
+        let entry = entry.into_journal_entry(*event.metadata().level());
+        // If the queue is full, it drops the entry and counts it.
         let _ = self.0.clone().write_all(&entry);
     }
 }
 
-/// One entry of the journal: what people read, and the same by fields.
+/// A journal entry under construction: the human-readable message and the structured fields.
 #[derive(Default)]
 struct JournalLine {
     message: String,
@@ -141,9 +151,9 @@ struct JournalLine {
 }
 
 impl JournalLine {
-    fn name(&mut self, field: &Field, shown: &dyn Debug, value: &str) {
+    fn add_field(&mut self, field: &Field, shown: &dyn Debug, value: &str) {
         let name = field.name();
-        // What a line of the `log` crate brings about itself.
+        // Skip the metadata fields that events from the `log` crate carry.
         if name.starts_with("log.") {
             return;
         }
@@ -153,14 +163,18 @@ impl JournalLine {
             _ => '_',
         });
         let name: String = "WATCHFIRE_".chars().chain(letters).collect();
-        put(&mut self.fields, &name, value);
+        append_journal_field(&mut self.fields, &name, value);
     }
 
-    fn finish(mut self, level: Level) -> Vec<u8> {
+    fn into_journal_entry(mut self, level: Level) -> Vec<u8> {
         self.message.push_str(&self.named);
-        put(&mut self.fields, "MESSAGE", &self.message);
-        put(&mut self.fields, "PRIORITY", &priority(level).to_string());
-        put(&mut self.fields, "SYSLOG_IDENTIFIER", "watchfire");
+        append_journal_field(&mut self.fields, "MESSAGE", &self.message);
+        append_journal_field(
+            &mut self.fields,
+            "PRIORITY",
+            &syslog_priority(level).to_string(),
+        );
+        append_journal_field(&mut self.fields, "SYSLOG_IDENTIFIER", "watchfire");
         self.fields
     }
 }
@@ -170,7 +184,7 @@ impl Visit for JournalLine {
         if field.name() == "message" {
             self.message.push_str(value);
         } else {
-            self.name(field, &value, value);
+            self.add_field(field, &value, value);
         }
     }
 
@@ -178,13 +192,14 @@ impl Visit for JournalLine {
         if field.name() == "message" {
             let _ = write!(self.message, "{value:?}");
         } else {
-            self.name(field, value, &format!("{value:?}"));
+            self.add_field(field, value, &format!("{value:?}"));
         }
     }
 }
 
-/// One field in the journal's own protocol. A value of several lines says its length.
-fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
+/// Appends one field to `entry` in the journal's native protocol, truncating a long `value`. A
+/// multi-line value is prefixed with its length.
+fn append_journal_field(entry: &mut Vec<u8>, name: &str, value: &str) {
     let mut end = value.len().min(LOG_VALUE_BYTES);
     while !value.is_char_boundary(end) {
         end -= 1;
@@ -201,8 +216,8 @@ fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
     entry.push(b'\n');
 }
 
-/// As syslog has it.
-const fn priority(level: Level) -> u8 {
+/// Returns the syslog priority of `level`.
+const fn syslog_priority(level: Level) -> u8 {
     match level {
         Level::ERROR => 3,
         Level::WARN => 4,
@@ -211,18 +226,18 @@ const fn priority(level: Level) -> u8 {
     }
 }
 
-/// Lines for a journal whose socket does not answer: it has a time of its own, and reads
-/// the priority at the beginning of each.
-struct Prefixed(Format<Full, ()>);
+/// The log format for standard error when the journal's socket is unavailable. It omits the time,
+/// which the journal adds, and prefixes each line with its priority.
+struct PriorityPrefixFormat(Format<Full, ()>);
 
-impl Prefixed {
+impl PriorityPrefixFormat {
     fn new() -> Self {
         let format = tracing_subscriber::fmt::format().without_time();
         Self(format.with_target(false).with_ansi(false))
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Prefixed
+impl<S, N> FormatEvent<S, N> for PriorityPrefixFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -233,8 +248,8 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> std::fmt::Result {
-        let priority = priority(*event.metadata().level());
-        // Each line of one event has to say it.
+        let priority = syslog_priority(*event.metadata().level());
+        // Every line of a multi-line event needs the priority prefix.
         let mut text = String::new();
         self.0
             .format_event(context, Writer::new(&mut text), event)?;
@@ -250,13 +265,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_of_several_lines_says_its_length() {
+    fn a_multiline_value_is_length_prefixed() {
         let mut entry = Vec::new();
-        put(&mut entry, "A", "b=c");
-        put(&mut entry, "B", "d\ne");
+        append_journal_field(&mut entry, "A", "b=c");
+        append_journal_field(&mut entry, "B", "d\ne");
         assert_eq!(entry, b"A=b=c\nB\n\x03\0\0\0\0\0\0\0d\ne\n");
         entry.clear();
-        put(&mut entry, "A", &"\u{e9}".repeat(LOG_VALUE_BYTES));
+        append_journal_field(&mut entry, "A", &"\u{e9}".repeat(LOG_VALUE_BYTES));
         assert!(entry.len() <= LOG_VALUE_BYTES + 3);
     }
 }

@@ -17,17 +17,17 @@ use watchfire_table::layout::Geometry;
 
 use crate::credentials::admin_token::AdminToken;
 
-/// Longest path of a socket that the kernel takes, bytes.
+/// The maximum length of a Unix socket path that the kernel accepts, in bytes.
 const SOCKET_PATH_BYTES: usize = 107;
 
-/// All that keeps this agent from running here.
-pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
+/// Returns all errors that prevent the configuration `agent` from running on this host.
+pub(crate) fn collect_errors(agent: &AgentConfig) -> Vec<ConfigError> {
     let error = |what: String, hint: String| ConfigError::of_file(&agent.file, what, hint);
     let mut errors = agent.host_errors.clone();
-    let mut complain = |found: Option<(String, String)>| {
+    let mut add_error = |found: Option<(String, String)>| {
         errors.extend(found.map(|(what, hint)| error(what, hint)));
     };
-    complain(not_here("gossip.bind", agent.gossip.bind));
+    add_error(check_bind_address("gossip.bind", agent.gossip.bind));
     let listens = [
         ("metrics.listen", agent.metrics_listen),
         ("agent_check.listen", agent.agent_check_listen),
@@ -37,38 +37,56 @@ pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
         ),
     ];
     for (key, listen) in listens {
-        complain(listen.and_then(|addr| not_here(key, addr)));
+        add_error(listen.and_then(|addr| check_bind_address(key, addr)));
     }
     for ip in &agent.probe.source_addrs {
-        complain(not_here("probe.source_addresses", (*ip, 0).into()));
+        add_error(check_bind_address(
+            "probe.source_addresses",
+            (*ip, 0).into(),
+        ));
     }
-    complain(agent.probe.mark.and_then(no_mark));
-    complain(agent.probe.pin_cores.as_deref().and_then(no_core));
-    complain(no_backend(agent));
-    complain(check_port_range(agent));
-    complain(no_tmpfs(&agent.table.path));
-    complain(no_room(&agent.table.path, agent.table.capacity));
-    complain(no_group("table.group", agent.table.group.as_deref()));
+    add_error(agent.probe.mark.and_then(check_firewall_mark));
+    add_error(
+        agent
+            .probe
+            .pin_cores
+            .as_deref()
+            .and_then(check_pinned_cores),
+    );
+    add_error(check_probe_backend(agent));
+    add_error(check_port_range(agent));
+    add_error(check_table_on_tmpfs(&agent.table.path));
+    add_error(check_table_space(&agent.table.path, agent.table.capacity));
+    add_error(check_group_membership(
+        "table.group",
+        agent.table.group.as_deref(),
+    ));
     if agent.admin_group != agent.table.group {
-        complain(no_group("admin.group", agent.admin_group.as_deref()));
+        add_error(check_group_membership(
+            "admin.group",
+            agent.admin_group.as_deref(),
+        ));
     }
-    complain(
+    add_error(
         agent
             .events
             .file
             .as_ref()
-            .and_then(|it| no_events(&it.path)),
+            .and_then(|it| check_events_file(&it.path)),
     );
     for to in &agent.events.to {
-        complain(to.ca_file().and_then(|file| no_trust(to.name(), file)));
-        complain(to.credentials_file().and_then(no_credentials));
+        add_error(to.ca_file().and_then(|file| check_ca_file(to.name(), file)));
+        add_error(to.credentials_file().and_then(check_credentials_file));
     }
-    complain(no_socket("admin", &agent.admin_socket));
+    add_error(check_socket_path("admin", &agent.admin_socket));
     if let Some(reports) = &agent.reports {
-        complain(no_socket("reports", &reports.socket));
-        complain(check_reports_path(agent, &reports.socket));
+        add_error(check_socket_path("reports", &reports.socket));
+        add_error(check_reports_path(agent, &reports.socket));
         if reports.group != agent.table.group {
-            complain(no_group("reports.group", reports.group.as_deref()));
+            add_error(check_group_membership(
+                "reports.group",
+                reports.group.as_deref(),
+            ));
         }
     }
     let token = agent
@@ -79,8 +97,9 @@ pub(crate) fn errors(agent: &AgentConfig) -> Vec<ConfigError> {
     errors
 }
 
-/// Whether the kernel lets nobody listen on the address.
-fn not_here(key: &str, addr: SocketAddr) -> Option<(String, String)> {
+/// Returns an error and a hint if the IP address of `addr`, configured under `key`, cannot be
+/// bound.
+fn check_bind_address(key: &str, addr: SocketAddr) -> Option<(String, String)> {
     let ip = addr.ip();
     let source = bind_any_port(ip).err()?;
     let what = format!("{key}: failed to bind to {ip}: {source}");
@@ -98,7 +117,7 @@ fn bind_any_port(ip: IpAddr) -> io::Result<()> {
     socket.bind(&SockAddr::from(addr))
 }
 
-fn no_mark(mark: u32) -> Option<(String, String)> {
+fn check_firewall_mark(mark: u32) -> Option<(String, String)> {
     let set = Socket::new(Domain::IPV4, Type::STREAM, None).and_then(|s| s.set_mark(mark));
     let source = set.err()?;
     Some((
@@ -109,7 +128,7 @@ fn no_mark(mark: u32) -> Option<(String, String)> {
     ))
 }
 
-fn no_core(cores: &[usize]) -> Option<(String, String)> {
+fn check_pinned_cores(cores: &[usize]) -> Option<(String, String)> {
     let allowed = sched_getaffinity(Pid::from_raw(0)).ok()?;
     let may = |core: &&usize| !allowed.is_set(**core).unwrap_or(false);
     let core = cores.iter().find(may)?;
@@ -121,7 +140,7 @@ fn no_core(cores: &[usize]) -> Option<(String, String)> {
     ))
 }
 
-fn no_backend(agent: &AgentConfig) -> Option<(String, String)> {
+fn check_probe_backend(agent: &AgentConfig) -> Option<(String, String)> {
     let error = watchfire_probe::Prober::try_backend(&agent.probe).err()?;
     Some((
         format!("probe.backend: {error}"),
@@ -138,8 +157,9 @@ fn check_port_range(agent: &AgentConfig) -> Option<(String, String)> {
     ))
 }
 
-/// A table that is not in memory would make its readers wait for a disk.
-fn no_tmpfs(table: &Path) -> Option<(String, String)> {
+/// Returns an error and a hint if `table` is not on a tmpfs, because its readers would then wait
+/// for disk I/O.
+fn check_table_on_tmpfs(table: &Path) -> Option<(String, String)> {
     let folder = table.ancestors().skip(1).find(|folder| folder.exists())?;
     let found = statfs(folder).ok()?;
     if found.filesystem_type() == TMPFS_MAGIC {
@@ -151,13 +171,14 @@ fn no_tmpfs(table: &Path) -> Option<(String, String)> {
     ))
 }
 
-/// The memory of a whole table is taken when it is made. One that is there has it.
-fn no_room(table: &Path, names: usize) -> Option<(String, String)> {
+/// Returns an error and a hint if the filesystem lacks the space for a table of `names` origins. A
+/// table's memory is allocated when it is created, so an existing table needs no more.
+fn check_table_space(table: &Path, names: usize) -> Option<(String, String)> {
     let folder = table.ancestors().skip(1).find(|folder| folder.exists())?;
     let found = statfs(folder).ok()?;
     let free = found.blocks_available() * u64::try_from(found.block_size()).ok()?;
     let needed = Geometry::for_names(names, 0)?.words() as u64 * 8;
-    // One without a limit has no number of blocks.
+    // A tmpfs without a size limit reports zero blocks.
     if table.exists() || found.blocks() == 0 || needed <= free {
         return None;
     }
@@ -171,7 +192,7 @@ fn no_room(table: &Path, names: usize) -> Option<(String, String)> {
     ))
 }
 
-fn no_group(key: &str, name: Option<&str>) -> Option<(String, String)> {
+fn check_group_membership(key: &str, name: Option<&str>) -> Option<(String, String)> {
     let name = name?;
     let Ok(Some(group)) = Group::from_name(name) else {
         return Some((
@@ -193,8 +214,9 @@ fn no_group(key: &str, name: Option<&str>) -> Option<(String, String)> {
     ))
 }
 
-/// Events wait in memory for a file that cannot be written: better to know before.
-fn no_events(file: &Path) -> Option<(String, String)> {
+/// Returns an error and a hint if the events `file` is not writable. At run time, the agent would
+/// only buffer the events in memory.
+fn check_events_file(file: &Path) -> Option<(String, String)> {
     let source = if file.exists() {
         std::fs::File::options().append(true).open(file).err()
     } else {
@@ -218,7 +240,7 @@ fn no_events(file: &Path) -> Option<(String, String)> {
     ))
 }
 
-fn no_trust(to: &str, file: &Path) -> Option<(String, String)> {
+fn check_ca_file(to: &str, file: &Path) -> Option<(String, String)> {
     let error = watchfire_probe::trusted(Some(file)).err()?;
     Some((
         format!("events.{to}.ca_file: {error}"),
@@ -226,7 +248,7 @@ fn no_trust(to: &str, file: &Path) -> Option<(String, String)> {
     ))
 }
 
-fn no_credentials(file: &Path) -> Option<(String, String)> {
+fn check_credentials_file(file: &Path) -> Option<(String, String)> {
     let error = std::fs::File::open(file).err()?;
     Some((
         format!("events.nats.credentials_file: {}: {error}", file.display()),
@@ -262,7 +284,7 @@ fn check_reports_path(agent: &AgentConfig, path: &Path) -> Option<(String, Strin
 }
 
 /// Validates the key `socket` of `section`.
-fn no_socket(section: &str, path: &Path) -> Option<(String, String)> {
+fn check_socket_path(section: &str, path: &Path) -> Option<(String, String)> {
     let bytes = path.as_os_str().len();
     if bytes > SOCKET_PATH_BYTES {
         return Some((

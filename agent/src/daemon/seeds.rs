@@ -18,7 +18,7 @@ const JOIN_LOOKUPS: usize = 8;
 type Lookup = (usize, Option<Vec<SocketAddr>>);
 
 /// Returns the IP addresses in `gossip.join`, followed by `resolved` and `persisted`.
-pub(super) fn combine(
+pub(super) fn combine_seeds(
     gossip: &GossipConfig,
     resolved: &[SocketAddr],
     persisted: &[SocketAddr],
@@ -38,7 +38,7 @@ pub(super) fn combine(
 
 /// Resolves the names in `gossip.join` repeatedly, and sends each new list of seeds to the gossip
 /// thread. `persisted` has the members that the previous process knew.
-pub(super) async fn follow_names(
+pub(super) async fn keep_seeds_updated(
     config: Arc<AgentConfig>,
     persisted: Vec<SocketAddr>,
     commands: CommandSender,
@@ -48,7 +48,12 @@ pub(super) async fn follow_names(
     let slots = Arc::new(Semaphore::new(JOIN_LOOKUPS));
     for index in 0..gossip.join_names.len() {
         let (config, slots) = (Arc::clone(&config), Arc::clone(&slots));
-        tokio::spawn(follow_name(config, index, slots, sender.clone()));
+        tokio::spawn(resolve_name_periodically(
+            config,
+            index,
+            slots,
+            sender.clone(),
+        ));
     }
     drop(sender);
     let mut latest: Vec<Option<Vec<SocketAddr>>> = vec![None; gossip.join_names.len()];
@@ -60,12 +65,13 @@ pub(super) async fn follow_names(
             latest[index] = addresses;
         }
         let resolved: Vec<_> = latest.iter().flatten().flatten().copied().collect();
-        let seeds = combine(gossip, &resolved, &persisted);
+        let seeds = combine_seeds(gossip, &resolved, &persisted);
         // An empty list would make the agent start alone before a slower name has resolved.
         if seeds.is_empty() && is_pending.contains(&true) {
             continue;
         }
-        let expects_peers = latest.contains(&None) || !combine(gossip, &resolved, &[]).is_empty();
+        let expects_peers =
+            latest.contains(&None) || !combine_seeds(gossip, &resolved, &[]).is_empty();
         let update = (seeds.clone(), expects_peers);
         if sent.as_ref() != Some(&update) {
             sent = Some(update);
@@ -79,7 +85,7 @@ pub(super) async fn follow_names(
 }
 
 /// Resolves the name at `index` of `gossip.join` until `lookups` closes.
-async fn follow_name(
+async fn resolve_name_periodically(
     config: Arc<AgentConfig>,
     index: usize,
     slots: Arc<Semaphore>,

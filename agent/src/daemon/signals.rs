@@ -5,7 +5,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::error::ControlError;
 
-/// Those that the control loop waits for.
+/// The signal streams that the control loop waits on.
 pub(super) struct Signals {
     hangup: unix::Signal,
     terminate: unix::Signal,
@@ -13,56 +13,57 @@ pub(super) struct Signals {
     stops_on_hangup: bool,
 }
 
-/// What one of them asks for.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Signalled {
+pub(super) enum SignalAction {
     Reload,
     Leave,
 }
 
 impl Signals {
-    /// Hears them from now on; those that came while the agent started come now.
+    /// Installs the signal handlers and unblocks the signals, which delivers any that arrived
+    /// during startup.
     pub(super) fn listen(stops_on_hangup: bool) -> Result<Self, ControlError> {
         let signals = Self {
-            hangup: listen_for(SignalKind::hangup())?,
-            terminate: listen_for(SignalKind::terminate())?,
-            interrupt: listen_for(SignalKind::interrupt())?,
+            hangup: signal_stream(SignalKind::hangup())?,
+            terminate: signal_stream(SignalKind::terminate())?,
+            interrupt: signal_stream(SignalKind::interrupt())?,
             stops_on_hangup,
         };
-        let_through(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])?;
+        unblock_thread_signals(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])?;
         Ok(signals)
     }
 
-    /// The next one.
-    pub(super) async fn next(&mut self) -> Signalled {
+    /// Waits for the next signal, and returns the action that it requests.
+    pub(super) async fn next_action(&mut self) -> SignalAction {
         tokio::select! {
             _ = self.hangup.recv() => match self.stops_on_hangup {
-                true => Signalled::Leave,
-                false => Signalled::Reload,
+                true => SignalAction::Leave,
+                false => SignalAction::Reload,
             },
-            _ = self.terminate.recv() => Signalled::Leave,
-            _ = self.interrupt.recv() => Signalled::Leave,
+            _ = self.terminate.recv() => SignalAction::Leave,
+            _ = self.interrupt.recv() => SignalAction::Leave,
         }
     }
 }
 
-/// Lets these signals wait until the control loop hears them. Threads that are
-/// started meanwhile never do.
-pub(crate) fn hold_back(which: &[Signal]) -> Result<(), ControlError> {
-    let held = signals(which).thread_block();
+/// Blocks the signals `which` on the calling thread, so that they stay pending. Threads that it
+/// starts in the meantime inherit the mask and never receive them.
+pub(crate) fn block_thread_signals(which: &[Signal]) -> Result<(), ControlError> {
+    let held = to_signal_set(which).thread_block();
     held.map_err(|errno| ControlError::Signals(errno.into()))
 }
 
-/// Lets these signals come, those that waited first.
-pub(crate) fn let_through(which: &[Signal]) -> Result<(), ControlError> {
-    let passed = signals(which).thread_unblock();
+/// Unblocks the signals `which` on the calling thread, which delivers any that are pending.
+pub(crate) fn unblock_thread_signals(which: &[Signal]) -> Result<(), ControlError> {
+    let passed = to_signal_set(which).thread_unblock();
     passed.map_err(|errno| ControlError::Signals(errno.into()))
 }
 
-fn signals(which: &[Signal]) -> SigSet {
+fn to_signal_set(which: &[Signal]) -> SigSet {
     which.iter().copied().collect()
 }
 
-fn listen_for(kind: SignalKind) -> Result<unix::Signal, ControlError> {
+fn signal_stream(kind: SignalKind) -> Result<unix::Signal, ControlError> {
     unix::signal(kind).map_err(ControlError::Signals)
 }

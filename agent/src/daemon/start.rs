@@ -16,11 +16,11 @@ use watchfire_wire::Actor;
 use super::control::Exit;
 use super::listeners::Listeners;
 use super::log::{self, LogFormat};
-use super::signals::{hold_back, let_through};
+use super::signals::{block_thread_signals, unblock_thread_signals};
 use super::{control, preflight, seeds};
 use crate::clock;
 use crate::dns::Names;
-use crate::gossip::{Ending, Gossip};
+use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
 use crate::sources::loader::{Reading, Sources};
 use crate::sources::reload::Configuration;
@@ -31,16 +31,16 @@ use crate::state::{epoch, lock};
 
 /// Loads and validates the configuration in `file` as a start would, and changes nothing.
 pub(crate) fn check_config(file: &Path) -> Result<Reading, ConfigErrors> {
-    load(file, |_| None).map(|(_, reading)| reading)
+    load_and_validate_config(file, |_| None).map(|(_, reading)| reading)
 }
 
-fn load(
+fn load_and_validate_config(
     file: &Path,
     kept: impl FnOnce(&AgentConfig) -> Option<LastGood>,
 ) -> Result<(Sources, Reading), ConfigErrors> {
     let agent = AgentConfig::load(file)?;
-    let (kept, errors) = (kept(&agent), preflight::errors(&agent));
-    Sources::start(agent, kept, errors)
+    let (kept, errors) = (kept(&agent), preflight::collect_errors(&agent));
+    Sources::load_initial(agent, kept, errors)
 }
 
 /// The settings of an agent that come from the command line.
@@ -55,24 +55,25 @@ pub(crate) struct RunOptions {
 /// Defers the signals that stop or reload the agent until its control loop runs. The calling thread
 /// and the threads that it starts later block them.
 pub(crate) fn block_signals() -> Result<(), String> {
-    hold_back(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT]).map_err(|it| it.to_string())
+    block_thread_signals(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])
+        .map_err(|it| it.to_string())
 }
 
 /// Runs an agent with the configuration in `file` until it leaves the POP or fails. If the detected
 /// gossip address changes, the process executes itself again.
 pub(crate) fn run(file: &Path, options: &RunOptions) -> Result<(), Box<dyn Error>> {
-    match run_once(file, options)? {
-        Exit::Restart => Err(execute_again().into()),
-        Exit::Ended(Ending::Left | Ending::Abandoned) => Ok(()),
-        Exit::Ended(Ending::Conflict(what)) => Err(Box::from(format!(
+    match run_until_exit(file, options)? {
+        Exit::Restart => Err(reexec_process().into()),
+        Exit::Ended(ExitReason::Left | ExitReason::Abandoned) => Ok(()),
+        Exit::Ended(ExitReason::Conflict(what)) => Err(Box::from(format!(
             "{what}\n  help: give each server a unique node.name, or stop the other agent first"
         ))),
-        Exit::Ended(Ending::Failed(what)) => Err(what.into()),
+        Exit::Ended(ExitReason::Failed(what)) => Err(what.into()),
     }
 }
 
 /// Replaces this process with a new agent that has the same arguments. Returns only on failure.
-fn execute_again() -> String {
+fn reexec_process() -> String {
     // After an upgrade, the path of the running program no longer exists.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut arguments = std::env::args_os();
@@ -83,32 +84,36 @@ fn execute_again() -> String {
     format!("failed to restart on the new gossip address: {error}\n  help: start the agent again")
 }
 
-fn run_once(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
-    // A reload that comes while we start waits until we can hear it: the default
-    // would be to end. The log's thread never hears a signal; while files are
-    // read, which may take for ever, this one does.
+fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
+    // SIGHUP would terminate the process by default, so it stays blocked until the control loop can
+    // handle it. The log thread inherits the mask and never receives a signal. This thread unblocks
+    // SIGTERM and SIGINT below, because reading the files can hang indefinitely.
     block_signals()?;
-    // A file at its limit is an error like a full disk, and never the agent's end.
-    hold_back(&[Signal::SIGXFSZ])?;
+    // Exceeding the file size limit must cause a write error, like a full disk, and not kill the
+    // agent.
+    block_thread_signals(&[Signal::SIGXFSZ])?;
     // A core dump would hold the POP's keys.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     watchfire_probe::heap::limit_retention();
     let (_log, lines_lost) = if options.is_temporary {
-        log::start_quiet(options.log_format, &options.journal)
+        log::start_quiet_logging(options.log_format, &options.journal)
     } else {
         let log = log::start(options.log_format, &options.journal);
-        let_through(&[Signal::SIGTERM, Signal::SIGINT])?;
+        unblock_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
         log
     };
     let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));
-    let (sources, reading) = load(file, kept)?;
+    let (sources, reading) = load_and_validate_config(file, kept)?;
     let config = reading.agent.clone();
-    let keys = reading.keys.clone().expect("a start reads them");
+    let keys = reading
+        .keys
+        .clone()
+        .expect("the initial load always reads the keys");
 
-    let _alone = lock::hold(&config.state_dir, &config.name)?;
-    let node = node(&config, keys)?;
-    // From here on there is something to clear away before we end.
-    hold_back(&[Signal::SIGTERM, Signal::SIGINT])?;
+    let _state_lock = lock::lock_state_dir(&config.state_dir, &config.name)?;
+    let node = build_node(&config, keys)?;
+    // From here on, the agent creates things that it must clean up before it exits.
+    block_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
     // The table comes last: a start that fails leaves nothing behind.
     let listeners = Listeners::bind(&config)?;
     let actor = node.actor();
@@ -116,7 +121,7 @@ fn run_once(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
     let names = Names::start(&config)?;
     sources.origin_sources().start(&config)?;
     let configuration = Configuration::new(sources, reading, names);
-    let first = configuration.first();
+    let first = configuration.initial_origins();
     let gossip = Gossip::start(&config, node, first, recorder.clone(), || {
         open_table(&config, actor)
     })?;
@@ -129,17 +134,17 @@ fn run_once(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
         stops_on_hangup: options.is_temporary,
     };
     let exit = control::run(parts, &config)?;
-    if matches!(exit, Exit::Ended(Ending::Left)) {
+    if matches!(exit, Exit::Ended(ExitReason::Left)) {
         tracing::info!("left the POP; shutdown is complete");
     }
     Ok(exit)
 }
 
-/// The POP core, with what earlier starts of this node left on disk.
-fn node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
+/// Creates the protocol core from `config` and the state that earlier runs persisted.
+fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
     let (_, known) = Peers::load(&config.state_dir, &config.name);
     let persisted_epoch = epoch::load(&config.state_dir, &config.name);
-    epoch::compare(persisted_epoch, clock::wall_ms());
+    epoch::log_if_clock_is_behind(persisted_epoch, clock::wall_ms());
     let mut random = [0; 40];
     getrandom::fill(&mut random)?;
     let (boot, seed) = random.split_at(8);
@@ -151,7 +156,7 @@ fn node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
         wall_at_zero_ms: clock::wall_at_zero().at_zero_ms,
         wall_synchronised: clock::wall_at_zero().synchronised,
         overrides: DecisionsFile::new(&config.state_dir, &config.name).load(),
-        seeds: seeds::combine(&config.gossip, &[], &known),
+        seeds: seeds::combine_seeds(&config.gossip, &[], &known),
         awaits_seeds: !config.gossip.join_names.is_empty(),
         capacity: config.capacity,
         keys,
@@ -179,13 +184,18 @@ fn open_table(config: &AgentConfig, actor: Actor) -> Result<TableWriter, String>
     let options = WriterOptions {
         capacity: config.table.capacity,
         mode: config.table.mode,
-        group: config.table.group.as_deref().map(group_id).transpose()?,
+        group: config
+            .table
+            .group
+            .as_deref()
+            .map(lookup_group_id)
+            .transpose()?,
         ..WriterOptions::new(actor, &config.name)
     };
     TableWriter::open(&config.table.path, &options, clock::now_ns()).map_err(|e| e.to_string())
 }
 
-fn group_id(name: &str) -> Result<u32, String> {
+fn lookup_group_id(name: &str) -> Result<u32, String> {
     match nix::unistd::Group::from_name(name) {
         Ok(Some(group)) => Ok(group.gid.as_raw()),
         Ok(None) | Err(_) => Err(format!(

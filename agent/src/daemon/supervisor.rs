@@ -16,32 +16,32 @@ use watchfire_config::AgentConfig;
 
 use crate::gossip::command::{Command, CommandSender};
 
-/// How often it is looked whether the agent is ready.
-const READY_LOOK: Duration = Duration::from_millis(100);
+/// The interval at which the agent's readiness is polled during startup.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The gossip thread answers within this or does not turn; the next question is
-/// another chance.
-const TURN_PATIENCE: Duration = Duration::from_secs(5);
+/// The time within which the gossip thread must answer a liveness request. Otherwise one keep-alive
+/// is skipped, and the next request is another chance.
+const GOSSIP_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A probe thread that has not looked at its clock for so long does not turn. It
-/// looks every second, and a processor that others have does not take
-/// that long.
-const BEAT_AGE: Duration = Duration::from_secs(15);
+/// The heartbeat age at which a probe thread counts as unresponsive. A probe thread updates its
+/// heartbeat every second, and CPU contention does not delay it this long.
+const PROBE_HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// Times that the watchdog is fed within its patience.
-const FEEDS: u32 = 6;
+/// The number of keep-alives that are sent per watchdog timeout.
+const KEEPALIVES_PER_TIMEOUT: u32 = 6;
 
-/// The service manager's ear.
+/// The connection to the service manager's notification socket.
 #[derive(Debug)]
 pub(super) struct Supervisor {
     socket: UnixDatagram,
     to: SocketAddr,
-    /// How long it waits for a sign of life.
+    /// The service manager's watchdog timeout, if the watchdog is enabled.
     watchdog: Option<Duration>,
 }
 
 impl Supervisor {
-    /// The one that started us, if it wants to know.
+    /// Returns the service manager that `NOTIFY_SOCKET` specifies, or `None` if the variable is
+    /// unset or unusable.
     pub(super) fn from_environment() -> Option<Self> {
         let name = std::env::var_os("NOTIFY_SOCKET")?;
         let number = |key| std::env::var(key).ok()?.parse::<u64>().ok();
@@ -72,24 +72,28 @@ impl Supervisor {
         })
     }
 
-    fn tell(&self, state: &str) {
-        // It looks again, or gives up on us: nothing here mends that.
+    fn send_notification(&self, state: &str) {
+        // An error is ignored: the service manager either gets a later notification or times out.
         let _ = self.socket.send_to_addr(state.as_bytes(), &self.to);
     }
 
-    /// The agent hands over and ends.
-    pub(super) fn stopping(&self) {
-        self.tell("STOPPING=1");
+    /// Notifies the service manager that the agent is shutting down.
+    pub(super) fn notify_stopping(&self) {
+        self.send_notification("STOPPING=1");
     }
 
-    /// Says that the agent is ready when the origins are in the table and the POP
-    /// was joined, or waited for as long as the agent itself waits.
-    pub(super) async fn watch_over(&self, gossip: &CommandSender, config: &AgentConfig) {
+    /// Reports readiness once the origins are in the table and the agent has joined the POP or
+    /// `probe.join_patience` has elapsed. Then sends watchdog keep-alives while all threads are
+    /// responsive.
+    pub(super) async fn notify_ready_and_feed_watchdog(
+        &self,
+        gossip: &CommandSender,
+        config: &AgentConfig,
+    ) {
         let started = Instant::now();
         let expects_peers = config.gossip.joins_others();
         loop {
-            // The origins were sent before this question, and the answer comes
-            // after them.
+            // The origins were sent before this request, so a reply implies that they are applied.
             let Some(snapshot) = gossip.ask(Command::Status).await else {
                 return;
             };
@@ -101,17 +105,19 @@ impl Supervisor {
             if alive.count() > 1 || !expects_peers || started.elapsed() >= config.join_patience {
                 break;
             }
-            sleep(READY_LOOK).await;
+            sleep(READY_POLL_INTERVAL).await;
         }
-        self.tell("READY=1");
+        self.send_notification("READY=1");
         tracing::info!("agent is ready");
         let Some(watchdog) = self.watchdog else {
             return;
         };
         loop {
-            sleep(watchdog / FEEDS).await;
-            match timeout(TURN_PATIENCE, gossip.ask(Command::Beat)).await {
-                Ok(Some(age)) if age < BEAT_AGE => self.tell("WATCHDOG=1"),
+            sleep(watchdog / KEEPALIVES_PER_TIMEOUT).await;
+            match timeout(GOSSIP_REPLY_TIMEOUT, gossip.ask(Command::Heartbeat)).await {
+                Ok(Some(age)) if age < PROBE_HEARTBEAT_AGE_MAX => {
+                    self.send_notification("WATCHDOG=1")
+                }
                 Ok(Some(age)) => tracing::error!(
                     ?age,
                     "a probe thread is unresponsive; skipping the watchdog keep-alive, so the \
@@ -132,20 +138,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_socket_are_told() {
+    fn both_path_and_abstract_sockets_are_notified() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("watchfire-test-{}", std::process::id());
         let hidden = SocketAddr::from_abstract_name(&name).unwrap();
-        for (ear, name) in [
+        for (listener, name) in [
             (UnixDatagram::bind(&path), path.into_os_string()),
             (UnixDatagram::bind_addr(&hidden), format!("@{name}").into()),
         ] {
-            let ear = ear.unwrap();
-            Supervisor::new(&name, None).unwrap().stopping();
-            let mut heard = [0; 32];
-            let count = ear.recv(&mut heard).unwrap();
-            assert_eq!(&heard[..count], b"STOPPING=1");
+            let listener = listener.unwrap();
+            Supervisor::new(&name, None).unwrap().notify_stopping();
+            let mut buffer = [0; 32];
+            let count = listener.recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..count], b"STOPPING=1");
         }
     }
 }
