@@ -3,28 +3,29 @@
 use nix::time::{ClockId, clock_gettime};
 use watchfire_wire::Time;
 
-/// `CLOCK_MONOTONIC`: what the cores and the table's heartbeat count in.
+/// Returns the time of `CLOCK_MONOTONIC`, which the protocol cores and the table's heartbeat use.
 pub(crate) fn now() -> Time {
     Time::from_micros(now_ns() / 1_000)
 }
 
-/// `CLOCK_MONOTONIC` in nanoseconds, as the table wants it.
+/// Returns the time of `CLOCK_MONOTONIC` in nanoseconds, the unit of the table's API.
 pub(crate) fn now_ns() -> u64 {
-    read_ns(ClockId::CLOCK_MONOTONIC)
+    read_clock_ns(ClockId::CLOCK_MONOTONIC)
 }
 
-/// CPU time of the calling thread since its start. Unlike the others this is a system call.
-pub(crate) fn thread_cpu() -> std::time::Duration {
-    std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
+/// Returns the CPU time that the calling thread has used. Unlike reading the other clocks, this
+/// needs a system call.
+pub(crate) fn thread_cpu_time() -> std::time::Duration {
+    std::time::Duration::from_nanos(read_clock_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
 }
 
-/// The wall clock, milliseconds since 1970.
+/// Returns the wall-clock time in Unix milliseconds.
 pub(crate) fn wall_ms() -> u64 {
-    read_ns(ClockId::CLOCK_REALTIME) / 1_000_000
+    read_clock_ns(ClockId::CLOCK_REALTIME) / 1_000_000
 }
 
-/// What this server's wall clock shows at the monotonic clock's zero, and whether
-/// something keeps it right.
+/// Returns the wall-clock time that corresponds to monotonic time zero, and whether the wall clock
+/// is synchronized.
 pub(crate) fn wall_at_zero() -> watchfire_core::overrides::Wall {
     watchfire_core::overrides::Wall {
         at_zero_ms: wall_ms().saturating_sub(now().as_millis()),
@@ -32,29 +33,30 @@ pub(crate) fn wall_at_zero() -> watchfire_core::overrides::Wall {
     }
 }
 
-/// The wall clock, since 1970.
-pub(crate) fn wall() -> std::time::Duration {
-    std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_REALTIME))
+/// Returns the wall-clock time as a duration since the Unix epoch.
+pub(crate) fn since_unix_epoch() -> std::time::Duration {
+    std::time::Duration::from_nanos(read_clock_ns(ClockId::CLOCK_REALTIME))
 }
 
-/// A wall-clock time for people, UTC, to the second. Whatever a member or a file says of a
-/// time, this ends well: later than the year 9999 is its end.
+/// Formats the Unix time `ms` as RFC 3339 in UTC, to the second. Times after the year 9999 are
+/// clamped, so no value from a member or a file can cause a panic.
 pub(crate) fn seconds_in_words(ms: u64) -> String {
-    humantime::format_rfc3339_seconds(written(ms)).to_string()
+    humantime::format_rfc3339_seconds(to_clamped_system_time(ms)).to_string()
 }
 
-/// The same to the millisecond.
+/// Formats the Unix time `ms` as RFC 3339 in UTC, to the millisecond. Times after the year 9999 are
+/// clamped.
 pub(crate) fn millis_in_words(ms: u64) -> String {
-    humantime::format_rfc3339_millis(written(ms)).to_string()
+    humantime::format_rfc3339_millis(to_clamped_system_time(ms)).to_string()
 }
 
-fn written(ms: u64) -> std::time::SystemTime {
-    /// The last millisecond of the year 9999; no year after it can be written down.
+fn to_clamped_system_time(ms: u64) -> std::time::SystemTime {
+    /// The last millisecond of the year 9999, which is the latest time that RFC 3339 can represent.
     const LAST_MS: u64 = 253_402_300_799_999;
     std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms.min(LAST_MS))
 }
 
-fn read_ns(clock: ClockId) -> u64 {
+fn read_clock_ns(clock: ClockId) -> u64 {
     let time = clock_gettime(clock).expect("Linux has this clock");
     let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
     let nanoseconds = u64::try_from(time.tv_nsec()).unwrap_or(0);
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_time_can_be_written_down() {
+    fn any_timestamp_can_be_formatted() {
         assert_eq!(seconds_in_words(1_000), "1970-01-01T00:00:01Z");
         for far in [253_402_300_799_999, 253_402_300_800_000, u64::MAX] {
             assert_eq!(seconds_in_words(far), "9999-12-31T23:59:59Z");

@@ -1,5 +1,5 @@
-//! Watchfire: origin health checks for a POP. Each origin is probed by one
-//! server, and every server knows.
+//! Watchfire checks the health of origins for a POP. Each origin is probed by one server, which
+//! shares the verdict with all other servers.
 //!
 //! Each module has one job. An agent runs them on three kinds of threads: probe threads
 //! ([`watchfire_probe`]) probe origins, the gossip thread ([`gossip`]) runs the POP core and writes

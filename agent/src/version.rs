@@ -1,5 +1,5 @@
-//! Which program this is.
+//! The version of this executable.
 
-/// The version, and the commit where it is known.
+/// The package version, followed by the commit if it was known at build time.
 pub(crate) const VERSION: &str =
     concat!(env!("CARGO_PKG_VERSION"), env!("WATCHFIRE_COMMIT_SUFFIX"));
