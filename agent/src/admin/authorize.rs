@@ -15,7 +15,7 @@ use super::connection_limits::Caller;
 use crate::credentials::admin_token::{AdminToken, May};
 use crate::limits::{ADMIN_BODY_BYTES, REFUSED_BODY_BYTES};
 
-/// Why something is not answered.
+/// An error response with an HTTP status and a message, which is sent as `{"error": message}`.
 #[derive(Debug)]
 pub(super) struct ApiError(pub(super) StatusCode, pub(super) String);
 
@@ -25,17 +25,18 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// How a token is sent.
+/// The prefix of an `Authorization` header value that carries a bearer token.
 const BEARER: &[u8] = b"Bearer ";
 
-/// Lets in who may do what is asked.
-pub(super) async fn admit(
+/// Forwards `request` to the next handler if `peer` is authorized and the body is within the size
+/// limit. Otherwise responds with an error.
+pub(super) async fn authorize_request(
     State(token): State<Option<Arc<AdminToken>>>,
     ConnectInfo(peer): ConnectInfo<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
-    let allowed = judge(token.as_deref(), peer, &request);
+    let allowed = check_permission(token.as_deref(), peer, &request);
     if allowed.is_err() {
         tracing::debug!(
             ?peer,
@@ -43,49 +44,56 @@ pub(super) async fn admit(
             "refused an unauthorized admin API request"
         );
     }
-    // An answer that comes before all of a request was read may never arrive. Of who may
-    // not ask little is read.
-    let most = match allowed {
+    // Read the body even if the request is rejected, because a response that is sent before the
+    // whole request has been read may never reach the client. Unauthorized clients get a smaller
+    // limit.
+    let body_limit = match allowed {
         Ok(()) => ADMIN_BODY_BYTES,
         Err(_) => REFUSED_BODY_BYTES,
     };
     let (head, body) = request.into_parts();
-    let body = to_bytes(body, most).await;
+    let body = to_bytes(body, body_limit).await;
     match (allowed, body) {
         (Err(refusal), _) => refusal.into_response(),
         (Ok(()), Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
         (Ok(()), Err(_)) => {
-            let what = format!(
+            let message = format!(
                 "failed to read the request body, which is limited to {ADMIN_BODY_BYTES} bytes"
             );
-            ApiError(StatusCode::PAYLOAD_TOO_LARGE, what).into_response()
+            ApiError(StatusCode::PAYLOAD_TOO_LARGE, message).into_response()
         }
     }
 }
 
-/// Whether somebody may do what is asked.
-fn judge(token: Option<&AdminToken>, peer: Caller, request: &Request) -> Result<(), ApiError> {
-    if let Some(why) = browser::foreign(request.headers()) {
-        return Err(ApiError(StatusCode::FORBIDDEN, why.into()));
+/// Checks whether `peer` may perform `request`, and returns the error response if it may not.
+///
+/// Unix socket clients are authorized by their user ID, and TCP clients by `token`.
+fn check_permission(
+    token: Option<&AdminToken>,
+    peer: Caller,
+    request: &Request,
+) -> Result<(), ApiError> {
+    if let Some(reason) = browser::cross_site_rejection(request.headers()) {
+        return Err(ApiError(StatusCode::FORBIDDEN, reason.into()));
     }
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
     match (peer, token) {
         (Caller::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(()),
-        // The socket's mode let it connect.
-        (Caller::User(_), _) if reads => Ok(()),
+        // The socket's file permissions allowed this user to connect, which grants read access.
+        (Caller::User(_), _) if is_read_only => Ok(()),
         (Caller::User(_), _) => Err(ApiError(
             StatusCode::FORBIDDEN,
             "permission denied: only root and the agent's user may make changes".into(),
         )),
         (Caller::Address(_), Some(token)) => {
-            let said = request.headers().get(header::AUTHORIZATION);
-            // The scheme's letters are large or small (RFC 9110, 11.1).
-            let said = said.and_then(|it| it.as_bytes().split_at_checked(BEARER.len()));
-            let said = said.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
-            let said = said.map(|(_, token)| token);
-            match said.and_then(|said| token.lets(said)) {
+            let presented = request.headers().get(header::AUTHORIZATION);
+            // The authentication scheme is case-insensitive (RFC 9110, section 11.1).
+            let presented = presented.and_then(|it| it.as_bytes().split_at_checked(BEARER.len()));
+            let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
+            let presented = presented.map(|(_, token)| token);
+            match presented.and_then(|presented| token.lets(presented)) {
                 Some(May::Change) => Ok(()),
-                Some(May::Read) if reads => Ok(()),
+                Some(May::Read) if is_read_only => Ok(()),
                 Some(May::Read) => Err(ApiError(
                     StatusCode::FORBIDDEN,
                     "this key is read-only; to make changes, send the token from admin.token_file"

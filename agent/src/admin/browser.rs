@@ -5,9 +5,10 @@ use std::net::IpAddr;
 
 use axum::http::{HeaderMap, header};
 
-/// Why a browser's request is not its own user's; nothing if it is, or is no
-/// browser's.
-pub(super) fn foreign(headers: &HeaderMap) -> Option<&'static str> {
+/// Returns an error message if `headers` belong to a browser request that is cross-site or does not
+/// address a loopback host. Returns `None` for other browser requests and for clients that are not
+/// browsers.
+pub(super) fn cross_site_rejection(headers: &HeaderMap) -> Option<&'static str> {
     let text = |name: &str| headers.get(name).map(|it| it.to_str().unwrap_or_default());
     let site = text("sec-fetch-site");
     let origin = text(header::ORIGIN.as_str());
@@ -24,14 +25,15 @@ pub(super) fn foreign(headers: &HeaderMap) -> Option<&'static str> {
     if origin.is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
         return Some("the admin API does not accept cross-site requests from browsers");
     }
-    // A name that somebody else's DNS leads here makes his page one of this site.
-    if !is_local(host) {
+    // With DNS rebinding, an attacker's domain resolves to this host, and the browser then treats
+    // the attacker's page as same-origin.
+    if !is_loopback_host(host) {
         return Some("a browser must address the agent as localhost or by a loopback address");
     }
     None
 }
 
-fn is_local(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|it| it.is_ascii_digit()) => name,
         _ => host,
@@ -47,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    fn with(pairs: &[(&'static str, &str)]) -> HeaderMap {
+    fn header_map(pairs: &[(&'static str, &str)]) -> HeaderMap {
         pairs
             .iter()
             .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()))
@@ -55,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_are_told_from_ones_own_and_from_programs() {
+    fn only_cross_site_and_rebinding_requests_are_rejected() {
         let own = [
             &[("host", "agent"), ("user-agent", "curl/8")][..],
             &[
@@ -67,7 +69,11 @@ mod tests {
             &[("host", "[::1]"), ("user-agent", "Mozilla/5.0")],
         ];
         for headers in own {
-            assert_eq!(foreign(&with(headers)), None, "{headers:?}");
+            assert_eq!(
+                cross_site_rejection(&header_map(headers)),
+                None,
+                "{headers:?}"
+            );
         }
         let others = [
             &[("host", "localhost:9465"), ("sec-fetch-site", "cross-site")][..],
@@ -88,7 +94,10 @@ mod tests {
             &[("user-agent", "Mozilla/5.0")],
         ];
         for headers in others {
-            assert!(foreign(&with(headers)).is_some(), "{headers:?}");
+            assert!(
+                cross_site_rejection(&header_map(headers)).is_some(),
+                "{headers:?}"
+            );
         }
     }
 }

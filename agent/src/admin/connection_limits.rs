@@ -20,7 +20,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::limits::{METRICS_IDLE, METRICS_REQUEST};
 
-/// Who is connected: an address, or a user of this host.
+/// The client of a connection: a TCP peer address, or the user ID of a Unix socket peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
     Address(SocketAddr),
@@ -28,16 +28,17 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    /// What its places are counted by.
-    fn who(self) -> Who {
+    /// Returns the key under which this caller's connections count towards the per-peer limit.
+    fn limit_key(self) -> LimitKey {
         match self {
-            Self::Address(addr) => Who::Address(addr.ip().to_canonical()),
-            Self::User(uid) => Who::User(uid),
+            Self::Address(addr) => LimitKey::Address(addr.ip().to_canonical()),
+            Self::User(uid) => LimitKey::User(uid),
         }
     }
 
-    /// For logs and decisions: a user's name, or the number where it has none.
-    pub(crate) fn name(self) -> String {
+    /// Returns the name that identifies this caller in logs and overrides: its IP address, its user
+    /// name, or its user ID if the user has no name.
+    pub(crate) fn display_name(self) -> String {
         match self {
             Self::Address(addr) => addr.ip().to_canonical().to_string(),
             Self::User(uid) => {
@@ -49,25 +50,27 @@ impl Caller {
     }
 }
 
-/// By what places are counted.
+/// The IP address or user ID to which the per-peer connection limit applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Who {
+enum LimitKey {
     Address(IpAddr),
     User(u32),
 }
 
-/// What people and programs come through.
+/// A TCP or Unix socket listener that identifies the client of each accepted connection.
 pub(crate) trait Acceptor: Send + 'static {
     type Stream: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static;
 
-    /// The next who comes.
-    fn next(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
+    /// Accepts the next connection, and returns its stream and the client's identity.
+    fn accept_with_caller(
+        &mut self,
+    ) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 }
 
 impl Acceptor for TcpListener {
     type Stream = TcpStream;
 
-    async fn next(&mut self) -> io::Result<(TcpStream, Caller)> {
+    async fn accept_with_caller(&mut self) -> io::Result<(TcpStream, Caller)> {
         let (stream, peer) = self.accept().await?;
         Ok((stream, Caller::Address(peer)))
     }
@@ -76,43 +79,46 @@ impl Acceptor for TcpListener {
 impl Acceptor for UnixListener {
     type Stream = UnixStream;
 
-    async fn next(&mut self) -> io::Result<(UnixStream, Caller)> {
+    async fn accept_with_caller(&mut self) -> io::Result<(UnixStream, Caller)> {
         let (stream, _) = self.accept().await?;
         let uid = stream.peer_cred()?.uid();
         Ok((stream, Caller::User(uid)))
     }
 }
 
-/// Who is connected, those who came first in front.
-type Places = Arc<Mutex<VecDeque<Arc<Taken>>>>;
+/// The open connections of one listener, oldest first.
+type SlotTable = Arc<Mutex<VecDeque<Arc<OpenConnection>>>>;
 
-/// A listener for HTTP whose connections are few and end. Above a limit the oldest that
-/// was never answered goes: half requests keep nobody out who means it.
+/// An HTTP listener that limits the number of connections and applies timeouts to them.
+///
+/// At a limit, a new connection evicts the oldest one that has never received a response, so that
+/// incomplete requests cannot lock out legitimate clients.
 pub(crate) struct Few<D> {
     listener: D,
-    places: Places,
-    /// In all, and from one address or user.
-    most: (usize, usize),
-    patience: Patience,
+    slots: SlotTable,
+    /// The maximum number of connections in total, and per IP address or user.
+    limits: (usize, usize),
+    timeouts: Timeouts,
 }
 
-/// For how long a connection is waited for.
+/// The timeouts after which a connection is closed.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
-    /// A request, from its first byte to its answer.
+struct Timeouts {
+    /// The maximum time from the first byte of a request to the start of its response.
     request: Duration,
-    /// Anything.
+    /// The maximum time without any read or write.
     idle: Duration,
 }
 
 impl<D> Few<D> {
-    /// So many at most: in all, and from one address or user.
-    pub(crate) fn new(listener: D, most: (usize, usize)) -> Self {
+    /// Wraps `listener`. `limits` is the maximum number of connections in total, and per IP address
+    /// or user.
+    pub(crate) fn new(listener: D, limits: (usize, usize)) -> Self {
         Self {
             listener,
-            places: Places::default(),
-            most,
-            patience: Patience {
+            slots: SlotTable::default(),
+            limits,
+            timeouts: Timeouts {
                 request: METRICS_REQUEST,
                 idle: METRICS_IDLE,
             },
@@ -126,20 +132,22 @@ impl<D: Acceptor> axum::serve::Listener for Few<D> {
 
     async fn accept(&mut self) -> (TimedStream<D::Stream>, Caller) {
         loop {
-            let Ok((stream, peer)) = self.listener.next().await else {
-                // Out of descriptors: give others time to close theirs.
+            let Ok((stream, peer)) = self.listener.accept_with_caller().await else {
+                // The likely cause is a lack of file descriptors, so wait for some to be closed.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
             let socket = stream.as_raw_fd();
-            if let Some(place) = Place::take(&self.places, self.most, peer.who(), socket) {
-                return (TimedStream::new(stream, place, self.patience), peer);
+            if let Some(slot) =
+                SlotGuard::try_acquire(&self.slots, self.limits, peer.limit_key(), socket)
+            {
+                return (TimedStream::new(stream, slot, self.timeouts), peer);
             }
         }
     }
 
     fn local_addr(&self) -> io::Result<Caller> {
-        // Nobody asks.
+        // The server never needs the local address.
         Err(io::ErrorKind::Unsupported.into())
     }
 }
@@ -150,95 +158,99 @@ impl<D: Acceptor> Connected<IncomingStream<'_, Few<D>>> for Caller {
     }
 }
 
-/// A connection that may be.
-struct Taken {
-    peer: Who,
-    /// It is open for as long as this is among the places.
+/// An accepted connection that counts towards the connection limits.
+struct OpenConnection {
+    peer: LimitKey,
+    /// The connection's file descriptor, which stays open while this entry is in the [`SlotTable`].
     socket: RawFd,
     answered: AtomicBool,
 }
 
-/// Gives its place back.
-struct Place {
-    places: Places,
-    taken: Arc<Taken>,
+/// Holds a connection's slot in the [`SlotTable`], and releases the slot when dropped.
+struct SlotGuard {
+    slots: SlotTable,
+    connection: Arc<OpenConnection>,
 }
 
-impl Place {
-    fn take(
-        places: &Places,
-        (most, most_of_one): (usize, usize),
-        peer: Who,
+impl SlotGuard {
+    /// Reserves a slot for a connection from `peer`. If a limit is reached, evicts the oldest
+    /// connection that has received no response, or returns `None` if there is no such connection.
+    fn try_acquire(
+        slots: &SlotTable,
+        (max_total, max_per_peer): (usize, usize),
+        peer: LimitKey,
         socket: RawFd,
     ) -> Option<Self> {
-        let mut held = places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = slots.lock().unwrap_or_else(PoisonError::into_inner);
         let of_peer = held.iter().filter(|it| it.peer == peer).count();
-        let is_full = of_peer >= most_of_one;
-        if is_full || held.len() >= most {
-            let may_go = |it: &Arc<Taken>| {
-                (it.peer == peer || !is_full) && !it.answered.load(Ordering::Relaxed)
+        let is_peer_full = of_peer >= max_per_peer;
+        if is_peer_full || held.len() >= max_total {
+            let is_evictable = |it: &Arc<OpenConnection>| {
+                (it.peer == peer || !is_peer_full) && !it.answered.load(Ordering::Relaxed)
             };
-            let oldest = held.iter().position(may_go)?;
-            let gone = held.remove(oldest)?;
-            // Whoever serves it reads its end, and closes it.
-            let _ = shutdown(gone.socket, Shutdown::Both);
+            let oldest = held.iter().position(is_evictable)?;
+            let evicted = held.remove(oldest)?;
+            // The task that serves the evicted connection reads end-of-file and closes the socket.
+            let _ = shutdown(evicted.socket, Shutdown::Both);
         }
-        let taken = Arc::new(Taken {
+        let connection = Arc::new(OpenConnection {
             peer,
             socket,
             answered: AtomicBool::new(false),
         });
-        held.push_back(Arc::clone(&taken));
+        held.push_back(Arc::clone(&connection));
         Some(Self {
-            places: Arc::clone(places),
-            taken,
+            slots: Arc::clone(slots),
+            connection,
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
-        let mut held = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        held.retain(|it| !Arc::ptr_eq(it, &self.taken));
+        let mut held = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        held.retain(|it| !Arc::ptr_eq(it, &self.connection));
     }
 }
 
-/// A connection that ends when nothing moves, or a request takes too long.
+/// A stream that fails with `TimedOut` if it is idle for too long or a request takes too long.
 pub(crate) struct TimedStream<S> {
-    // It goes first: nobody shuts a socket down by a number that is another's by now.
-    place: Place,
+    // This field must be dropped before `stream`. Otherwise an eviction could shut down a file
+    // descriptor that has been closed and reused.
+    slot: SlotGuard,
     stream: S,
-    patience: Patience,
-    /// Since when a request has been coming in.
-    asked: Option<Instant>,
-    moved: Instant,
-    end: Pin<Box<Sleep>>,
+    timeouts: Timeouts,
+    /// The time at which the current request started, or `None` if no request awaits a response.
+    request_started: Option<Instant>,
+    last_activity: Instant,
+    timer: Pin<Box<Sleep>>,
 }
 
 impl<S> TimedStream<S> {
-    fn new(stream: S, place: Place, patience: Patience) -> Self {
+    fn new(stream: S, slot: SlotGuard, timeouts: Timeouts) -> Self {
         let now = Instant::now();
         Self {
-            place,
+            slot,
             stream,
-            patience,
-            // The first one is expected at once.
-            asked: Some(now),
-            moved: now,
-            end: Box::pin(sleep_until(now + patience.request)),
+            timeouts,
+            // The timeout of the first request starts when the connection is accepted.
+            request_started: Some(now),
+            last_activity: now,
+            timer: Box::pin(sleep_until(now + timeouts.request)),
         }
     }
 
-    /// Waits for whatever the stream waits for, and no longer than it may.
-    fn pending<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
-        let idle = self.moved + self.patience.idle;
-        let end = self
-            .asked
-            .map_or(idle, |asked| idle.min(asked + self.patience.request));
-        if self.end.deadline() != end {
-            self.end.as_mut().reset(end);
+    /// Returns a `TimedOut` error if the idle or request timeout has expired, and `Poll::Pending`
+    /// otherwise. Called when the inner stream is not ready.
+    fn poll_timeout<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        let idle = self.last_activity + self.timeouts.idle;
+        let deadline = self.request_started.map_or(idle, |request_started| {
+            idle.min(request_started + self.timeouts.request)
+        });
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
         }
-        match self.end.as_mut().poll(cx) {
+        match self.timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
         }
@@ -252,11 +264,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match Pin::new(&mut self.stream).poll_read(cx, buf) {
-            Poll::Pending => self.pending(cx),
+            Poll::Pending => self.poll_timeout(cx),
             ready => {
                 let now = Instant::now();
-                self.moved = now;
-                self.asked.get_or_insert(now);
+                self.last_activity = now;
+                self.request_started.get_or_insert(now);
                 ready
             }
         }
@@ -270,11 +282,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write(cx, bytes) {
-            Poll::Pending => self.pending(cx),
+            Poll::Pending => self.poll_timeout(cx),
             ready => {
-                self.moved = Instant::now();
-                self.asked = None;
-                self.place.taken.answered.store(true, Ordering::Relaxed);
+                self.last_activity = Instant::now();
+                self.request_started = None;
+                self.slot.connection.answered.store(true, Ordering::Relaxed);
                 ready
             }
         }
@@ -296,20 +308,21 @@ mod tests {
     use super::*;
     use crate::limits::{METRICS_CONNECTIONS, METRICS_PER_ADDRESS};
 
-    const MOST: (usize, usize) = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
+    const LIMITS: (usize, usize) = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
 
-    const fn addr(n: u8) -> IpAddr {
+    const fn test_address(n: u8) -> IpAddr {
         IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, n))
     }
 
     #[test]
-    fn places_are_few_by_address_and_in_all_and_come_back() {
-        let places = Places::default();
+    fn slots_are_limited_per_address_and_in_total_and_released_on_drop() {
+        let slots = SlotTable::default();
         let take = |n| {
-            // No socket has this number.
-            let place = Place::take(&places, MOST, Who::Address(addr(n)), -1)?;
-            place.taken.answered.store(true, Ordering::Relaxed);
-            Some(place)
+            // The descriptor -1 is invalid, so the test cannot shut down a real socket.
+            let slot =
+                SlotGuard::try_acquire(&slots, LIMITS, LimitKey::Address(test_address(n)), -1)?;
+            slot.connection.answered.store(true, Ordering::Relaxed);
+            Some(slot)
         };
         let one: Vec<_> = std::iter::repeat_with(|| take(1))
             .take(METRICS_PER_ADDRESS)
@@ -322,12 +335,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_requests_from_many_addresses_keep_nobody_out() {
+    async fn incomplete_requests_do_not_lock_out_other_clients() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
         let page = axum::routing::get(|| async { "all is well" });
         let app = axum::Router::new().route("/", page);
-        tokio::spawn(async move { axum::serve(Few::new(listener, MOST), app).await });
+        tokio::spawn(async move { axum::serve(Few::new(listener, LIMITS), app).await });
         let mut halves = Vec::new();
         for n in 0..2 * METRICS_CONNECTIONS {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -338,27 +351,27 @@ mod tests {
             halves.push(half);
         }
         let mut whole = TcpStream::connect(to).await.unwrap();
-        let asked = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-        whole.write_all(asked).await.unwrap();
+        let request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+        whole.write_all(request).await.unwrap();
         let mut answer = Vec::new();
         let _ = whole.read_to_end(&mut answer).await;
-        assert!(answer.ends_with(b"all is well"), "it is answered");
+        assert!(answer.ends_with(b"all is well"), "no response was received");
     }
 
     #[tokio::test]
-    async fn half_a_request_ends() {
+    async fn incomplete_requests_and_idle_connections_time_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
         let page = axum::routing::get(|| async { "all is well" });
         let app = axum::Router::new().route("/", page);
-        let few = Few {
-            patience: Patience {
+        let limited = Few {
+            timeouts: Timeouts {
                 request: Duration::from_millis(200),
                 idle: Duration::from_millis(400),
             },
-            ..Few::new(listener, MOST)
+            ..Few::new(listener, LIMITS)
         };
-        tokio::spawn(async move { axum::serve(few, app).await });
+        tokio::spawn(async move { axum::serve(limited, app).await });
         let mut half = TcpStream::connect(to).await.unwrap();
         half.write_all(b"GET / HT").await.unwrap();
         let mut answer = Vec::new();
@@ -371,8 +384,8 @@ mod tests {
             .unwrap();
         let began = Instant::now();
         let _ = whole.read_to_end(&mut answer).await;
-        assert!(answer.ends_with(b"all is well"), "it is answered");
-        // The answer came at once; then nothing moved.
+        assert!(answer.ends_with(b"all is well"), "no response was received");
+        // The idle timeout closed the connection after the response.
         assert!(began.elapsed() < Duration::from_secs(10));
     }
 }

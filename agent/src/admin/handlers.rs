@@ -1,5 +1,7 @@
 //! The handlers of the admin API. Their doc comments become the route descriptions in
 //! `/openapi.json` and in `docs/reference/admin-api.md`.
+//!
+//! Each route sets `operation_id`, so that `/openapi.json` does not depend on function names.
 
 use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
@@ -17,40 +19,45 @@ use super::connection_limits::Caller;
 use super::handles::Handles;
 use crate::gossip::command::Command;
 use crate::gossip::why::turn_back;
-use crate::history::Query as Wanted;
+use crate::history::Query as JournalQuery;
 use crate::limits::EVENTS_ANSWERED;
 use crate::sources::request::{ControlRequest, ReloadScope};
 
 type JsonResult<T> = Result<Json<T>, ApiError>;
-type Asked<T> = Result<Query<T>, QueryRejection>;
+type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
-fn answer<T: Serialize>(value: Option<T>) -> JsonResult<T> {
-    value.map(Json).ok_or_else(ending)
+/// Returns `value` as a JSON response, or a 503 error if it is `None` because the agent is shutting
+/// down.
+fn json_or_unavailable<T: Serialize>(value: Option<T>) -> JsonResult<T> {
+    value.map(Json).ok_or_else(shutting_down_error)
 }
 
-fn ending() -> ApiError {
+fn shutting_down_error() -> ApiError {
     ApiError(
         StatusCode::SERVICE_UNAVAILABLE,
         "the agent is shutting down".into(),
     )
 }
 
-fn refused(error: impl ToString) -> ApiError {
+fn bad_request(error: impl ToString) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// Returns the parsed query parameters, or a 400 response that describes the parse error.
-fn asked<T>(query: Asked<T>) -> Result<T, ApiError> {
+fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
     match query {
         Ok(Query(query)) => Ok(query),
-        Err(rejection) => Err(refused(rejection.body_text())),
+        Err(rejection) => Err(bad_request(rejection.body_text())),
     }
 }
 
 /// Returns the agent's status, including the POP's members, verdict counts and counters.
-#[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status, description = "The status of this agent and its view of the POP.")))]
-pub(super) async fn status(State(handles): State<Handles>) -> JsonResult<Status> {
-    answer(handles.status().await.map(|it| it.status))
+#[utoipa::path(
+    get, path = "/v1/status", operation_id = "status",
+    responses((status = 200, body = Status, description = "The status of this agent and its view of the POP."))
+)]
+pub(super) async fn get_status(State(handles): State<Handles>) -> JsonResult<Status> {
+    json_or_unavailable(handles.collect_status().await.map(|it| it.status))
 }
 
 /// Returns the data that `watchfire top` and the status page display.
@@ -58,65 +65,85 @@ pub(super) async fn status(State(handles): State<Handles>) -> JsonResult<Status>
 /// If the request identifies a previous response, the agent returns only the changes since that
 /// response. The number of concurrent long-polling requests is limited, and the agent answers
 /// further requests immediately.
-#[utoipa::path(get, path = "/v1/screen", params(ScreenAsked), responses((status = 200, body = Screen, description = "The changes since the previous response, or the full state.")))]
-pub(super) async fn screen(
+#[utoipa::path(
+    get, path = "/v1/screen", params(ScreenAsked), operation_id = "screen",
+    responses((status = 200, body = Screen, description = "The changes since the previous response, or the full state."))
+)]
+pub(super) async fn get_screen(
     State(handles): State<Handles>,
-    query: Asked<ScreenAsked>,
+    query: QueryResult<ScreenAsked>,
 ) -> JsonResult<Screen> {
-    let asked = asked(query)?;
-    answer(handles.screens.answer(&asked).await)
+    let params = extract_query(query)?;
+    json_or_unavailable(handles.screens.poll_screen(&params).await)
 }
 
 /// Lists the names of all origins that are configured on this agent.
-#[utoipa::path(get, path = "/v1/origins", responses((status = 200, body = Vec<String>, description = "The names of the configured origins.")))]
-pub(super) async fn origins(State(handles): State<Handles>) -> JsonResult<Vec<String>> {
-    answer(handles.gossip.ask(Command::Names).await)
+#[utoipa::path(
+    get, path = "/v1/origins", operation_id = "origins",
+    responses((status = 200, body = Vec<String>, description = "The names of the configured origins."))
+)]
+pub(super) async fn list_origins(State(handles): State<Handles>) -> JsonResult<Vec<String>> {
+    json_or_unavailable(handles.gossip.ask(Command::Names).await)
 }
 
 /// Lists the origins that were added to this agent through the admin API.
 ///
 /// The response contains only names and addresses, because other keys may hold secrets. To see how
 /// an origin is checked, use `GET /v1/why`.
-#[utoipa::path(get, path = "/v1/added", responses((status = 200, body = Vec<AddedOrigin>, description = "The name and address of each added origin.")))]
-pub(super) async fn added(State(handles): State<Handles>) -> JsonResult<Vec<AddedOrigin>> {
-    handles.added.list().await.map(Json).map_err(refused)
+#[utoipa::path(
+    get, path = "/v1/added", operation_id = "added",
+    responses((status = 200, body = Vec<AddedOrigin>, description = "The name and address of each added origin."))
+)]
+pub(super) async fn list_added_origins(
+    State(handles): State<Handles>,
+) -> JsonResult<Vec<AddedOrigin>> {
+    handles.added.list().await.map(Json).map_err(bad_request)
 }
 
 /// Adds an origin to this agent, or replaces an origin that was added earlier.
 ///
 /// The agent persists the origin across restarts. The origin is not added to the other members.
 #[utoipa::path(
-    post, path = "/v1/added", request_body = NewOrigin, responses((status = 200, body = Sentence, description = "The origin was added or replaced."))
+    post, path = "/v1/added", request_body = NewOrigin, operation_id = "add",
+    responses((status = 200, body = Sentence, description = "The origin was added or replaced."))
 )]
-pub(super) async fn add(
+pub(super) async fn add_origin(
     State(handles): State<Handles>,
     body: Result<Json<NewOrigin>, JsonRejection>,
 ) -> JsonResult<Sentence> {
-    let Json(origin) = body.map_err(|rejection| refused(rejection.body_text()))?;
+    let Json(origin) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
     let done = handles.added.add(origin).await;
-    done.map(|done| Json(Sentence { done })).map_err(refused)
+    done.map(|done| Json(Sentence { done }))
+        .map_err(bad_request)
 }
 
 /// Removes an origin that was added to this agent through the admin API.
-#[utoipa::path(delete, path = "/v1/added", params(OriginQuery), responses((status = 200, body = Sentence, description = "The origin was removed.")))]
-pub(super) async fn remove(
+#[utoipa::path(
+    delete, path = "/v1/added", params(OriginQuery), operation_id = "remove",
+    responses((status = 200, body = Sentence, description = "The origin was removed."))
+)]
+pub(super) async fn remove_origin(
     State(handles): State<Handles>,
-    query: Asked<OriginQuery>,
+    query: QueryResult<OriginQuery>,
 ) -> JsonResult<Sentence> {
-    let OriginQuery { origin } = asked(query)?;
+    let OriginQuery { origin } = extract_query(query)?;
     let done = handles.added.remove(&origin).await;
-    done.map(|done| Json(Sentence { done })).map_err(refused)
+    done.map(|done| Json(Sentence { done }))
+        .map_err(bad_request)
 }
 
 /// Explains an origin's current verdict, or its verdict at a past time.
 #[utoipa::path(
-    get, path = "/v1/why", params(WhyAsked),
+    get, path = "/v1/why", params(WhyAsked), operation_id = "why",
     responses((status = 200, body = Why, description = "The origin's verdict, its owner and its recent history."), (status = 404, description = "No origin with this name is configured on this agent."))
 )]
-pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) -> JsonResult<Why> {
-    let WhyAsked { origin, at_ms } = asked(query)?;
-    let why = handles.why(&origin).await;
-    let Some(mut explanation) = why.ok_or_else(ending)? else {
+pub(super) async fn explain_verdict(
+    State(handles): State<Handles>,
+    query: QueryResult<WhyAsked>,
+) -> JsonResult<Why> {
+    let WhyAsked { origin, at_ms } = extract_query(query)?;
+    let why = handles.explain_origin(&origin).await;
+    let Some(mut explanation) = why.ok_or_else(shutting_down_error)? else {
         return Err(ApiError(
             StatusCode::NOT_FOUND,
             format!(
@@ -126,10 +153,10 @@ pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) 
             ),
         ));
     };
-    handles.let_history_catch_up().await;
+    handles.wait_for_history().await;
     handles
         .inspector
-        .recall(&mut explanation, at_ms.unwrap_or(u64::MAX));
+        .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX));
     let (mut why, entry_of) = (explanation.why, explanation.entry_of.as_deref());
     if let Some(at_ms) = at_ms {
         turn_back(
@@ -146,40 +173,41 @@ pub(super) async fn why(State(handles): State<Handles>, query: Asked<WhyAsked>) 
 
 /// Lists recent transitions, including the transitions that other members decided.
 #[utoipa::path(
-    get, path = "/v1/events", params(EventsQuery), responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request."))
+    get, path = "/v1/events", params(EventsQuery), operation_id = "events",
+    responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request."))
 )]
-pub(super) async fn events(
+pub(super) async fn list_events(
     State(handles): State<Handles>,
-    query: Asked<EventsQuery>,
+    query: QueryResult<EventsQuery>,
 ) -> JsonResult<EventsAnswer> {
-    let asked = asked(query)?;
-    let name = asked.name.as_deref().map(glob::Pattern::new).transpose();
+    let params = extract_query(query)?;
+    let name = params.name.as_deref().map(glob::Pattern::new).transpose();
     let name = name.map_err(|error| {
-        refused(format!(
+        bad_request(format!(
             "the origin name filter is not a valid glob pattern: {error}"
         ))
     })?;
-    handles.let_history_catch_up().await;
-    let (events, last) = handles.inspector.recorder.journal().find(&Wanted {
-        after: asked.after,
-        since_ms: asked.since_ms,
+    handles.wait_for_history().await;
+    let (events, last) = handles.inspector.recorder.journal().find(&JournalQuery {
+        after: params.after,
+        since_ms: params.since_ms,
         name,
-        limit: asked.limit.unwrap_or(EVENTS_ANSWERED).min(EVENTS_ANSWERED),
+        limit: params.limit.unwrap_or(EVENTS_ANSWERED).min(EVENTS_ANSWERED),
     });
     Ok(Json(EventsAnswer { events, last }))
 }
 
 /// Lists the origins whose verdict changed more than once since a given time.
 #[utoipa::path(
-    get, path = "/v1/flapping", params(Flapping),
+    get, path = "/v1/flapping", params(Flapping), operation_id = "flapping",
     responses((status = 200, body = FlappingAnswer, description = "The flapping origins, each with its number of transitions."))
 )]
-pub(super) async fn flapping(
+pub(super) async fn list_flapping_origins(
     State(handles): State<Handles>,
-    query: Asked<Flapping>,
+    query: QueryResult<Flapping>,
 ) -> JsonResult<FlappingAnswer> {
-    let since_ms = asked(query)?.since_ms;
-    handles.let_history_catch_up().await;
+    let since_ms = extract_query(query)?.since_ms;
+    handles.wait_for_history().await;
     let journal = handles.inspector.recorder.journal();
     let origins = journal.flapping(since_ms, EVENTS_ANSWERED);
     Ok(Json(FlappingAnswer { origins }))
@@ -187,15 +215,15 @@ pub(super) async fn flapping(
 
 /// Lists the active overrides and the active freeze, if there is one.
 #[utoipa::path(
-    get, path = "/v1/overrides", params(OverridesQuery),
+    get, path = "/v1/overrides", params(OverridesQuery), operation_id = "overrides",
     responses((status = 200, body = Vec<OverrideStatus>, description = "The overrides, each with its author and expiry time."))
 )]
-pub(super) async fn overrides(
+pub(super) async fn list_overrides(
     State(handles): State<Handles>,
-    query: Asked<OverridesQuery>,
+    query: QueryResult<OverridesQuery>,
 ) -> JsonResult<Vec<OverrideStatus>> {
-    let ended = asked(query)?.ended;
-    answer(
+    let ended = extract_query(query)?.ended;
+    json_or_unavailable(
         handles
             .gossip
             .ask(|reply| Command::Overrides(ended, reply))
@@ -205,10 +233,13 @@ pub(super) async fn overrides(
 
 /// Lists the members that operators have evicted from the POP.
 #[utoipa::path(
-    get, path = "/v1/evictions", responses((status = 200, body = Vec<OverrideStatus>, description = "The evictions, each with its author and expiry time."))
+    get, path = "/v1/evictions", operation_id = "evictions",
+    responses((status = 200, body = Vec<OverrideStatus>, description = "The evictions, each with its author and expiry time."))
 )]
-pub(super) async fn evictions(State(handles): State<Handles>) -> JsonResult<Vec<OverrideStatus>> {
-    answer(handles.gossip.ask(Command::Evictions).await)
+pub(super) async fn list_evictions(
+    State(handles): State<Handles>,
+) -> JsonResult<Vec<OverrideStatus>> {
+    json_or_unavailable(handles.gossip.ask(Command::Evictions).await)
 }
 
 /// Probes an origin once from every member and returns each member's result.
@@ -216,71 +247,105 @@ pub(super) async fn evictions(State(handles): State<Handles>) -> JsonResult<Vec<
 /// The results do not change any verdict. The route requires write access because every member
 /// sends a probe to the origin.
 #[utoipa::path(
-    post, path = "/v1/query", params(OriginQuery), responses((status = 200, body = Vec<Seen>, description = "One probe result for each member and check."))
+    post, path = "/v1/query", params(OriginQuery), operation_id = "query",
+    responses((status = 200, body = Vec<Seen>, description = "One probe result for each member and check."))
 )]
-pub(super) async fn query(
+pub(super) async fn probe_from_all_members(
     State(handles): State<Handles>,
-    query: Asked<OriginQuery>,
+    query: QueryResult<OriginQuery>,
 ) -> JsonResult<Vec<Seen>> {
-    let OriginQuery { origin } = asked(query)?;
+    let OriginQuery { origin } = extract_query(query)?;
     let seen = handles
         .gossip
         .ask(|reply| Command::Query(origin, reply))
         .await;
-    seen.ok_or_else(ending)?.map(Json).map_err(refused)
+    seen.ok_or_else(shutting_down_error)?
+        .map(Json)
+        .map_err(bad_request)
 }
 
 /// Overrides origins, freezes the POP's verdicts, or removes members from the POP.
 ///
 /// The agent persists the operation and replicates it to all other members.
-#[utoipa::path(post, path = "/v1/overrides", request_body = OverrideRequest, responses((status = 200, body = Done, description = "The operation was applied.")))]
-pub(super) async fn decide(
+#[utoipa::path(
+    post, path = "/v1/overrides", request_body = OverrideRequest, operation_id = "decide",
+    responses((status = 200, body = Done, description = "The operation was applied."))
+)]
+pub(super) async fn apply_override(
     State(handles): State<Handles>,
     ConnectInfo(peer): ConnectInfo<Caller>,
     body: Result<Json<OverrideRequest>, JsonRejection>,
 ) -> JsonResult<Done> {
-    let Json(ask) = body.map_err(|rejection| refused(rejection.body_text()))?;
-    let done = handles.overrides.decide(ask, &peer.name()).await;
-    done.map(Json).map_err(refused)
+    let Json(request) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
+    let done = handles
+        .overrides
+        .apply_override(request, &peer.display_name())
+        .await;
+    done.map(Json).map_err(bad_request)
 }
 
 /// Returns the changes that a configuration reload would make, without applying them.
-#[utoipa::path(get, path = "/v1/diff", responses((status = 200, body = Diff, description = "The origins that a reload would add, change and remove.")))]
-pub(super) async fn diff(State(handles): State<Handles>) -> JsonResult<Diff> {
+#[utoipa::path(
+    get, path = "/v1/diff", operation_id = "diff",
+    responses((status = 200, body = Diff, description = "The origins that a reload would add, change and remove."))
+)]
+pub(super) async fn get_reload_diff(State(handles): State<Handles>) -> JsonResult<Diff> {
     let diff = handles.requests.ask(ControlRequest::Diff).await;
-    diff.ok_or_else(ending)?.map(Json).map_err(refused)
+    diff.ok_or_else(shutting_down_error)?
+        .map(Json)
+        .map_err(bad_request)
 }
 
 /// Reloads the agent's configuration and its origins files.
-#[utoipa::path(post, path = "/v1/reload", params(Reload), responses((status = 200, body = Sentence, description = "A summary of the changes that the reload made.")))]
-pub(super) async fn reload(
+#[utoipa::path(
+    post, path = "/v1/reload", params(Reload), operation_id = "reload",
+    responses((status = 200, body = Sentence, description = "A summary of the changes that the reload made."))
+)]
+pub(super) async fn reload_config(
     State(handles): State<Handles>,
-    query: Asked<Reload>,
+    query: QueryResult<Reload>,
 ) -> JsonResult<Sentence> {
-    let Reload { allow_removals } = asked(query)?;
+    let Reload { allow_removals } = extract_query(query)?;
     let request = |reply| ControlRequest::Read(ReloadScope::All { allow_removals }, reply);
-    let done = handles.requests.ask(request).await.ok_or_else(ending)?;
-    done.map(|done| Json(Sentence { done })).map_err(refused)
+    let done = handles
+        .requests
+        .ask(request)
+        .await
+        .ok_or_else(shutting_down_error)?;
+    done.map(|done| Json(Sentence { done }))
+        .map_err(bad_request)
 }
 
 /// Makes this agent hand its checks over to other members and accept no new checks.
 ///
 /// The agent responds immediately, without waiting for the handover to finish.
-#[utoipa::path(post, path = "/v1/drain", responses((status = 200, body = Sentence, description = "The agent has started to drain.")))]
-pub(super) async fn drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
-    order(&handles, Command::Drain(true), "draining").await
+#[utoipa::path(
+    post, path = "/v1/drain", operation_id = "drain",
+    responses((status = 200, body = Sentence, description = "The agent has started to drain."))
+)]
+pub(super) async fn start_drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
+    send_gossip_command(&handles, Command::Drain(true), "draining").await
 }
 
 /// Makes a draining agent accept checks again.
-#[utoipa::path(post, path = "/v1/undrain", responses((status = 200, body = Sentence, description = "The agent accepts checks again.")))]
-pub(super) async fn undrain(State(handles): State<Handles>) -> JsonResult<Sentence> {
-    order(&handles, Command::Drain(false), "no longer draining").await
+#[utoipa::path(
+    post, path = "/v1/undrain", operation_id = "undrain",
+    responses((status = 200, body = Sentence, description = "The agent accepts checks again."))
+)]
+pub(super) async fn stop_drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
+    send_gossip_command(&handles, Command::Drain(false), "no longer draining").await
 }
 
-async fn order(handles: &Handles, command: Command, done: &str) -> JsonResult<Sentence> {
+/// Sends `command` to the gossip thread, and responds with the message `done` without waiting for
+/// the command to take effect.
+async fn send_gossip_command(
+    handles: &Handles,
+    command: Command,
+    done: &str,
+) -> JsonResult<Sentence> {
     if handles.gossip.send(command).await {
         Ok(Json(Sentence { done: done.into() }))
     } else {
-        Err(ending())
+        Err(shutting_down_error())
     }
 }

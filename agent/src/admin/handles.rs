@@ -16,7 +16,8 @@ use crate::sources::added::Added;
 use crate::sources::reload::ConfigState;
 use crate::sources::request::Requests;
 
-/// See the module.
+/// The channels and shared state through which admin API and metrics handlers reach the rest of the
+/// agent.
 #[derive(Clone)]
 pub(crate) struct Handles {
     pub(crate) gossip: CommandSender,
@@ -25,14 +26,17 @@ pub(crate) struct Handles {
     pub(crate) overrides: OverridesHandle,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) screens: Arc<Screens>,
-    /// Origins that were added at run time.
+    /// The origins that were added at run time through the admin API.
     pub(crate) added: Arc<Added>,
 }
 
 impl Handles {
-    /// Explains the verdict of `origin`. The request makes this agent resolve the origin's names,
-    /// so it waits briefly for those that are not fresh. The outer `None` means shutdown.
-    pub(crate) async fn why(&self, origin: &str) -> Option<Option<Explanation>> {
+    /// Explains the verdict of `origin`. Returns `None` if the agent is shutting down, and
+    /// `Some(None)` if the origin is not configured.
+    ///
+    /// The request makes this agent resolve the origin's host names, so this method waits up to
+    /// [`WHY_RESOLVE_TIMEOUT`] for names that have no fresh DNS answer.
+    pub(crate) async fn explain_origin(&self, origin: &str) -> Option<Option<Explanation>> {
         const POLL: Duration = Duration::from_millis(10);
         let deadline = Instant::now() + WHY_RESOLVE_TIMEOUT;
         loop {
@@ -46,17 +50,19 @@ impl Handles {
         }
     }
 
-    /// Waits until history has all that the table has shown so far.
-    pub(crate) async fn let_history_catch_up(&self) {
+    /// Waits, with a timeout, until the history contains every transition that has been written to
+    /// the table.
+    pub(crate) async fn wait_for_history(&self) {
         let recorded = self.gossip.ask(Command::Recorded);
-        // What is older is still worth telling.
+        // After a timeout, the caller responds with the slightly outdated history.
         let _ = tokio::time::timeout(HISTORY_PATIENCE, recorded).await;
     }
 
-    /// What the agent says of itself, with what only this thread knows.
-    pub(crate) async fn status(&self) -> Option<Box<Snapshot>> {
+    /// Returns the gossip thread's status snapshot, extended with the state of DNS, failure
+    /// reports, probes and the configuration. Returns `None` if the agent is shutting down.
+    pub(crate) async fn collect_status(&self) -> Option<Box<Snapshot>> {
         let mut snapshot = self.gossip.ask(Command::Status).await?;
-        self.inspector.name(&mut snapshot);
+        self.inspector.add_dns_status(&mut snapshot);
         self.inspector.add_report_counters(&mut snapshot);
         let status = &mut snapshot.status;
         let (counters, latencies) = of_probes(&self.inspector.statistics.sum());

@@ -20,26 +20,27 @@ use crate::history::Recorder;
 use crate::reports::IntakeCounters;
 use crate::{clock, history};
 
-/// See the module.
+/// The agent state that request handlers can read without querying the gossip thread.
 pub(crate) struct Inspector {
     pub(crate) me: NodeId,
     pub(crate) statistics: Statistics,
     pub(crate) timings: Timings,
     pub(crate) table: Reader,
-    /// Which origins have metrics of their own though they are Up.
+    /// The patterns in `metrics.origins`, which select the origins that have per-origin metrics
+    /// even while they are Up.
     pub(crate) chosen: Chosen,
     pub(crate) log: ErrorCounter,
     pub(crate) recorder: Recorder,
-    /// What checks that send HTTP call themselves.
+    /// The `User-Agent` header value that HTTP probes send.
     pub(crate) user_agent: String,
     pub(crate) names: NamesView,
     pub(crate) reports: Arc<IntakeCounters>,
 }
 
 impl Inspector {
-    /// Adds to what the gossip thread knows of an origin what was seen of it: up to
-    /// then, milliseconds since 1970.
-    pub(crate) fn recall(&self, explanation: &mut Explanation, until_ms: u64) {
+    /// Adds the origin's recorded transitions, probes and DNS state to `explanation`. Omits
+    /// transitions and probes after `until_ms`, a Unix time in milliseconds.
+    pub(crate) fn add_history(&self, explanation: &mut Explanation, until_ms: u64) {
         let Explanation {
             why,
             specs,
@@ -47,12 +48,12 @@ impl Inspector {
             ..
         } = explanation;
         let journal = self.recorder.journal();
-        let kept = journal.of(&why.origin);
-        why.history = kept.filter(|it| it.since_ms <= until_ms).collect();
+        let transitions = journal.of(&why.origin);
+        why.history = transitions.filter(|it| it.since_ms <= until_ms).collect();
         drop(journal);
         for check in why.checks.iter_mut().chain([&mut why.decides]) {
             if let Some(spec) = specs.get(&check.check) {
-                self.recall_probes(check, spec, until_ms);
+                self.add_probe_history(check, spec, until_ms);
                 if let Some(template) = template {
                     check.resolved = entry_status(&self.names.book(), template, spec);
                 }
@@ -60,14 +61,16 @@ impl Inspector {
         }
     }
 
-    fn recall_probes(&self, why: &mut CheckWhy, spec: &CheckSpec, until_ms: u64) {
+    /// Adds the DNS state, the request, and the probes up to `until_ms` of the check `spec` to
+    /// `why`.
+    fn add_probe_history(&self, why: &mut CheckWhy, spec: &CheckSpec, until_ms: u64) {
         let last = |part: &CheckSpec| {
             let traced = self.statistics.trace(part.id())?;
             Some(traced.probes.last()?.cause.key().to_owned())
         };
         why.resolved = name_status(&self.names.book(), spec, last);
         why.sent = spec.kind.sent(&self.user_agent, spec.tls.is_some());
-        // Of several addresses each is probed as a check of its own.
+        // If a check has several addresses, each address is probed under its own check ID.
         let parts: Vec<_> = spec.parts().map(|part| part.id()).collect();
         let probed = if parts.is_empty() {
             vec![spec.id()]
@@ -79,7 +82,7 @@ impl Inspector {
             if let Some(traced) = self.statistics.trace(id) {
                 let (mut probes, answers) = history::told(traced, zero_ms);
                 probes.retain(|it| it.at_ms <= until_ms);
-                // Each address has a round trip of its own.
+                // Timeout advice is computed per address, because round-trip times differ.
                 if why.timeout_advice.is_none() {
                     why.timeout_advice = advise(spec, &probes);
                 }
@@ -92,33 +95,33 @@ impl Inspector {
         why.answers.sort_by_key(|it| it.at_ms);
     }
 
-    /// Adds what is known of names.
-    pub(crate) fn name(&self, snapshot: &mut Snapshot) {
+    /// Adds the state of host name resolution and the DNS query counters to `snapshot`.
+    pub(crate) fn add_dns_status(&self, snapshot: &mut Snapshot) {
         let Snapshot { status, counted } = snapshot;
         status.names = names_status(&self.names.book());
-        let asked = self.names.asked();
+        let dns_counts = self.names.asked();
         let counters = [
             Counter::new(
                 "name_queries",
                 "DNS queries sent. Each name and record type counts as one query, and \
                  retransmissions are not counted.",
-                asked.queries,
+                dns_counts.queries,
             ),
             Counter::new(
                 "name_queries_failed",
                 "DNS queries that timed out or returned an error. After such a failure, the agent \
                  keeps using the name's previous addresses.",
-                asked.failed,
+                dns_counts.failed,
             ),
             Counter::new(
                 "name_queries_missing",
                 "DNS responses which reported that a name does not exist or has no address.",
-                asked.missing,
+                dns_counts.missing,
             ),
             Counter::new(
                 "name_changes",
                 "DNS responses that changed the addresses of a name.",
-                asked.changed,
+                dns_counts.changed,
             ),
         ];
         let by_name = counters.iter().map(|it| (it.name.to_owned(), it.count));
@@ -126,7 +129,7 @@ impl Inspector {
         counted.extend(counters);
     }
 
-    /// Adds the counters of the reports socket.
+    /// Adds the counters of the failure reports socket to `snapshot`.
     pub(crate) fn add_report_counters(&self, snapshot: &mut Snapshot) {
         for counter in self.reports.read() {
             let counters = &mut snapshot.status.counters;
@@ -135,13 +138,13 @@ impl Inspector {
         }
     }
 
-    /// Memory that holds what was seen, bytes.
-    pub(crate) fn recorder_bytes(&self) -> usize {
+    /// Returns the memory used by the transition history and the probe history, in bytes.
+    pub(crate) fn history_memory_bytes(&self) -> usize {
         self.recorder.journal().bytes() + self.statistics.trace_size().0
     }
 
-    /// Log lines that were dropped.
-    pub(crate) fn lines_lost(&self) -> u64 {
+    /// Returns the number of log lines that were dropped because the log output was too slow.
+    pub(crate) fn dropped_log_lines(&self) -> u64 {
         u64::try_from(self.log.dropped_lines()).unwrap_or(u64::MAX)
     }
 }

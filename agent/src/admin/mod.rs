@@ -24,7 +24,7 @@ use axum::{Json, Router};
 use tokio::task::AbortHandle;
 use utoipa::OpenApi;
 
-use self::authorize::{ApiError, admit};
+use self::authorize::{ApiError, authorize_request};
 use self::connection_limits::{Acceptor, Caller, Few};
 use self::handlers as h;
 use self::handles::Handles;
@@ -40,63 +40,74 @@ use crate::credentials::admin_token::AdminToken;
         license(name = "MIT OR Apache-2.0")
     ),
     paths(
-        h::status,
-        h::screen,
-        h::origins,
-        h::added,
-        h::add,
-        h::remove,
-        h::why,
-        h::events,
-        h::flapping,
-        h::overrides,
-        h::evictions,
-        h::query,
-        h::diff,
-        h::decide,
-        h::reload,
-        h::drain,
-        h::undrain
+        h::get_status,
+        h::get_screen,
+        h::list_origins,
+        h::list_added_origins,
+        h::add_origin,
+        h::remove_origin,
+        h::explain_verdict,
+        h::list_events,
+        h::list_flapping_origins,
+        h::list_overrides,
+        h::list_evictions,
+        h::probe_from_all_members,
+        h::get_reload_diff,
+        h::apply_override,
+        h::reload_config,
+        h::start_drain,
+        h::stop_drain
     )
 )]
-struct Document;
+struct ApiDocument;
 
 /// The path at which older clients request `/v1/query`. It is served but not documented.
-const FORMER_QUERY: &str = "/v1/look";
+const LEGACY_QUERY_PATH: &str = "/v1/look";
 
-/// Spawns a task that serves the API on `few` until it is aborted. TCP clients must present
-/// `token`.
+/// Spawns a task that serves the admin API on the listener `limited`, and returns a handle that
+/// stops the task. TCP clients must present `token`.
 pub(crate) fn serve<D: Acceptor>(
-    few: Few<D>,
+    limited: Few<D>,
     handles: Handles,
     token: Option<AdminToken>,
 ) -> AbortHandle {
-    let app = router(handles, token).into_make_service_with_connect_info::<Caller>();
+    let app = api_router(handles, token).into_make_service_with_connect_info::<Caller>();
     let serving = tokio::spawn(async move {
         // The server runs until the task is aborted.
-        let _ = axum::serve(few, app).await;
+        let _ = axum::serve(limited, app).await;
     });
     serving.abort_handle()
 }
 
-fn router(handles: Handles, token: Option<AdminToken>) -> Router {
+fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
     Router::new()
-        .route("/v1/status", get(h::status))
-        .route("/v1/screen", get(h::screen))
-        .route("/v1/origins", get(h::origins))
-        .route("/v1/added", get(h::added).post(h::add).delete(h::remove))
-        .route("/v1/why", get(h::why))
-        .route("/v1/events", get(h::events))
-        .route("/v1/flapping", get(h::flapping))
-        .route("/v1/overrides", get(h::overrides).post(h::decide))
-        .route("/v1/evictions", get(h::evictions))
-        .route("/v1/query", post(h::query))
-        .route(FORMER_QUERY, post(h::query))
-        .route("/v1/diff", get(h::diff))
-        .route("/v1/reload", post(h::reload))
-        .route("/v1/drain", post(h::drain))
-        .route("/v1/undrain", post(h::undrain))
-        .route("/openapi.json", get(|| async { Json(Document::openapi()) }))
+        .route("/v1/status", get(h::get_status))
+        .route("/v1/screen", get(h::get_screen))
+        .route("/v1/origins", get(h::list_origins))
+        .route(
+            "/v1/added",
+            get(h::list_added_origins)
+                .post(h::add_origin)
+                .delete(h::remove_origin),
+        )
+        .route("/v1/why", get(h::explain_verdict))
+        .route("/v1/events", get(h::list_events))
+        .route("/v1/flapping", get(h::list_flapping_origins))
+        .route(
+            "/v1/overrides",
+            get(h::list_overrides).post(h::apply_override),
+        )
+        .route("/v1/evictions", get(h::list_evictions))
+        .route("/v1/query", post(h::probe_from_all_members))
+        .route(LEGACY_QUERY_PATH, post(h::probe_from_all_members))
+        .route("/v1/diff", get(h::get_reload_diff))
+        .route("/v1/reload", post(h::reload_config))
+        .route("/v1/drain", post(h::start_drain))
+        .route("/v1/undrain", post(h::stop_drain))
+        .route(
+            "/openapi.json",
+            get(|| async { Json(ApiDocument::openapi()) }),
+        )
         .fallback(|| async {
             ApiError(
                 StatusCode::NOT_FOUND,
@@ -110,10 +121,10 @@ fn router(handles: Handles, token: Option<AdminToken>) -> Router {
                     .into(),
             )
         })
-        .layer(from_fn_with_state(token.map(Arc::new), admit))
+        .layer(from_fn_with_state(token.map(Arc::new), authorize_request))
         .with_state(handles)
-        .merge(page::router())
-        .layer(map_response(page::guarded))
+        .merge(page::static_file_router())
+        .layer(map_response(page::add_security_headers))
 }
 
 #[cfg(test)]
@@ -121,8 +132,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_is_described_and_every_description_is_of_a_page() {
-        let document = serde_json::to_value(Document::openapi()).unwrap();
+    fn openapi_document_lists_exactly_the_served_routes() {
+        let document = serde_json::to_value(ApiDocument::openapi()).unwrap();
         let paths = document["paths"].as_object().unwrap();
         let described: Vec<_> = paths.keys().map(String::as_str).collect();
         let text = include_str!("mod.rs");

@@ -11,13 +11,13 @@ use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
 use crate::gossip::command::{Command, CommandSender};
 use crate::state::overrides::OnDisk;
 
-/// How long an operator waits for the disk.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
+/// The maximum time that an override request waits for the change to be persisted.
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where decisions are taken.
+/// A handle through which the admin API applies overrides, freezes and evictions.
 #[derive(Clone)]
 pub(crate) struct OverridesHandle {
-    /// This node's name.
+    /// The name of this member, which is recorded as part of each override's author.
     node: Arc<str>,
     gossip: CommandSender,
     on_disk: watch::Receiver<OnDisk>,
@@ -32,17 +32,22 @@ impl OverridesHandle {
         }
     }
 
-    /// Hands a decision to the gossip thread, and waits for the disk.
-    pub(crate) async fn decide(&self, ask: OverrideRequest, user: &str) -> Result<Done, String> {
-        let op = Op::from_word(&ask.op)
-            .ok_or_else(|| format!("unknown override operation \"{}\"", ask.op))?;
-        if ask.for_ms == Some(0) {
+    /// Sends the override in `input` to the gossip thread on behalf of `user`, and waits until it
+    /// is persisted. A failure to persist it becomes a warning in the result.
+    pub(crate) async fn apply_override(
+        &self,
+        input: OverrideRequest,
+        user: &str,
+    ) -> Result<Done, String> {
+        let op = Op::from_word(&input.op)
+            .ok_or_else(|| format!("unknown override operation \"{}\"", input.op))?;
+        if input.for_ms == Some(0) {
             return Err(
                 "for_ms must be greater than 0; omit for_ms if the override should not expire"
                     .to_owned(),
             );
         }
-        let names: Vec<Arc<str>> = match ask.names.as_slice() {
+        let names: Vec<Arc<str>> = match input.names.as_slice() {
             [] if matches!(op, Op::Auto | Op::Freeze) => vec![POP.into()],
             names if matches!(op, Op::Evict | Op::Forget) => {
                 names.iter().map(|name| member_key(name)).collect()
@@ -52,17 +57,17 @@ impl OverridesHandle {
         let request = DecisionRequest {
             op,
             names,
-            for_ms: ask.for_ms,
+            for_ms: input.for_ms,
             who: format!("{user}@{}", self.node),
-            why: ask.why,
+            why: input.why,
         };
         let decided = self.gossip.ask(|reply| Command::Decide(request, reply));
         let decided = decided.await.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
-        let warning = on_disk(self.on_disk.clone(), &decided).await;
+        let warning = wait_until_persisted(self.on_disk.clone(), &decided).await;
         Ok(Done {
             op: op.as_str().to_owned(),
-            names: ask.names.len(),
+            names: input.names.len(),
             unknown_here,
             until_ms: decided.decision.until_ms,
             clocks: decided.clocks,
@@ -71,10 +76,14 @@ impl OverridesHandle {
     }
 }
 
-/// Waits until a decision is on disk; says why it is not.
-async fn on_disk(mut state: watch::Receiver<OnDisk>, decided: &Decided) -> Option<String> {
-    let there = state.wait_for(|disk| disk.version >= decided.version);
-    let error = match tokio::time::timeout(DISK_PATIENCE, there).await {
+/// Waits until the override `decided` is written to disk. Returns a warning if the write fails or
+/// times out.
+async fn wait_until_persisted(
+    mut state: watch::Receiver<OnDisk>,
+    decided: &Decided,
+) -> Option<String> {
+    let persisted = state.wait_for(|disk| disk.version >= decided.version);
+    let error = match tokio::time::timeout(PERSIST_TIMEOUT, persisted).await {
         Ok(Ok(disk)) => disk.error.clone()?,
         Ok(Err(_)) => "the agent is shutting down".to_owned(),
         Err(_) => "writing to the state directory timed out".to_owned(),

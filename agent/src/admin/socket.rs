@@ -15,21 +15,21 @@ use super::connection_limits::Few;
 use super::handles::Handles;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 
-/// Who may wait to be let in; more are told to come again.
+/// The maximum number of connections that wait to be accepted on the admin socket.
 const BACKLOG: i32 = 128;
 
-/// Why the socket could not be had.
+/// An error that prevents the agent from binding the admin socket.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
     #[error(
         "the admin socket {0} is in use by another agent\n  \
          help: stop the other agent, or change admin.socket"
     )]
-    Taken(PathBuf),
+    InUse(PathBuf),
     #[error(
         "{0} already exists and is not a socket\n  help: remove the file, or change admin.socket"
     )]
-    NoSocket(PathBuf),
+    NotASocket(PathBuf),
     #[error(
         "failed to create the admin socket {0}: {1}\n  \
          help: create the socket's directory, and make it writable by the agent's user"
@@ -37,15 +37,15 @@ pub(crate) enum AdminError {
     Bind(PathBuf, io::Error),
 }
 
-/// The socket, bound before anything else is made. Its file is removed at the
-/// end.
+/// The bound admin socket, before it is served. The agent binds it before creating any other
+/// resource. Dropping it removes the socket file.
 pub(crate) struct AdminSocket {
     listener: std::os::unix::net::UnixListener,
     file: SocketFile,
     group: Option<String>,
 }
 
-/// Removes the socket's file at the end, unless another has taken its place.
+/// A guard that removes the socket file when dropped, unless another file has replaced it.
 struct SocketFile {
     path: PathBuf,
     inode: Option<u64>,
@@ -53,34 +53,35 @@ struct SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if self.inode.is_some() && inode(&self.path) == self.inode {
-            // Already gone is as good.
+        if self.inode.is_some() && read_inode(&self.path) == self.inode {
+            // Ignore the error, because the file may already have been removed.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-fn inode(path: &Path) -> Option<u64> {
+fn read_inode(path: &Path) -> Option<u64> {
     fs::symlink_metadata(path).ok().map(|meta| meta.ino())
 }
 
 impl AdminSocket {
-    /// Takes the socket's path, if no other agent has it.
-    /// The agent's own user and root may connect, and members of `group`.
+    /// Binds the socket at `path`, and fails if another agent is using that path.
+    ///
+    /// Only root, the agent's user and the members of `group` can connect.
     pub(crate) fn bind(path: &Path, group: Option<&str>) -> Result<Self, AdminError> {
-        clear_way(path)?;
+        remove_stale_socket(path)?;
         let bind_error = |error| AdminError::Bind(path.to_owned(), error);
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).map_err(bind_error)?;
         }
-        let listener = listen(path).map_err(bind_error)?;
+        let listener = bind_owner_only(path).map_err(bind_error)?;
         let file = SocketFile {
             path: path.to_owned(),
-            inode: inode(path),
+            inode: read_inode(path),
         };
         listener.set_nonblocking(true).map_err(bind_error)?;
         if let Some(group) = group {
-            share(path, group).map_err(bind_error)?;
+            grant_group_access(path, group).map_err(bind_error)?;
         }
         let group = group.map(str::to_owned);
         Ok(Self {
@@ -90,36 +91,37 @@ impl AdminSocket {
         })
     }
 
-    /// Serves it from now on, for as long as the answer is kept.
+    /// Starts serving the admin API on this socket. The socket file exists until the result is
+    /// dropped.
     pub(crate) fn serve(self, handles: Handles) -> Result<Served, AdminError> {
         let listener = UnixListener::from_std(self.listener)
             .map_err(|error| AdminError::Bind(self.file.path.clone(), error))?;
-        let few = Few::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
+        let limited = Few::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
         Ok(Served {
-            serving: super::serve(few, handles.clone(), None),
+            serving: super::serve(limited, handles.clone(), None),
             file: self.file,
             group: self.group,
             handles,
-            complained: false,
+            has_warned: false,
         })
     }
 }
 
-/// The socket while it is served.
+/// An admin socket on which the admin API is being served.
 pub(crate) struct Served {
     serving: AbortHandle,
     file: SocketFile,
     group: Option<String>,
     handles: Handles,
-    complained: bool,
+    has_warned: bool,
 }
 
 impl Served {
-    /// Makes the socket anew if somebody has removed its file: nobody could ask the agent
-    /// any more, nor end it politely.
+    /// Recreates the socket if its file has been deleted. Without the file, no client could query
+    /// or control the agent.
     pub(crate) fn mend(&mut self) {
         let path = &self.file.path;
-        if inode(path).is_some() {
+        if read_inode(path).is_some() {
             return;
         }
         let bound = AdminSocket::bind(path, self.group.as_deref());
@@ -129,12 +131,12 @@ impl Served {
                     socket = %path.display(),
                     "recreated the admin socket because its file had been deleted"
                 );
-                // Who is connected is still answered.
+                // Aborting stops only the accept loop. Established connections are still served.
                 self.serving.abort();
                 *self = served;
             }
-            Err(error) if !self.complained => {
-                self.complained = true;
+            Err(error) if !self.has_warned => {
+                self.has_warned = true;
                 tracing::warn!("the admin socket was deleted and could not be recreated: {error}");
             }
             Err(_) => {}
@@ -142,9 +144,11 @@ impl Served {
     }
 }
 
-/// A socket there that only its owner may use, from its first instant on: a mask would be
-/// that of every thread.
-fn listen(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
+/// Creates a listening socket at `path` whose file has mode 0600 from the moment it exists.
+///
+/// The mode is set with `fchmod` before `bind`, because changing the umask would affect all
+/// threads.
+fn bind_owner_only(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     fchmod(&socket, Mode::from_bits_truncate(0o600))?;
     socket.bind(&SockAddr::unix(path)?)?;
@@ -152,8 +156,8 @@ fn listen(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     Ok(socket.into())
 }
 
-/// Lets a group connect, too.
-fn share(path: &Path, group: &str) -> io::Result<()> {
+/// Allows the members of `group` to connect to the socket at `path`.
+fn grant_group_access(path: &Path, group: &str) -> io::Result<()> {
     let gid = Group::from_name(group)?.map(|group| group.gid);
     let gid =
         gid.ok_or_else(|| io::Error::other(format!("the group \"{group}\" does not exist")))?;
@@ -161,19 +165,20 @@ fn share(path: &Path, group: &str) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o660))
 }
 
-/// A socket that a dead agent left is removed; one that answers is not.
-fn clear_way(path: &Path) -> Result<(), AdminError> {
+/// Removes a socket file that a dead agent left at `path`. Fails if the socket is still in use or
+/// the file is not a socket.
+fn remove_stale_socket(path: &Path) -> Result<(), AdminError> {
     let Ok(meta) = fs::symlink_metadata(path) else {
         return Ok(());
     };
     if !meta.file_type().is_socket() {
-        return Err(AdminError::NoSocket(path.to_owned()));
+        return Err(AdminError::NotASocket(path.to_owned()));
     }
-    // Only a socket that nobody holds refuses. An agent that is stopped or busy
-    // does not answer, and is there.
+    // Only a socket without a listener refuses connections. A stopped or busy agent may not respond
+    // but still owns the socket, so any other result means that it is in use.
     match BlockingStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-        Ok(_) | Err(_) => return Err(AdminError::Taken(path.to_owned())),
+        Ok(_) | Err(_) => return Err(AdminError::InUse(path.to_owned())),
     }
     fs::remove_file(path).map_err(|e| AdminError::Bind(path.to_owned(), e))
 }

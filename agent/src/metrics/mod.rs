@@ -50,7 +50,7 @@ pub(crate) fn serve(listener: TcpListener, handles: Handles) -> io::Result<()> {
 
 async fn scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl IntoResponse {
     let mut registry = Registry::with_prefix("watchfire");
-    let page: Box<dyn Collector> = match timeout(METRICS_STATUS, handles.status()).await {
+    let page: Box<dyn Collector> = match timeout(METRICS_STATUS, handles.collect_status()).await {
         Ok(Some(status)) => Box::new(Page::new(*status, &handles.inspector)),
         Ok(None) => {
             return (

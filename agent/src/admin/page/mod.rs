@@ -9,13 +9,13 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-/// The page may load its own files and ask its own agent, and nothing else; nobody
-/// may frame it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+/// The Content-Security-Policy of the status page. The page may load resources and send requests
+/// only to its own agent, and cannot be embedded in a frame.
+const PAGE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
-/// The page's files.
+/// The URL path, content type and content of each static file of the status page.
 const FILES: [(&str, &str, &str); 4] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     (
@@ -31,8 +31,8 @@ const FILES: [(&str, &str, &str); 4] = [
     ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
 ];
 
-/// Serves the files.
-pub(super) fn router() -> Router {
+/// Returns a router that serves the static files of the status page.
+pub(super) fn static_file_router() -> Router {
     FILES
         .into_iter()
         .fold(Router::new(), |router, (path, kind, text)| {
@@ -41,10 +41,11 @@ pub(super) fn router() -> Router {
         })
 }
 
-/// What a browser is told with everything: keep nothing, guess nothing, tell nobody.
-pub(super) async fn guarded(response: Response) -> Response {
+/// Adds headers to `response` that set the content security policy and disable caching, MIME
+/// sniffing, referrers and cross-origin access.
+pub(super) async fn add_security_headers(response: Response) -> Response {
     let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, PAGE_CSP),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_asks_nobody_else_and_makes_no_markup_of_what_it_is_told() {
+    fn page_loads_no_external_resources_and_injects_no_html() {
         for (path, _, text) in FILES {
             let text = text.replace("http://www.w3.org/", "");
             for outside in ["http://", "https://", "src=\"//", "@import", "url("] {

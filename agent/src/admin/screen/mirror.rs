@@ -8,66 +8,68 @@ use watchfire_table::{Entry, TableVerdict};
 
 use crate::limits::{SCREEN_GONE, SCREEN_ORIGINS};
 
-/// See the module.
+/// A copy of the verdict table that records the version in which each entry last changed.
 #[derive(Debug, Default)]
-pub(super) struct Mirror {
-    /// The last look that found something.
+pub(super) struct TableMirror {
+    /// The current version, which increases with each scan of the table that finds a change.
     version: u64,
-    /// All looks, to tell who is still there.
-    looks: u64,
+    /// The number of scans so far, used to detect rows that are missing from the latest scan.
+    scan_count: u64,
     rows: HashMap<Arc<str>, Row>,
-    /// Who has gone, at which look.
-    gone: VecDeque<(u64, Arc<str>)>,
-    /// Who has seen less has to be told everything.
-    floor: u64,
-    /// Origins of the table beyond the limit.
-    left_out: usize,
+    /// The names of removed origins, each with the version that removed it, oldest first.
+    removed: VecDeque<(u64, Arc<str>)>,
+    /// The oldest version from which changes can be computed. A client with an older version
+    /// receives a full snapshot.
+    oldest_valid_version: u64,
+    /// The number of origins in the table that are omitted because they exceed [`SCREEN_ORIGINS`].
+    omitted_count: usize,
 }
 
 #[derive(Debug)]
 struct Row {
     entry: Entry,
-    /// The look that found it so.
-    changed: u64,
-    /// The last look that found it at all.
-    seen: u64,
+    /// The version in which this row last changed.
+    changed_version: u64,
+    /// The number of the last scan that found this origin in the table.
+    last_scan: u64,
 }
 
-/// What has come since a look.
+/// The rows that changed or were removed since a client's version of the mirror.
 #[derive(Debug)]
 pub(super) struct RowChanges<'a> {
-    /// Whatever was seen before does not count: this is all.
-    pub(super) whole: bool,
+    /// Whether `rows` contains all origins, so that the client must discard its previous state.
+    pub(super) is_full_snapshot: bool,
     pub(super) rows: Vec<(&'a str, &'a Entry)>,
-    pub(super) gone: Vec<&'a str>,
+    pub(super) removed: Vec<&'a str>,
 }
 
-impl Mirror {
-    /// Takes what the table says now.
-    pub(super) fn look(&mut self, mut entries: Vec<(Vec<u8>, Entry)>) {
-        self.left_out = entries.len().saturating_sub(SCREEN_ORIGINS);
-        if self.left_out > 0 {
-            // The same ones each time.
+impl TableMirror {
+    /// Updates the mirror to match `entries`, the table's current content. Increments the version
+    /// if anything changed.
+    pub(super) fn apply_scan(&mut self, mut entries: Vec<(Vec<u8>, Entry)>) {
+        self.omitted_count = entries.len().saturating_sub(SCREEN_ORIGINS);
+        if self.omitted_count > 0 {
+            // Omit Up origins first, and sort by name so that each scan omits the same origins.
             entries.sort_unstable_by(|(a, x), (b, y)| {
                 let is_up = |entry: &Entry| entry.verdict == TableVerdict::Up;
                 (is_up(x), a).cmp(&(is_up(y), b))
             });
             entries.truncate(SCREEN_ORIGINS);
         }
-        self.looks += 1;
-        let (seen, changed) = (self.looks, self.version + 1);
-        let mut news = false;
+        self.scan_count += 1;
+        let (last_scan, changed_version) = (self.scan_count, self.version + 1);
+        let mut has_changed = false;
         let count = entries.len();
         for (name, entry) in entries {
             let name = String::from_utf8_lossy(&name);
             match self.rows.get_mut(&*name) {
-                Some(row) if row.entry == entry => row.seen = seen,
+                Some(row) if row.entry == entry => row.last_scan = last_scan,
                 known => {
-                    news = true;
+                    has_changed = true;
                     let row = Row {
                         entry,
-                        changed,
-                        seen,
+                        changed_version,
+                        last_scan,
                     };
                     match known {
                         Some(known) => *known = row,
@@ -77,59 +79,63 @@ impl Mirror {
             }
         }
         if self.rows.len() > count {
-            news = true;
-            let gone = &mut self.gone;
+            has_changed = true;
+            let removed = &mut self.removed;
             self.rows.retain(|name, row| {
-                if row.seen < seen {
-                    gone.push_back((changed, Arc::clone(name)));
+                if row.last_scan < last_scan {
+                    removed.push_back((changed_version, Arc::clone(name)));
                 }
-                row.seen == seen
+                row.last_scan == last_scan
             });
         }
-        while self.gone.len() > SCREEN_GONE {
-            if let Some((version, _)) = self.gone.pop_front() {
-                self.floor = version;
+        while self.removed.len() > SCREEN_GONE {
+            if let Some((version, _)) = self.removed.pop_front() {
+                self.oldest_valid_version = version;
             }
         }
-        if news {
-            self.version = changed;
+        if has_changed {
+            self.version = changed_version;
         }
     }
 
-    /// Lets go of everything. Whoever has seen a look has to be told all again.
-    pub(super) fn forget(&mut self) {
+    /// Frees all rows and invalidates all earlier versions, so that every client next receives a
+    /// full snapshot.
+    pub(super) fn clear(&mut self) {
         *self = Self {
             version: self.version + 1,
-            floor: self.version + 1,
-            looks: self.looks,
+            oldest_valid_version: self.version + 1,
+            scan_count: self.scan_count,
             ..Self::default()
         };
     }
 
-    /// The last look that found something.
+    /// Returns the current version, which increases whenever the mirror's content changes.
     pub(super) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Origins beyond the limit.
-    pub(super) const fn left_out(&self) -> usize {
-        self.left_out
+    /// Returns the number of origins that are omitted because they exceed [`SCREEN_ORIGINS`].
+    pub(super) const fn omitted_count(&self) -> usize {
+        self.omitted_count
     }
 
-    /// What has changed since that look; all, if it is none of this mirror's.
-    pub(super) fn since(&self, seen: Option<u64>) -> RowChanges<'_> {
-        let seen = seen.filter(|seen| (self.floor..=self.version).contains(seen));
-        let after = seen.unwrap_or(0);
+    /// Returns the changes after `client_version`, or a full snapshot if that version is absent,
+    /// too old or unknown.
+    pub(super) fn changes_since(&self, client_version: Option<u64>) -> RowChanges<'_> {
+        let client_version = client_version.filter(|client_version| {
+            (self.oldest_valid_version..=self.version).contains(client_version)
+        });
+        let after = client_version.unwrap_or(0);
         let rows = self.rows.iter();
-        let rows = rows.filter(|(_, row)| row.changed > after);
-        // One that is back is not gone.
-        let gone = self.gone.iter().filter(|(version, name)| {
-            seen.is_some() && *version > after && !self.rows.contains_key(name)
+        let rows = rows.filter(|(_, row)| row.changed_version > after);
+        // An origin that was removed and added again is not reported as removed.
+        let removed = self.removed.iter().filter(|(version, name)| {
+            client_version.is_some() && *version > after && !self.rows.contains_key(name)
         });
         RowChanges {
-            whole: seen.is_none(),
+            is_full_snapshot: client_version.is_none(),
             rows: rows.map(|(name, row)| (&**name, &row.entry)).collect(),
-            gone: gone.map(|(_, name)| &**name).collect(),
+            removed: removed.map(|(_, name)| &**name).collect(),
         }
     }
 }
@@ -138,7 +144,7 @@ impl Mirror {
 mod tests {
     use super::*;
 
-    fn table(names: &[(&str, TableVerdict)]) -> Vec<(Vec<u8>, Entry)> {
+    fn table_entries(names: &[(&str, TableVerdict)]) -> Vec<(Vec<u8>, Entry)> {
         let entry = |verdict| Entry {
             verdict,
             ..Entry::default()
@@ -149,64 +155,82 @@ mod tests {
             .collect()
     }
 
-    fn names<'a>(changes: &RowChanges<'a>) -> Vec<&'a str> {
+    fn sorted_names<'a>(changes: &RowChanges<'a>) -> Vec<&'a str> {
         let mut names: Vec<_> = changes.rows.iter().map(|(name, _)| *name).collect();
         names.sort_unstable();
         names
     }
 
     #[test]
-    fn who_has_seen_a_look_is_told_what_came_after_it() {
+    fn client_receives_only_changes_after_its_version() {
         use TableVerdict::{Down, Up};
-        let mut mirror = Mirror::default();
-        mirror.look(table(&[("a", Up), ("b", Up)]));
-        let all = mirror.since(None);
-        assert!(all.whole && names(&all) == ["a", "b"]);
+        let mut mirror = TableMirror::default();
+        mirror.apply_scan(table_entries(&[("a", Up), ("b", Up)]));
+        let all = mirror.changes_since(None);
+        assert!(all.is_full_snapshot && sorted_names(&all) == ["a", "b"]);
         let first = mirror.version();
-        mirror.look(table(&[("a", Up), ("b", Up)]));
-        assert_eq!(mirror.version(), first, "nothing is no news");
-        mirror.look(table(&[("a", Down), ("c", Up)]));
-        let news = mirror.since(Some(first));
-        assert!(!news.whole && names(&news) == ["a", "c"] && news.gone == ["b"]);
-        let second = mirror.version();
-        mirror.look(table(&[("a", Down), ("b", Up), ("c", Up)]));
-        let news = mirror.since(Some(first));
-        assert!(
-            names(&news) == ["a", "b", "c"] && news.gone.is_empty(),
-            "b is back"
+        mirror.apply_scan(table_entries(&[("a", Up), ("b", Up)]));
+        assert_eq!(
+            mirror.version(),
+            first,
+            "an identical scan changed the version"
         );
-        assert_eq!(names(&mirror.since(Some(second))), ["b"]);
-        assert!(mirror.since(Some(99)).whole, "that was another mirror's");
+        mirror.apply_scan(table_entries(&[("a", Down), ("c", Up)]));
+        let changes = mirror.changes_since(Some(first));
+        assert!(
+            !changes.is_full_snapshot
+                && sorted_names(&changes) == ["a", "c"]
+                && changes.removed == ["b"]
+        );
+        let second = mirror.version();
+        mirror.apply_scan(table_entries(&[("a", Down), ("b", Up), ("c", Up)]));
+        let changes = mirror.changes_since(Some(first));
+        assert!(
+            sorted_names(&changes) == ["a", "b", "c"] && changes.removed.is_empty(),
+            "b was added again, so it is not reported as removed"
+        );
+        assert_eq!(sorted_names(&mirror.changes_since(Some(second))), ["b"]);
+        assert!(
+            mirror.changes_since(Some(99)).is_full_snapshot,
+            "an unknown version requires a snapshot"
+        );
     }
 
     #[test]
-    fn who_has_seen_too_little_is_told_all_and_what_has_gone_is_bounded() {
-        let mut mirror = Mirror::default();
+    fn removals_are_bounded_and_outdated_clients_get_a_snapshot() {
+        let mut mirror = TableMirror::default();
         let many: Vec<String> = (0..SCREEN_GONE + 1).map(|n| format!("o{n}")).collect();
         let many: Vec<_> = many.iter().map(|it| (&**it, TableVerdict::Up)).collect();
-        mirror.look(table(&many));
+        mirror.apply_scan(table_entries(&many));
         let first = mirror.version();
-        mirror.look(table(&[("left", TableVerdict::Up)]));
-        assert_eq!(mirror.gone.len(), SCREEN_GONE);
-        let all = mirror.since(Some(first));
-        assert!(all.whole && names(&all) == ["left"] && all.gone.is_empty());
-        assert!(!mirror.since(Some(mirror.version())).whole);
+        mirror.apply_scan(table_entries(&[("left", TableVerdict::Up)]));
+        assert_eq!(mirror.removed.len(), SCREEN_GONE);
+        let all = mirror.changes_since(Some(first));
+        assert!(all.is_full_snapshot && sorted_names(&all) == ["left"] && all.removed.is_empty());
+        assert!(
+            !mirror
+                .changes_since(Some(mirror.version()))
+                .is_full_snapshot
+        );
     }
 
     #[test]
-    fn who_comes_back_after_it_was_forgotten_is_told_all() {
-        let mut mirror = Mirror::default();
-        mirror.look(table(&[("a", TableVerdict::Up), ("b", TableVerdict::Up)]));
+    fn client_gets_a_snapshot_after_the_mirror_is_cleared() {
+        let mut mirror = TableMirror::default();
+        mirror.apply_scan(table_entries(&[
+            ("a", TableVerdict::Up),
+            ("b", TableVerdict::Up),
+        ]));
         let before = mirror.version();
-        mirror.forget();
-        mirror.look(table(&[("a", TableVerdict::Up)]));
-        let all = mirror.since(Some(before));
-        assert!(all.whole && names(&all) == ["a"]);
+        mirror.clear();
+        mirror.apply_scan(table_entries(&[("a", TableVerdict::Up)]));
+        let all = mirror.changes_since(Some(before));
+        assert!(all.is_full_snapshot && sorted_names(&all) == ["a"]);
     }
 
     #[test]
-    fn of_too_many_those_that_are_up_are_left_out_and_counted() {
-        let mut mirror = Mirror::default();
+    fn up_origins_beyond_the_limit_are_omitted_and_counted() {
+        let mut mirror = TableMirror::default();
         let many = (0..SCREEN_ORIGINS + 5).map(|n| {
             let verdict = match n % 100_000 {
                 7 => TableVerdict::Down,
@@ -218,8 +242,11 @@ mod tests {
             };
             (format!("o{n:06}").into_bytes(), entry)
         });
-        mirror.look(many.collect());
-        assert_eq!((mirror.rows.len(), mirror.left_out()), (SCREEN_ORIGINS, 5));
+        mirror.apply_scan(many.collect());
+        assert_eq!(
+            (mirror.rows.len(), mirror.omitted_count()),
+            (SCREEN_ORIGINS, 5)
+        );
         assert!(mirror.rows.contains_key("o100007") && mirror.rows.contains_key("o000007"));
     }
 }

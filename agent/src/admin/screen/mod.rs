@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use watchfire_api::{Glance, Latency, Rows, Screen, ScreenAsked};
 use watchfire_table::{Entry, Reader};
 
-use self::mirror::Mirror;
+use self::mirror::TableMirror;
 use super::inspector::Inspector;
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
@@ -26,134 +26,160 @@ use crate::limits::{
     FOLLOW_AGAIN, FOLLOW_EVERY, FOLLOW_IDLE, FOLLOW_WAIT, FOLLOWERS, GLANCE_EVERY, SCREEN_EVENTS,
 };
 
-/// What is remembered for screens.
+/// The shared state from which `/v1/screen` requests of the status page and `watchfire top` are
+/// answered.
 pub(crate) struct Screens {
-    life: String,
+    instance_id: String,
     gossip: CommandSender,
     inspector: Arc<Inspector>,
-    places: Semaphore,
-    seen: Mutex<Seen>,
-    glance: tokio::sync::Mutex<Option<(Instant, Arc<Glance>)>>,
+    long_poll_slots: Semaphore,
+    state: Mutex<MirrorState>,
+    pop_summary: tokio::sync::Mutex<Option<(Instant, Arc<Glance>)>>,
 }
 
+/// The table mirror, and the state that determines when it is refreshed or freed.
 #[derive(Default)]
-struct Seen {
-    mirror: Mirror,
-    /// Somebody asks now and then.
-    awake: bool,
-    /// The table's count of writes at the last look.
+struct MirrorState {
+    mirror: TableMirror,
+    /// Whether clients have polled recently, in which case the idle cleanup task is running.
+    is_active: bool,
+    /// The table's write counter at the last scan.
     writes: u64,
-    looked: Option<Instant>,
-    /// When somebody last asked.
-    asked: Option<Instant>,
+    last_refresh: Option<Instant>,
+    /// The time of the most recent client request.
+    last_request: Option<Instant>,
     lateness: Latency,
 }
 
 impl Screens {
-    pub(crate) fn new(life: u64, gossip: CommandSender, inspector: Arc<Inspector>) -> Self {
+    pub(crate) fn new(instance_id: u64, gossip: CommandSender, inspector: Arc<Inspector>) -> Self {
         Self {
-            life: format!("{life:016x}"),
+            instance_id: format!("{instance_id:016x}"),
             gossip,
             inspector,
-            places: Semaphore::new(FOLLOWERS),
-            seen: Mutex::default(),
-            glance: tokio::sync::Mutex::default(),
+            long_poll_slots: Semaphore::new(FOLLOWERS),
+            state: Mutex::default(),
+            pop_summary: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Answers a screen; nothing if the agent is ending.
-    pub(crate) async fn answer(self: &Arc<Self>, asked: &ScreenAsked) -> Option<Screen> {
-        let until = Instant::now() + FOLLOW_WAIT;
-        let place = self.places.try_acquire().ok().filter(|_| asked.follow);
-        let has_place = place.is_some();
-        let known = asked.life.as_deref() == Some(&self.life);
+    /// Returns the changes since the response that `request` identifies, or `None` if the agent is
+    /// shutting down.
+    ///
+    /// If `request.follow` is set and a long-polling slot is free, waits up to [`FOLLOW_WAIT`] for
+    /// a change.
+    pub(crate) async fn poll_screen(self: &Arc<Self>, request: &ScreenAsked) -> Option<Screen> {
+        let deadline = Instant::now() + FOLLOW_WAIT;
+        let permit = self
+            .long_poll_slots
+            .try_acquire()
+            .ok()
+            .filter(|_| request.follow);
+        let has_permit = permit.is_some();
+        let is_same_instance = request.life.as_deref() == Some(&self.instance_id);
         loop {
-            self.look();
-            let is_news = !known || self.has_news(asked);
-            let over = Instant::now() + FOLLOW_EVERY > until;
-            if is_news || over || !has_place {
+            self.refresh_mirror();
+            let has_update = !is_same_instance || self.has_changes_for(request);
+            let is_expiring = Instant::now() + FOLLOW_EVERY > deadline;
+            if has_update || is_expiring || !has_permit {
                 break;
             }
             sleep(FOLLOW_EVERY).await;
         }
-        let glance = self.glance().await?;
-        let mut screen = self.seen().screen(asked, known, &self.inspector);
-        screen.life.clone_from(&self.life);
-        screen.pop = (*glance).clone();
-        if asked.follow && !has_place {
+        let pop_summary = self.cached_pop_summary().await?;
+        let mut screen = self
+            .lock_state()
+            .build_screen(request, is_same_instance, &self.inspector);
+        screen.life.clone_from(&self.instance_id);
+        screen.pop = (*pop_summary).clone();
+        if request.follow && !has_permit {
             screen.again_ms = u64::try_from(FOLLOW_AGAIN.as_millis()).unwrap_or(u64::MAX);
         }
         Some(screen)
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, MirrorState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the table, unless it was looked at just now or says the same.
-    fn look(self: &Arc<Self>) {
+    /// Scans the table into the mirror, unless the mirror was refreshed very recently or the table
+    /// has not changed.
+    fn refresh_mirror(self: &Arc<Self>) {
         let now = Instant::now();
-        let mut seen = self.seen();
-        let woken = !std::mem::replace(&mut seen.awake, true);
-        if woken {
-            forget_when_idle(Arc::clone(self));
+        let mut state = self.lock_state();
+        let was_idle = !std::mem::replace(&mut state.is_active, true);
+        if was_idle {
+            spawn_idle_cleanup(Arc::clone(self));
         }
-        seen.asked = Some(now);
-        let recent = |at: Instant, what: Duration| now.duration_since(at) < what;
-        if !woken && seen.looked.is_some_and(|at| recent(at, FOLLOW_EVERY / 2)) {
+        state.last_request = Some(now);
+        let recent = |at: Instant, period: Duration| now.duration_since(at) < period;
+        if !was_idle
+            && state
+                .last_refresh
+                .is_some_and(|at| recent(at, FOLLOW_EVERY / 2))
+        {
             return;
         }
-        seen.looked = Some(now);
+        state.last_refresh = Some(now);
         let table = &self.inspector.table;
-        // One that cannot be followed now is tried again; what it said stands.
+        // If the table cannot be reopened, keep the old mapping and retry on the next refresh.
         let moved = table.refresh().unwrap_or(false);
         let writes = table.writes();
-        if !woken && !moved && writes == seen.writes {
+        if !was_idle && !moved && writes == state.writes {
             return;
         }
-        // Before it is read: what is written meanwhile is for the next look.
-        seen.writes = writes;
-        seen.mirror.look(table.entries());
+        // Record the counter before the scan, so that a concurrent write triggers another scan.
+        state.writes = writes;
+        state.mirror.apply_scan(table.entries());
     }
 
-    fn has_news(&self, asked: &ScreenAsked) -> bool {
-        self.seen().mirror.version() != asked.version
-            || self.inspector.recorder.journal().last() != asked.last
+    fn has_changes_for(&self, request: &ScreenAsked) -> bool {
+        self.lock_state().mirror.version() != request.version
+            || self.inspector.recorder.journal().last() != request.last
     }
 
-    /// What the gossip thread says, as of a moment ago.
-    async fn glance(&self) -> Option<Arc<Glance>> {
-        // Whoever comes while it is asked waits for the same answer.
-        let mut held = self.glance.lock().await;
-        if let Some((at, glance)) = &*held
+    /// Returns the gossip thread's summary of the POP, which is cached for [`GLANCE_EVERY`].
+    /// Returns `None` if the agent is shutting down.
+    async fn cached_pop_summary(&self) -> Option<Arc<Glance>> {
+        // The lock is held during the query, so that concurrent requests share one reply.
+        let mut cached = self.pop_summary.lock().await;
+        if let Some((at, pop_summary)) = &*cached
             && at.elapsed() < GLANCE_EVERY
         {
-            return Some(Arc::clone(glance));
+            return Some(Arc::clone(pop_summary));
         }
-        let glance: Arc<Glance> = self.gossip.ask(Command::Glance).await?.into();
-        *held = Some((Instant::now(), Arc::clone(&glance)));
-        self.seen().lateness = latency(&self.inspector.statistics.sum().lateness_us);
-        Some(glance)
+        let pop_summary: Arc<Glance> = self.gossip.ask(Command::Glance).await?.into();
+        *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
+        self.lock_state().lateness = latency(&self.inspector.statistics.sum().lateness_us);
+        Some(pop_summary)
     }
 }
 
-/// Lets go of what is remembered, once nobody has asked for long.
-fn forget_when_idle(screens: Arc<Screens>) {
+/// Spawns a task that frees the table mirror once no client has polled for [`FOLLOW_IDLE`].
+fn spawn_idle_cleanup(screens: Arc<Screens>) {
     tokio::spawn(async move {
         loop {
             sleep(FOLLOW_IDLE).await;
-            let mut seen = screens.seen();
-            if seen.asked.is_none_or(|at| at.elapsed() >= FOLLOW_IDLE) {
-                seen.mirror.forget();
-                seen.awake = false;
+            let mut state = screens.lock_state();
+            if state
+                .last_request
+                .is_none_or(|at| at.elapsed() >= FOLLOW_IDLE)
+            {
+                state.mirror.clear();
+                state.is_active = false;
                 return;
             }
         }
     });
 }
 
-impl Seen {
-    fn screen(&self, asked: &ScreenAsked, known: bool, inspector: &Inspector) -> Screen {
+impl MirrorState {
+    fn build_screen(
+        &self,
+        request: &ScreenAsked,
+        is_same_instance: bool,
+        inspector: &Inspector,
+    ) -> Screen {
         let table = &inspector.table;
         let mut screen = Screen {
             lateness: self.lateness,
@@ -161,15 +187,17 @@ impl Seen {
             now_ms: clock::wall_ms(),
             ..Screen::default()
         };
-        let changes = self.mirror.since(known.then_some(asked.version));
+        let changes = self
+            .mirror
+            .changes_since(is_same_instance.then_some(request.version));
         screen.version = self.mirror.version();
-        screen.left_out = self.mirror.left_out();
-        screen.whole = changes.whole;
-        screen.origins = columns_of(&changes.rows, table);
-        screen.gone = changes.gone.into_iter().map(str::to_owned).collect();
+        screen.left_out = self.mirror.omitted_count();
+        screen.whole = changes.is_full_snapshot;
+        screen.origins = rows_to_columns(&changes.rows, table);
+        screen.gone = changes.removed.into_iter().map(str::to_owned).collect();
         let journal = inspector.recorder.journal();
         (screen.events, screen.last) = journal.find(&Query {
-            after: if known { asked.last } else { 0 },
+            after: if is_same_instance { request.last } else { 0 },
             limit: SCREEN_EVENTS,
             ..Query::default()
         });
@@ -177,7 +205,7 @@ impl Seen {
     }
 }
 
-fn columns_of(rows: &[(&str, &Entry)], table: &Reader) -> Rows {
+fn rows_to_columns(rows: &[(&str, &Entry)], table: &Reader) -> Rows {
     let mut columns = Rows::default();
     let mut reasons = HashMap::new();
     let mut owners = HashMap::new();
@@ -185,35 +213,41 @@ fn columns_of(rows: &[(&str, &Entry)], table: &Reader) -> Rows {
         columns.name.push((*name).to_owned());
         columns.verdict.push(entry.verdict as u8);
         columns.flags.push(entry.flags.0);
-        columns.reason.push(place(
+        columns.reason.push(intern_string(
             &mut reasons,
             entry.reason,
             &mut columns.reasons,
             || entry.reason.key().to_owned(),
         ));
-        columns
-            .owner
-            .push(place(&mut owners, entry.owner, &mut columns.owners, || {
+        columns.owner.push(intern_string(
+            &mut owners,
+            entry.owner,
+            &mut columns.owners,
+            || {
                 entry.owner.map_or_else(String::new, |owner| {
                     table.owner_name(owner).unwrap_or_else(|| owner.to_string())
                 })
-            }));
+            },
+        ));
         columns.since_ms.push(entry.since_ms);
         columns.latency_us.push(entry.latency_us);
     }
     columns
 }
 
-/// The place of something in a list that is made as it is needed. There are as many
-/// reasons as a byte has values, and as many owners as the table can name.
-fn place<K: std::hash::Hash + Eq>(
-    known: &mut HashMap<K, u16>,
+/// Returns the index of `key`'s string in `strings`, and appends the result of `make_string` if
+/// `key` is new.
+///
+/// A `u16` index is sufficient, because a reason is one byte and the table can name only a limited
+/// number of owners.
+fn intern_string<K: std::hash::Hash + Eq>(
+    indices: &mut HashMap<K, u16>,
     key: K,
-    words: &mut Vec<String>,
-    word: impl FnOnce() -> String,
+    strings: &mut Vec<String>,
+    make_string: impl FnOnce() -> String,
 ) -> u16 {
-    *known.entry(key).or_insert_with(|| {
-        words.push(word());
-        u16::try_from(words.len() - 1).unwrap_or(u16::MAX)
+    *indices.entry(key).or_insert_with(|| {
+        strings.push(make_string());
+        u16::try_from(strings.len() - 1).unwrap_or(u16::MAX)
     })
 }
