@@ -6,9 +6,9 @@
 
 mod native;
 mod page;
-mod put;
 mod series;
 mod text;
+mod writer;
 
 use std::io;
 use std::net::TcpListener;
@@ -38,17 +38,17 @@ const PROTOBUF: &str = "application/vnd.google.protobuf; \
 pub(crate) fn serve(listener: TcpListener, handles: Handles) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let app = Router::new()
-        .route("/metrics", get(scrape))
+        .route("/metrics", get(handle_scrape))
         .with_state(handles);
-    let most = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
+    let limits = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
     tokio::spawn(async move {
         // The server runs until the runtime shuts down.
-        let _ = axum::serve(Few::new(listener, most), app).await;
+        let _ = axum::serve(Few::new(listener, limits), app).await;
     });
     Ok(())
 }
 
-async fn scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl IntoResponse {
+async fn handle_scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl IntoResponse {
     let mut registry = Registry::with_prefix("watchfire");
     let page: Box<dyn Collector> = match timeout(METRICS_STATUS, handles.collect_status()).await {
         Ok(Some(status)) => Box::new(Page::new(*status, &handles.inspector)),
@@ -64,13 +64,13 @@ async fn scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl Into
     };
     registry.register_collector(page);
     let accept = headers.get(header::ACCEPT).map(|value| value.as_bytes());
-    let (content_type, body) = render(&registry, accept.unwrap_or_default());
+    let (content_type, body) = encode_registry(&registry, accept.unwrap_or_default());
     (StatusCode::OK, [(header::CONTENT_TYPE, content_type)], body)
 }
 
 /// Encodes `registry` in the format that the `Accept` header prefers. Returns the content type and
 /// the body.
-fn render(registry: &Registry, accept: &[u8]) -> (&'static str, Vec<u8>) {
+fn encode_registry(registry: &Registry, accept: &[u8]) -> (&'static str, Vec<u8>) {
     if accept.starts_with(b"application/vnd.google.protobuf") {
         let body = encode_to_vec(registry).expect("writing to a vector does not fail");
         return (PROTOBUF, body);
@@ -80,6 +80,6 @@ fn render(registry: &Registry, accept: &[u8]) -> (&'static str, Vec<u8>) {
     if text::wants_open_metrics(accept) {
         (OPEN_METRICS, page.into_bytes())
     } else {
-        (PROMETHEUS, text::to_prometheus(&page).into_bytes())
+        (PROMETHEUS, text::to_prometheus_text(&page).into_bytes())
     }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use prometheus_client::encoding::{NativeHistogram, NativeHistogramBuckets};
 
-use super::put::microseconds;
+use super::writer::us_to_seconds;
 
-/// The resolution. Each doubling has 2^`SCHEMA` buckets, so a bucket is about 9% wide.
+/// The resolution of the native histogram. Each power of two is divided into 2^`SCHEMA` buckets, so
+/// a bucket is about 9% wide.
 const SCHEMA: i32 = 3;
 
 /// Upper bound of the zero bucket, which is the resolution of the measurements.
@@ -32,7 +33,7 @@ impl NativeBuckets {
             if us <= ZERO_US {
                 native.zero += step.count_at_value();
             } else {
-                *counts.entry(bucket(us)).or_default() += step.count_at_value();
+                *counts.entry(bucket_index(us)).or_default() += step.count_at_value();
             }
         }
         let (mut next_index, mut previous_count) = (0, 0);
@@ -51,7 +52,7 @@ impl NativeBuckets {
     pub(super) fn as_histogram(&self) -> NativeHistogram<'_> {
         NativeHistogram {
             schema: SCHEMA,
-            zero_threshold: microseconds(ZERO_US),
+            zero_threshold: us_to_seconds(ZERO_US),
             zero_count: self.zero,
             negative: NativeHistogramBuckets {
                 spans: &[],
@@ -68,9 +69,9 @@ impl NativeBuckets {
 
 /// Returns the index of the first bucket whose upper bound is at least `us`.
 #[expect(clippy::cast_possible_truncation, reason = "a few hundred")]
-fn bucket(us: u64) -> i32 {
+fn bucket_index(us: u64) -> i32 {
     let per_doubling = f64::from(1 << SCHEMA);
-    (microseconds(us).log2() * per_doubling).ceil() as i32
+    (us_to_seconds(us).log2() * per_doubling).ceil() as i32
 }
 
 #[cfg(test)]
@@ -80,10 +81,10 @@ mod tests {
     #[test]
     fn upper_bounds_are_inclusive() {
         // Bucket 0 ends at one second, and the bound doubles every eight buckets.
-        assert_eq!(bucket(1_000_000), 0);
-        assert_eq!(bucket(1_000_001), 1);
-        assert_eq!(bucket(2_000_000), 8);
-        assert_eq!(bucket(500_000), -8);
+        assert_eq!(bucket_index(1_000_000), 0);
+        assert_eq!(bucket_index(1_000_001), 1);
+        assert_eq!(bucket_index(2_000_000), 8);
+        assert_eq!(bucket_index(500_000), -8);
     }
 
     #[test]

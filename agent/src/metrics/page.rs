@@ -12,8 +12,11 @@ use watchfire_api::Status;
 use watchfire_core::counters::Counter;
 use watchfire_probe::{Ailment, Stats};
 
-use super::put::{Done, Put, integer, microseconds, milliseconds, nanoseconds, whole};
-use super::series::{AllSeries, Speaker};
+use super::series::{ExportSelector, ExportedOrigins};
+use super::writer::{
+    EncodeResult, FamilyWriter, ms_to_seconds, ns_to_seconds, saturating_i64, u64_to_f64,
+    us_to_seconds,
+};
 use crate::admin::inspector::Inspector;
 use crate::clock;
 use crate::gossip::Timings;
@@ -30,49 +33,49 @@ pub(super) struct Page {
     stats: Stats,
     cpu_us: u64,
     timings: Timings,
-    origins: AllSeries,
+    origins: ExportedOrigins,
     heartbeat_age_ns: u64,
     lines_lost: u64,
     recorder_bytes: usize,
     probes_forgotten: u64,
-    happenings_lost: u64,
-    /// The delivered, queued and lost events of each destination.
+    history_entries_lost: u64,
+    /// The name of each event destination, with its numbers of delivered, queued and lost events.
     events: Vec<(&'static str, (u64, u64, u64))>,
 }
 
 impl Page {
     pub(super) fn new(snapshot: Snapshot, inspector: &Inspector) -> Self {
         let Snapshot { status, counted } = snapshot;
-        let (happenings_lost, unwritten) = inspector.recorder.lost();
+        let (history_entries_lost, unwritten) = inspector.recorder.lost();
         let posts = inspector.recorder.posts().iter();
         let events = posts.map(|post| (post.name, post.counts()));
         Self {
             stats: inspector.statistics.sum(),
             cpu_us: inspector.statistics.cpu_us(),
             timings: inspector.timings.clone(),
-            origins: AllSeries::read(
+            origins: ExportedOrigins::from_table(
                 &inspector.table,
-                &Speaker::of(inspector.me, &status),
+                &ExportSelector::new(inspector.me, &status),
                 &inspector.chosen,
             ),
             heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
             lines_lost: inspector.dropped_log_lines(),
             recorder_bytes: inspector.history_memory_bytes(),
             probes_forgotten: inspector.statistics.trace_size().1,
-            happenings_lost,
+            history_entries_lost,
             events: events.chain([("file", (0, 0, unwritten))]).collect(),
             status,
             counted,
         }
     }
 
-    fn members(&self, put: &mut Put<'_, '_>) -> Done {
+    fn encode_members(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let members = &self.status.members;
         let count = |which: &dyn Fn(&&watchfire_api::MemberStatus) -> bool| {
             members.iter().filter(which).count()
         };
         let states = MEMBER_STATES.map(|state| (state, count(&|member| member.state == state)));
-        put.by_label(
+        writer.write_gauge_by_label(
             "members",
             "Number of members that this agent knows, including itself. The `state` label is \
              `alive`, `suspect`, `dead` or `left`.",
@@ -98,37 +101,37 @@ impl Page {
                 count(&|member| !member.prober_healthy),
             ),
         ];
-        put.gauges(&remarks)
+        writer.write_gauges(&remarks)
     }
 
-    fn agent(&self, put: &mut Put<'_, '_>) -> Done {
+    fn encode_agent_state(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let status = &self.status;
         let build = [
             ("version", status.version.as_str()),
             ("backend", status.backend.as_str()),
         ];
-        put.labelled(
+        writer.write_labelled_gauge(
             "build_info",
             "Build information, with a constant value of 1. The `version` label is the Watchfire \
              version, and the `backend` label is the I/O backend of the probe threads (io_uring or \
              epoll).",
             &[(build, 1)],
         )?;
-        put.seconds(
+        writer.write_seconds_gauge(
             "uptime",
             "Time since this agent started, in seconds.",
-            whole(status.uptime_s),
+            u64_to_f64(status.uptime_s),
         )?;
-        heartbeat_age(put, self.heartbeat_age_ns)?;
-        put.seconds(
+        encode_heartbeat_age(writer, self.heartbeat_age_ns)?;
+        writer.write_seconds_gauge(
             "config_loaded_timestamp",
             "Unix time at which the active configuration was loaded.",
-            milliseconds(status.config_loaded_ms),
+            ms_to_seconds(status.config_loaded_ms),
         )?;
-        self.configuration(put)?;
-        sources::encode(&status.origin_sources, put)?;
+        self.encode_configuration(writer)?;
+        sources::encode_sources(&status.origin_sources, writer)?;
         let braked = status.braked;
-        put.gauges(&[
+        writer.write_gauges(&[
             (
                 "draining",
                 "1 if this agent is draining (handing its checks over to other members), otherwise \
@@ -170,7 +173,7 @@ impl Page {
             let is = status.prober_ailment.as_deref() == Some(why.key());
             (why.key(), usize::from(is))
         });
-        put.by_label(
+        writer.write_gauge_by_label(
             "prober_unhealthy",
             "1 if this agent cannot run probes for the reason in the `cause` label, otherwise 0. \
              The cause is `ended` (a probe thread exited), `stuck` (a probe thread stopped \
@@ -178,42 +181,42 @@ impl Page {
             "cause",
             &ailments,
         )?;
-        self.records(put)
+        self.encode_log_and_history(writer)
     }
 
     /// Encodes the metrics of the log and the history recorder.
-    fn records(&self, put: &mut Put<'_, '_>) -> Done {
-        put.count(
+    fn encode_log_and_history(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+        writer.write_counter(
             "log_lines_lost",
             "Log lines that were dropped because the log output could not keep up.",
             self.lines_lost,
         )?;
-        put.gauges(&[(
+        writer.write_gauges(&[(
             "recorder_memory_bytes",
             "Memory used by the history of recent transitions and probe results, in bytes.",
             self.recorder_bytes,
         )])?;
-        put.count(
+        writer.write_counter(
             "probes_forgotten",
             "Probe results that were omitted from the probe history because a buffer overflowed \
              while the history was being read. Verdicts are not affected.",
             self.probes_forgotten,
         )?;
-        put.count(
+        writer.write_counter(
             "happenings_lost",
             "Transitions and votes that were omitted from history and events because the history \
              recorder's queue was full. Verdicts are not affected.",
-            self.happenings_lost,
+            self.history_entries_lost,
         )
     }
 
     /// Encodes the metrics of event delivery.
-    fn events(&self, put: &mut Put<'_, '_>) -> Done {
+    fn encode_event_delivery(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let all = self.events.iter();
         let lost: Vec<_> = all
             .map(|(to, (_, _, lost))| ([("to", *to)], *lost))
             .collect();
-        put.counts(
+        writer.write_labelled_counter(
             "events_lost",
             "Events that were dropped because a buffer was full or the destination rejected them. \
              The `to` label is the destination: `file`, `webhook` or `nats`.",
@@ -224,7 +227,7 @@ impl Page {
             .clone()
             .map(|(to, (delivered, ..))| ([("to", *to)], *delivered))
             .collect();
-        put.counts(
+        writer.write_labelled_counter(
             "events_delivered",
             "Events that the destination acknowledged. The `to` label is the destination: \
              `webhook` or `nats`.",
@@ -233,7 +236,7 @@ impl Page {
         let waiting: Vec<_> = sent
             .map(|(to, (_, waiting, _))| (*to, usize::try_from(*waiting).unwrap_or(usize::MAX)))
             .collect();
-        put.by_label(
+        writer.write_gauge_by_label(
             "events_waiting",
             "Number of events that are queued for delivery. The `to` label is the destination: \
              `webhook` or `nats`.",
@@ -243,35 +246,35 @@ impl Page {
     }
 
     /// Encodes the active configuration and gossip keys of this agent and the POP.
-    fn configuration(&self, put: &mut Put<'_, '_>) -> Done {
+    fn encode_configuration(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let status = &self.status;
         let mine = status.generations.iter();
         let mut mine = mine.filter(|it| it.members.contains(&status.node));
         let digest = mine.next().map_or("", |it| it.digest.as_str());
-        put.labelled(
+        writer.write_labelled_gauge(
             "config_info",
             "Configuration information, with a constant value of 1. The `digest` label is a hash \
              of the checks that this agent can probe, so members with the same checks have the \
              same digest.",
             &[([("digest", digest)], 1)],
         )?;
-        let living: usize = status.generations.iter().map(|it| it.members.len()).sum();
+        let live_members: usize = status.generations.iter().map(|it| it.members.len()).sum();
         let newest = status.generations.first();
-        let behind = newest.map_or(0, |newest| living - newest.members.len());
+        let behind = newest.map_or(0, |newest| live_members - newest.members.len());
         let for_s = newest
             .filter(|_| behind > 0)
             .map_or(0, |newest| newest.for_s);
-        put.gauges(&[(
+        writer.write_gauges(&[(
             "members_behind",
             "Number of live members whose set of checks differs from the newest configuration in \
              the POP.",
             behind,
         )])?;
-        put.seconds(
+        writer.write_seconds_gauge(
             "members_behind_age",
             "Time since the newest configuration appeared in the POP, in seconds, or 0 if every \
              live member has that configuration.",
-            whole(for_s),
+            u64_to_f64(for_s),
         )?;
         let opens = status.keys.opens.iter().map(|id| (*id, "open"));
         let keys = status
@@ -285,7 +288,7 @@ impl Page {
             .iter()
             .map(|(id, used)| ([("key", id.as_str()), ("use", *used)], 1))
             .collect();
-        put.labelled(
+        writer.write_labelled_gauge(
             "key_info",
             "Gossip encryption keys that this agent has loaded, with a constant value of 1. The \
              `key` label is the key ID. The `use` label is `seal` for the key that encrypts, and \
@@ -295,10 +298,14 @@ impl Page {
         let known = status.keys.known.iter();
         let known: Vec<_> = known.map(|it| (it.key.to_string(), it)).collect();
         let members = known.iter().flat_map(|(id, it)| {
-            [("seal", &it.seals), ("open", &it.opens)]
-                .map(|(used, names)| ([("key", id.as_str()), ("use", used)], integer(names.len())))
+            [("seal", &it.seals), ("open", &it.opens)].map(|(used, names)| {
+                (
+                    [("key", id.as_str()), ("use", used)],
+                    saturating_i64(names.len()),
+                )
+            })
         });
-        put.labelled(
+        writer.write_labelled_gauge(
             "key_members",
             "Number of live members that use each gossip encryption key. The `key` label is the \
              key ID. The `use` label is `seal` for encryption and `open` for decryption.",
@@ -306,11 +313,12 @@ impl Page {
         )
     }
 
-    /// Encodes the counters that the core and the gossip thread declare.
-    fn counted(&self, put: &mut Put<'_, '_>) -> Done {
+    /// Encodes the counters that the protocol core and the gossip thread declare. Counters of the
+    /// same family become one labelled metric.
+    fn encode_protocol_counters(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let all = &self.counted;
         for counter in all.iter().filter(|counter| counter.family.is_none()) {
-            put.count(counter.name, counter.help, counter.count)?;
+            writer.write_counter(counter.name, counter.help, counter.count)?;
         }
         let mut families: Vec<&str> = Vec::new();
         for family in all.iter().filter_map(|counter| counter.family) {
@@ -328,32 +336,32 @@ impl Page {
                     Some(([(family.label, family.value)], counter.count))
                 })
                 .collect();
-            put.counts(family.name, members[0].help, &counts)?;
+            writer.write_labelled_counter(family.name, members[0].help, &counts)?;
         }
         Ok(())
     }
 
-    fn timings(&self, put: &mut Put<'_, '_>) -> Done {
-        put.metric(
+    fn encode_timings(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+        writer.write_seconds_metric(
             "transition_to_table",
             "Time from a verdict change on the check's owner until the change is written to this \
              agent's table, in seconds. The measurement includes any clock offset between the two \
              servers.",
             &self.timings.transition_to_table,
         )?;
-        put.metric(
+        writer.write_seconds_metric(
             "takeover_gap",
             "Time from when a member was first suspected of having failed until this agent \
              published a verdict for a check that it took over from that member, in seconds.",
             &self.timings.takeover_gap,
         )?;
-        put.count_seconds(
+        writer.write_seconds_counter(
             "gossip_cpu",
             "CPU time used by the gossip thread, in seconds. If the thread uses more than 5% of \
              one core, the agent throttles replication over TCP.",
-            microseconds(self.status.gossip_cpu_us),
+            us_to_seconds(self.status.gossip_cpu_us),
         )?;
-        put.metric(
+        writer.write_seconds_metric(
             "gossip_turn",
             "Duration of each iteration of the gossip loop, in seconds. Messages from other \
              members wait while an iteration is running.",
@@ -362,16 +370,17 @@ impl Page {
     }
 }
 
-fn heartbeat_age(put: &mut Put<'_, '_>, age_ns: u64) -> Done {
-    put.seconds(
+fn encode_heartbeat_age(writer: &mut FamilyWriter<'_, '_>, age_ns: u64) -> EncodeResult {
+    writer.write_seconds_gauge(
         "table_heartbeat_age",
         "Time since this agent last updated the heartbeat of its shared-memory table, in seconds. \
          By default, proxies treat the table as stale after 3 seconds.",
-        nanoseconds(age_ns),
+        ns_to_seconds(age_ns),
     )
 }
 
-/// The only metric that is exported while the gossip thread is unresponsive.
+/// A reduced scrape result that is served while the gossip thread is unresponsive. It contains only
+/// the age of the table's heartbeat.
 #[derive(Debug)]
 pub(super) struct FallbackPage {
     heartbeat_age_ns: u64,
@@ -386,22 +395,22 @@ impl FallbackPage {
 }
 
 impl Collector for FallbackPage {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Done {
-        heartbeat_age(&mut Put(&mut encoder), self.heartbeat_age_ns)
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> EncodeResult {
+        encode_heartbeat_age(&mut FamilyWriter(&mut encoder), self.heartbeat_age_ns)
     }
 }
 
 impl Collector for Page {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Done {
-        let put = &mut Put(&mut encoder);
-        self.agent(put)?;
-        self.events(put)?;
-        self.members(put)?;
-        self.origins(put)?;
-        self.each_origin(put)?;
-        self.overrides(put)?;
-        self.probes(put)?;
-        self.timings(put)?;
-        self.counted(put)
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> EncodeResult {
+        let writer = &mut FamilyWriter(&mut encoder);
+        self.encode_agent_state(writer)?;
+        self.encode_event_delivery(writer)?;
+        self.encode_members(writer)?;
+        self.encode_origin_counts(writer)?;
+        self.encode_per_origin_series(writer)?;
+        self.encode_overrides(writer)?;
+        self.encode_probe_stats(writer)?;
+        self.encode_timings(writer)?;
+        self.encode_protocol_counters(writer)
     }
 }

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::ORIGIN_SERIES;
 
-/// The values that are exported for one origin.
+/// The label values and gauge values of one origin's per-origin metrics.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct OriginSeries {
     pub(super) name: String,
@@ -25,44 +25,55 @@ pub(super) struct OriginSeries {
     pub(super) latency_s: f64,
 }
 
-/// The origins that this member exports, and the number that exceeded the limit.
+/// The per-origin series that this member exports, and the number of origins that were omitted
+/// because of the limit [`ORIGIN_SERIES`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct AllSeries {
+pub(super) struct ExportedOrigins {
     pub(super) shown: Vec<OriginSeries>,
     pub(super) left_out: usize,
     /// The reference addresses, which are exported whatever their verdict is.
     pub(super) references: Vec<OriginSeries>,
 }
 
-/// Decides which origins this member exports.
+/// Selects the origins whose per-origin metrics this member exports.
 #[derive(Debug)]
-pub(super) struct Speaker<'a> {
+pub(super) struct ExportSelector<'a> {
     me: NodeId,
     /// The alive members, sorted so that every member computes the same order.
-    living: Vec<NodeId>,
+    live_members: Vec<NodeId>,
     references: HashSet<&'a str>,
 }
 
-impl AllSeries {
+impl ExportedOrigins {
     /// Reads the origins that this member exports from the table.
-    pub(super) fn read(reader: &Reader, speaker: &Speaker<'_>, chosen: &Chosen) -> Self {
-        Self::of(reader.entries(), speaker, chosen)
+    pub(super) fn from_table(
+        reader: &Reader,
+        selector: &ExportSelector<'_>,
+        chosen: &Chosen,
+    ) -> Self {
+        Self::from_entries(reader.entries(), selector, chosen)
     }
 
-    fn of(entries: Vec<(Vec<u8>, Entry)>, speaker: &Speaker<'_>, chosen: &Chosen) -> Self {
+    fn from_entries(
+        entries: Vec<(Vec<u8>, Entry)>,
+        selector: &ExportSelector<'_>,
+        chosen: &Chosen,
+    ) -> Self {
         let mut origins = Self::default();
         let mut wanted = Vec::new();
         for (name, entry) in entries {
             let Ok(name) = String::from_utf8(name) else {
                 continue;
             };
-            if !speaker.shows(&name, &entry) {
+            if !selector.is_exported_here(&name, &entry) {
                 continue;
             }
-            if speaker.references.contains(name.as_str()) {
-                origins.references.push(OriginSeries::of(name, &entry));
+            if selector.references.contains(name.as_str()) {
+                origins
+                    .references
+                    .push(OriginSeries::from_entry(name, &entry));
             } else if entry.verdict != TableVerdict::Up || chosen.has(&name) {
-                wanted.push(OriginSeries::of(name, &entry));
+                wanted.push(OriginSeries::from_entry(name, &entry));
             }
         }
         // Down origins sort first, and the name keeps the selection stable between scrapes.
@@ -75,33 +86,33 @@ impl AllSeries {
 }
 
 impl OriginSeries {
-    fn of(name: String, entry: &Entry) -> Self {
+    fn from_entry(name: String, entry: &Entry) -> Self {
         Self {
             name,
             verdict: entry.verdict.as_str(),
             reason: entry.reason.key(),
-            since_s: seconds(entry.since_ms, 1e3),
-            latency_s: seconds(u64::from(entry.latency_us), 1e6),
+            since_s: to_seconds(entry.since_ms, 1e3),
+            latency_s: to_seconds(u64::from(entry.latency_us), 1e6),
         }
     }
 }
 
-impl<'a> Speaker<'a> {
-    pub(super) fn of(me: NodeId, status: &'a Status) -> Self {
-        let living = status.members.iter().filter(|it| it.state == "alive");
-        let mut living: Vec<_> = living.map(|it| NodeId::of_name(&it.name)).collect();
-        living.sort_unstable();
+impl<'a> ExportSelector<'a> {
+    pub(super) fn new(me: NodeId, status: &'a Status) -> Self {
+        let live_members = status.members.iter().filter(|it| it.state == "alive");
+        let mut live_members: Vec<_> = live_members.map(|it| NodeId::of_name(&it.name)).collect();
+        live_members.sort_unstable();
         Self {
             me,
-            living,
+            live_members,
             references: status.references.iter().map(String::as_str).collect(),
         }
     }
 
     /// Returns whether this member exports the origin. If no member has measured the origin, every
     /// member lists itself as the owner, and a hash of `name` selects one of them.
-    fn shows(&self, name: &str, entry: &Entry) -> bool {
-        const SAID_BY_ALL: [Unmeasured; 4] = [
+    fn is_exported_here(&self, name: &str, entry: &Entry) -> bool {
+        const OWNERLESS_REASONS: [Unmeasured; 4] = [
             Unmeasured::NotYet,
             Unmeasured::Denied,
             Unmeasured::NoWay,
@@ -110,16 +121,20 @@ impl<'a> Speaker<'a> {
         if entry.owner != Some(self.me) {
             return false;
         }
-        if self.living.is_empty() || SAID_BY_ALL.iter().all(|it| it.cause() != entry.reason) {
+        if self.live_members.is_empty()
+            || OWNERLESS_REASONS
+                .iter()
+                .all(|it| it.cause() != entry.reason)
+        {
             return true;
         }
-        let turn = xxh3_64(name.as_bytes()) % self.living.len() as u64;
-        usize::try_from(turn).is_ok_and(|turn| self.living[turn] == self.me)
+        let index = xxh3_64(name.as_bytes()) % self.live_members.len() as u64;
+        usize::try_from(index).is_ok_and(|index| self.live_members[index] == self.me)
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "times of this century fit")]
-fn seconds(count: u64, per_second: f64) -> f64 {
+fn to_seconds(count: u64, per_second: f64) -> f64 {
     count as f64 / per_second
 }
 
@@ -133,7 +148,7 @@ mod tests {
 
     const ME: NodeId = NodeId(1);
 
-    fn entry(verdict: TableVerdict, reason: Cause, owner: NodeId) -> Entry {
+    fn table_entry(verdict: TableVerdict, reason: Cause, owner: NodeId) -> Entry {
         Entry {
             verdict,
             flags: Flags::NONE,
@@ -144,25 +159,34 @@ mod tests {
         }
     }
 
-    /// A member of a POP of these, where one name is a reference's.
-    fn speaker(me: NodeId, living: &[NodeId]) -> Speaker<'static> {
-        Speaker {
+    /// Returns the selector of the member `me` in a POP of `live_members`, with the reference
+    /// address "world-1".
+    fn test_selector(me: NodeId, live_members: &[NodeId]) -> ExportSelector<'static> {
+        ExportSelector {
             me,
-            living: living.to_vec(),
+            live_members: live_members.to_vec(),
             references: HashSet::from(["world-1"]),
         }
     }
 
     #[test]
-    fn what_nobody_can_measure_is_shown_by_one_of_all() {
+    fn unmeasured_origin_is_exported_by_exactly_one_member() {
         let members = [1, 2, 3].map(NodeId);
         let mut shown = Vec::new();
         for me in members {
-            let no_way = entry(TableVerdict::Unknown, Unmeasured::NoWay.cause(), me);
+            let no_way = table_entry(TableVerdict::Unknown, Unmeasured::NoWay.cause(), me);
             let all = (0..100).map(|n| (format!("o{n}").into_bytes(), no_way));
-            let of = AllSeries::of(all.collect(), &speaker(me, &members), &Chosen::default());
-            assert!((10..60).contains(&of.shown.len()), "{}", of.shown.len());
-            shown.extend(of.shown.into_iter().map(|it| it.name));
+            let exported = ExportedOrigins::from_entries(
+                all.collect(),
+                &test_selector(me, &members),
+                &Chosen::default(),
+            );
+            assert!(
+                (10..60).contains(&exported.shown.len()),
+                "{}",
+                exported.shown.len()
+            );
+            shown.extend(exported.shown.into_iter().map(|it| it.name));
         }
         shown.sort_unstable();
         shown.dedup();
@@ -170,29 +194,40 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_no_origin() {
-        let down = entry(TableVerdict::Down, Reason::ConnectTimeout.cause(), ME);
+    fn reference_addresses_are_exported_separately() {
+        let down = table_entry(TableVerdict::Down, Reason::ConnectTimeout.cause(), ME);
         let entries = ["shop", "world-1"].map(|name| (name.as_bytes().to_vec(), down));
-        let of = AllSeries::of(entries.to_vec(), &speaker(ME, &[ME]), &Chosen::default());
-        assert_eq!((&*of.shown[0].name, of.shown.len()), ("shop", 1));
+        let exported = ExportedOrigins::from_entries(
+            entries.to_vec(),
+            &test_selector(ME, &[ME]),
+            &Chosen::default(),
+        );
         assert_eq!(
-            (&*of.references[0].name, of.references.len()),
+            (&*exported.shown[0].name, exported.shown.len()),
+            ("shop", 1)
+        );
+        assert_eq!(
+            (&*exported.references[0].name, exported.references.len()),
             ("world-1", 1)
         );
     }
 
     #[test]
-    fn only_ones_own_trouble_and_what_was_chosen_has_series() {
+    fn only_owned_origins_that_are_not_up_or_are_selected_have_series() {
         let refused = Reason::ConnectRefused.cause();
         let entries = [
-            ("up", entry(TableVerdict::Up, Cause::PASSED, ME)),
-            ("chosen", entry(TableVerdict::Up, Cause::PASSED, ME)),
-            ("down", entry(TableVerdict::Down, refused, ME)),
-            ("elsewhere", entry(TableVerdict::Down, refused, NodeId(2))),
+            ("up", table_entry(TableVerdict::Up, Cause::PASSED, ME)),
+            ("chosen", table_entry(TableVerdict::Up, Cause::PASSED, ME)),
+            ("down", table_entry(TableVerdict::Down, refused, ME)),
+            (
+                "elsewhere",
+                table_entry(TableVerdict::Down, refused, NodeId(2)),
+            ),
         ];
         let entries = entries.map(|(name, entry)| (name.as_bytes().to_vec(), entry));
         let chosen = Chosen(vec![Pattern::new("ch*").unwrap()]);
-        let origins = AllSeries::of(entries.to_vec(), &speaker(ME, &[ME]), &chosen);
+        let origins =
+            ExportedOrigins::from_entries(entries.to_vec(), &test_selector(ME, &[ME]), &chosen);
         let names: Vec<_> = origins.shown.iter().map(|origin| &origin.name).collect();
         assert_eq!(names, ["down", "chosen"]);
         assert_eq!(origins.shown[0].reason, "connect_refused");
@@ -200,10 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_series_is_bounded_and_what_is_left_out_is_counted() {
-        let down = entry(TableVerdict::Down, Cause::from_code(1), ME);
+    fn series_beyond_the_limit_are_omitted_and_counted() {
+        let down = table_entry(TableVerdict::Down, Cause::from_code(1), ME);
         let entries = (0..ORIGIN_SERIES + 7).map(|n| (format!("o{n}").into_bytes(), down));
-        let origins = AllSeries::of(entries.collect(), &speaker(ME, &[ME]), &Chosen::default());
+        let origins = ExportedOrigins::from_entries(
+            entries.collect(),
+            &test_selector(ME, &[ME]),
+            &Chosen::default(),
+        );
         assert_eq!((origins.shown.len(), origins.left_out), (ORIGIN_SERIES, 7));
     }
 }

@@ -13,7 +13,7 @@ pub(super) fn wants_open_metrics(accept: &[u8]) -> bool {
 }
 
 /// Converts `page` from OpenMetrics to version 0.0.4 of the Prometheus text format.
-pub(super) fn to_prometheus(page: &str) -> String {
+pub(super) fn to_prometheus_text(page: &str) -> String {
     let counters: HashSet<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
@@ -21,12 +21,12 @@ pub(super) fn to_prometheus(page: &str) -> String {
     let mut text = String::with_capacity(page.len());
     for line in page.lines() {
         let mut words = line.splitn(4, ' ');
-        let (hash, what, name) = (words.next(), words.next(), words.next());
-        match (hash, what, name) {
+        let (hash, keyword, name) = (words.next(), words.next(), words.next());
+        match (hash, keyword, name) {
             (Some("#"), Some("EOF" | "UNIT"), _) => continue,
-            (Some("#"), Some(what), Some(name)) if counters.contains(name) => {
+            (Some("#"), Some(keyword), Some(name)) if counters.contains(name) => {
                 let rest = words.next().unwrap_or_default();
-                text.push_str(&format!("# {what} {name}_total {rest}"));
+                text.push_str(&format!("# {keyword} {name}_total {rest}"));
             }
             _ => text.push_str(line),
         }
@@ -40,12 +40,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_get_their_samples_name_and_what_is_open_metrics_goes() {
+    fn conversion_appends_total_to_counters_and_drops_open_metrics_lines() {
         let page = "# HELP a A.\n# TYPE a counter\na_total{b=\"c\"} 1\n# HELP d_seconds D.\n\
                     # TYPE d_seconds gauge\n# UNIT d_seconds seconds\nd_seconds 2\n# EOF\n";
         let expected = "# HELP a_total A.\n# TYPE a_total counter\na_total{b=\"c\"} 1\n\
                         # HELP d_seconds D.\n# TYPE d_seconds gauge\nd_seconds 2\n";
-        assert_eq!(to_prometheus(page), expected);
+        assert_eq!(to_prometheus_text(page), expected);
         assert!(wants_open_metrics(
             b"text/plain, application/openmetrics-text;q=0.9"
         ));

@@ -2,13 +2,13 @@
 
 use super::Page;
 use crate::clock;
-use crate::metrics::put::{Done, Put, milliseconds};
 use crate::metrics::series::OriginSeries;
+use crate::metrics::writer::{EncodeResult, FamilyWriter, ms_to_seconds};
 
 impl Page {
-    pub(super) fn origins(&self, put: &mut Put<'_, '_>) -> Done {
+    pub(super) fn encode_origin_counts(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let status = &self.status;
-        put.gauges(&[
+        writer.write_gauges(&[
             (
                 "origins",
                 "Number of origins that are configured on this agent.",
@@ -67,7 +67,7 @@ impl Page {
             ("unknown", status.unknown),
             ("draining", status.origins_draining),
         ];
-        put.by_label(
+        writer.write_gauge_by_label(
             "origins_by_verdict",
             "Number of origins with each verdict in this agent's table. The `verdict` label is \
              `up`, `down`, `unknown` or `draining`.",
@@ -77,35 +77,38 @@ impl Page {
     }
 
     /// Encodes the series of the origins that are not Up or that match `metrics.origins`.
-    pub(super) fn each_origin(&self, put: &mut Put<'_, '_>) -> Done {
+    pub(super) fn encode_per_origin_series(
+        &self,
+        writer: &mut FamilyWriter<'_, '_>,
+    ) -> EncodeResult {
         let status = &self.status;
         let shown = &self.origins.shown;
-        put.labelled(
+        writer.write_labelled_gauge(
             "origin_verdict",
             "Current verdict of an origin that is not Up or that matches `metrics.origins`, with a \
              constant value of 1. The labels are the origin's name, its verdict and the reason \
              key. Normally only the member that decided the verdict exports the series.",
-            &verdicts_of("origin", shown),
+            &verdict_series("origin", shown),
         )?;
-        put.labelled(
+        writer.write_labelled_gauge(
             "reference_verdict",
             "Current verdict of a reference address, which the POP probes to test its own uplink, \
              with a constant value of 1. The labels are the reference address's name, its verdict \
              and the reason key. Only the member that probes the address exports the series.",
-            &verdicts_of("reference", &self.origins.references),
+            &verdict_series("reference", &self.origins.references),
         )?;
         let by_origin = |value: fn(&OriginSeries) -> f64| -> Vec<_> {
             let each = shown.iter();
             each.map(|origin| ([("origin", origin.name.as_str())], value(origin)))
                 .collect()
         };
-        put.labelled_seconds(
+        writer.write_labelled_seconds_gauge(
             "origin_since_timestamp",
             "Unix time at which the origin's verdict last changed, for each origin in \
              `watchfire_origin_verdict`. The `origin` label is the origin's name.",
             &by_origin(|origin| origin.since_s),
         )?;
-        put.labelled_seconds(
+        writer.write_labelled_seconds_gauge(
             "origin_probe_latency",
             "Duration of the probe that last updated the origin's table entry, in seconds, for \
              each origin in `watchfire_origin_verdict`. The `origin` label is the origin's name.",
@@ -114,16 +117,16 @@ impl Page {
         let certificates: Vec<_> = status
             .certificates
             .iter()
-            .map(|(origin, ends_ms)| ([("origin", origin.as_str())], milliseconds(*ends_ms)))
+            .map(|(origin, ends_ms)| ([("origin", origin.as_str())], ms_to_seconds(*ends_ms)))
             .collect();
-        put.labelled_seconds(
+        writer.write_labelled_seconds_gauge(
             "origin_certificate_expiry_timestamp",
             "Unix time at which the origin's TLS certificate expires, according to the last full \
              handshake. The `origin` label is the origin's name. Each agent exports the origins \
              that it probes, starting with the earliest expiry.",
             &certificates,
         )?;
-        put.gauges(&[(
+        writer.write_gauges(&[(
             "origin_certificates_left_out",
             "Number of checks whose certificate expiry is not exported because this agent has \
              reached its limit on exported origins.",
@@ -131,18 +134,18 @@ impl Page {
         )])
     }
 
-    pub(super) fn overrides(&self, put: &mut Put<'_, '_>) -> Done {
+    pub(super) fn encode_overrides(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let overrides = &self.status.overrides;
-        let in_force = overrides.in_force.iter();
-        let in_force: Vec<_> = in_force.map(|(op, count)| (op.as_str(), *count)).collect();
-        put.by_label(
+        let active = overrides.in_force.iter();
+        let active: Vec<_> = active.map(|(op, count)| (op.as_str(), *count)).collect();
+        writer.write_gauge_by_label(
             "overrides",
             "Number of active overrides of origins in the POP. The `op` label is the state that \
              the override sets: `up`, `down` or `drain`.",
             "op",
-            &in_force,
+            &active,
         )?;
-        put.gauges(&[
+        writer.write_gauges(&[
             (
                 "origins_forced",
                 "Number of origins on this agent whose verdict is set by an operator's override.",
@@ -169,17 +172,17 @@ impl Page {
         ])?;
         let now_ms = overrides.pop_ms.unwrap_or_else(clock::wall_ms);
         let oldest = overrides.oldest_ms;
-        put.seconds(
+        writer.write_seconds_gauge(
             "override_oldest_age",
             "Age of the oldest active override or freeze, in seconds, or 0 if none is active.",
-            milliseconds(oldest.map_or(0, |at| now_ms.saturating_sub(at))),
+            ms_to_seconds(oldest.map_or(0, |at| now_ms.saturating_sub(at))),
         )?;
         // The series is absent if no override expires.
         let ends = overrides.next_end_ms.into_iter();
         let ends: Vec<_> = ends
-            .map(|end| ([("of", "next")], milliseconds(end.saturating_sub(now_ms))))
+            .map(|end| ([("of", "next")], ms_to_seconds(end.saturating_sub(now_ms))))
             .collect();
-        put.labelled_seconds(
+        writer.write_labelled_seconds_gauge(
             "override_end",
             "Time until the next override, freeze or eviction expires, in seconds. The `of` label \
              is always `next`. The series is absent if nothing has an expiry time.",
@@ -188,12 +191,13 @@ impl Page {
     }
 }
 
-type Verdicts<'a> = Vec<([(&'a str, &'a str); 3], i64)>;
+type VerdictSeries<'a> = Vec<([(&'a str, &'a str); 3], i64)>;
 
-/// Returns one series for each of `all`, with its name in the label `what`.
-fn verdicts_of<'a>(what: &'a str, all: &'a [OriginSeries]) -> Verdicts<'a> {
+/// Returns one series with the value 1 for each origin in `all`. Its labels are the origin's name
+/// (under the key `name_label`), verdict and reason.
+fn verdict_series<'a>(name_label: &'a str, all: &'a [OriginSeries]) -> VerdictSeries<'a> {
     let labels = |it: &'a OriginSeries| {
-        let name = (what, it.name.as_str());
+        let name = (name_label, it.name.as_str());
         [name, ("verdict", it.verdict), ("reason", it.reason)]
     };
     all.iter().map(|it| (labels(it), 1)).collect()

@@ -4,10 +4,10 @@ use watchfire_probe::KIND_KEYS;
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::Page;
-use crate::metrics::put::{Done, Put, Timed, microseconds};
+use crate::metrics::writer::{EncodeResult, FamilyWriter, LabelledHistogram, us_to_seconds};
 
 impl Page {
-    pub(super) fn probes(&self, put: &mut Put<'_, '_>) -> Done {
+    pub(super) fn encode_probe_stats(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let stats = &self.stats;
         let mut outcomes = Vec::new();
         for (&reason, &count) in Reason::ALL.iter().zip(&stats.by_reason) {
@@ -24,17 +24,17 @@ impl Page {
                 count,
             ));
         }
-        put.counts(
+        writer.write_labelled_counter(
             "probes",
             "Probes that this agent has finished. The `result` label is `pass`, `fail` or \
              `not_measured`, and the `outcome` label is the reason key, such as `connect_refused`.",
             &outcomes,
         )?;
         for counter in crate::gossip::status::of_stats(stats) {
-            put.count(counter.name, counter.help, counter.count)?;
+            writer.write_counter(counter.name, counter.help, counter.count)?;
         }
         let gauge = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-        put.gauges(&[
+        writer.write_gauges(&[
             (
                 "probe_slots",
                 "Number of concurrency slots in use by running probes, closing connections and \
@@ -52,24 +52,24 @@ impl Page {
                 gauge(stats.waiting),
             ),
         ])?;
-        put.ratio(
+        writer.write_ratio_gauge(
             "probe_interval_stretch_ratio",
             "Factor by which this agent currently stretches all probe intervals because it is \
              overloaded. The value is 1 while the agent is on schedule.",
             f64::from(self.status.interval_stretch_percent) / 100.0,
         )?;
-        put.count_seconds(
+        writer.write_seconds_counter(
             "probe_cpu",
             "CPU time used by the probe threads, in seconds.",
-            microseconds(self.cpu_us),
+            us_to_seconds(self.cpu_us),
         )?;
-        put.histogram(
+        writer.write_histograms(
             "probe_lateness",
             "Delay between the scheduled and the actual start of each probe, in seconds.",
             &[([], &stats.lateness_us)],
         )?;
-        let phases = self.phases();
-        put.histogram(
+        let phases = self.phase_histograms();
+        writer.write_histograms(
             "probe_duration",
             "Time from the start of a probe to the end of each of its phases, in seconds. The \
              `kind` label is the check's kind, and the `phase` label is `connect`, `tls`, \
@@ -78,8 +78,9 @@ impl Page {
         )
     }
 
-    /// Returns the histograms of the kinds and phases that have recorded at least one probe.
-    fn phases(&self) -> Vec<Timed<'_, 2>> {
+    /// Returns the duration histogram of each check kind and probe phase that has at least one
+    /// sample.
+    fn phase_histograms(&self) -> Vec<LabelledHistogram<'_, 2>> {
         let mut phases = Vec::new();
         for (kind, times) in KIND_KEYS.iter().zip(&self.stats.kinds) {
             for (phase, times) in [

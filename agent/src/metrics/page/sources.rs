@@ -2,30 +2,33 @@
 
 use watchfire_api::SourceStatus;
 
-use crate::metrics::put::{Done, Put, integer, milliseconds};
+use crate::metrics::writer::{EncodeResult, FamilyWriter, ms_to_seconds, saturating_i64};
 
-pub(super) fn encode(sources: &[SourceStatus], put: &mut Put<'_, '_>) -> Done {
-    put.labelled(
+pub(super) fn encode_sources(
+    sources: &[SourceStatus],
+    writer: &mut FamilyWriter<'_, '_>,
+) -> EncodeResult {
+    writer.write_labelled_gauge(
         "source_origins",
         "Number of active origins that came from a polled source. The `source` label is `remote` \
          for the control plane, or the kind and socket of a followed proxy.",
-        &series(sources, |it| integer(it.origins)),
+        &series_per_source(sources, |it| saturating_i64(it.origins)),
     )?;
-    put.labelled(
+    writer.write_labelled_gauge(
         "source_targets_skipped",
         "Number of targets or servers in the last valid response of a polled source that did not \
          become origins. `watchfire status` shows the causes.",
-        &series(sources, |it| integer(it.skipped)),
+        &series_per_source(sources, |it| saturating_i64(it.skipped)),
     )?;
-    put.labelled_seconds(
+    writer.write_labelled_seconds_gauge(
         "source_fetched_timestamp",
         "Unix time of the last successful fetch from a polled source, or 0 if no fetch has \
          succeeded since the agent started.",
-        &series(sources, |it| milliseconds(it.answered_ms.unwrap_or(0))),
+        &series_per_source(sources, |it| ms_to_seconds(it.answered_ms.unwrap_or(0))),
     )
 }
 
-fn series<V>(
+fn series_per_source<V>(
     sources: &[SourceStatus],
     value: impl Fn(&SourceStatus) -> V,
 ) -> Vec<([(&'static str, &str); 1], V)> {

@@ -19,140 +19,154 @@ const BUCKETS_US: [u64; 16] = [
     1_000_000, 2_500_000, 5_000_000, 10_000_000,
 ];
 
-pub(super) type Done = Result<(), fmt::Error>;
+pub(super) type EncodeResult = Result<(), fmt::Error>;
 
 /// The label names and values of one series.
 pub(super) type Labels<'a, const N: usize> = [(&'a str, &'a str); N];
 
-/// A histogram with its labels.
-pub(super) type Timed<'a, const N: usize> = (Labels<'a, N>, &'a Histogram<u64>);
+/// The labels of one series, and its histogram of durations in microseconds.
+pub(super) type LabelledHistogram<'a, const N: usize> = (Labels<'a, N>, &'a Histogram<u64>);
 
-/// Encodes metric families.
-pub(super) struct Put<'a, 'b>(pub(super) &'a mut DescriptorEncoder<'b>);
+/// A wrapper around the Prometheus encoder that writes one whole metric family per call.
+pub(super) struct FamilyWriter<'a, 'b>(pub(super) &'a mut DescriptorEncoder<'b>);
 
-impl Put<'_, '_> {
-    fn family(
+impl FamilyWriter<'_, '_> {
+    fn write_family(
         &mut self,
         name: &str,
         help: &str,
         unit: Option<&Unit>,
         kind: MetricType,
-        write: impl FnOnce(MetricEncoder<'_>) -> Done,
-    ) -> Done {
+        write: impl FnOnce(MetricEncoder<'_>) -> EncodeResult,
+    ) -> EncodeResult {
         write(self.0.encode_descriptor(name, help.trim(), unit, kind)?)
     }
 
-    pub(super) fn gauges(&mut self, gauges: &[(&str, &str, usize)]) -> Done {
+    pub(super) fn write_gauges(&mut self, gauges: &[(&str, &str, usize)]) -> EncodeResult {
         for (name, help, value) in gauges {
-            let metric = ConstGauge::new(integer(*value));
-            self.family(name, help, None, MetricType::Gauge, |to| metric.encode(to))?;
+            let metric = ConstGauge::new(saturating_i64(*value));
+            self.write_family(name, help, None, MetricType::Gauge, |encoder| {
+                metric.encode(encoder)
+            })?;
         }
         Ok(())
     }
 
-    pub(super) fn by_label(
+    pub(super) fn write_gauge_by_label(
         &mut self,
         name: &str,
         help: &str,
         label: &str,
         values: &[(&str, usize)],
-    ) -> Done {
+    ) -> EncodeResult {
         let values: Vec<_> = values
             .iter()
-            .map(|(value, count)| ([(label, *value)], integer(*count)))
+            .map(|(value, count)| ([(label, *value)], saturating_i64(*count)))
             .collect();
-        self.labelled(name, help, &values)
+        self.write_labelled_gauge(name, help, &values)
     }
 
-    pub(super) fn labelled<const N: usize>(
+    pub(super) fn write_labelled_gauge<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
         values: &[(Labels<'_, N>, i64)],
-    ) -> Done {
-        self.gauges_of(name, help, None, values)
+    ) -> EncodeResult {
+        self.write_gauge_family(name, help, None, values)
     }
 
-    pub(super) fn labelled_seconds<const N: usize>(
+    pub(super) fn write_labelled_seconds_gauge<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
         values: &[(Labels<'_, N>, f64)],
-    ) -> Done {
-        self.gauges_of(name, help, Some(&Unit::Seconds), values)
+    ) -> EncodeResult {
+        self.write_gauge_family(name, help, Some(&Unit::Seconds), values)
     }
 
-    fn gauges_of<const N: usize, V: EncodeGaugeValue + Copy>(
+    fn write_gauge_family<const N: usize, V: EncodeGaugeValue + Copy>(
         &mut self,
         name: &str,
         help: &str,
         unit: Option<&Unit>,
         values: &[(Labels<'_, N>, V)],
-    ) -> Done
+    ) -> EncodeResult
     where
         ConstGauge<V>: EncodeMetric,
     {
-        self.family(name, help, unit, MetricType::Gauge, |mut to| {
+        self.write_family(name, help, unit, MetricType::Gauge, |mut encoder| {
             for (labels, value) in values {
-                ConstGauge::new(*value).encode(to.encode_family(labels)?)?;
+                ConstGauge::new(*value).encode(encoder.encode_family(labels)?)?;
             }
             Ok(())
         })
     }
 
-    pub(super) fn seconds(&mut self, name: &str, help: &str, value: f64) -> Done {
+    pub(super) fn write_seconds_gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: f64,
+    ) -> EncodeResult {
         let unit = Some(&Unit::Seconds);
-        self.family(name, help, unit, MetricType::Gauge, |to| {
-            ConstGauge::new(value).encode(to)
+        self.write_family(name, help, unit, MetricType::Gauge, |encoder| {
+            ConstGauge::new(value).encode(encoder)
         })
     }
 
-    pub(super) fn ratio(&mut self, name: &str, help: &str, value: f64) -> Done {
-        self.family(name, help, None, MetricType::Gauge, |to| {
-            ConstGauge::new(value).encode(to)
+    pub(super) fn write_ratio_gauge(&mut self, name: &str, help: &str, value: f64) -> EncodeResult {
+        self.write_family(name, help, None, MetricType::Gauge, |encoder| {
+            ConstGauge::new(value).encode(encoder)
         })
     }
 
-    pub(super) fn count(&mut self, name: &str, help: &str, count: u64) -> Done {
-        self.family(name, help, None, MetricType::Counter, |to| {
-            ConstCounter::new(count).encode(to)
+    pub(super) fn write_counter(&mut self, name: &str, help: &str, count: u64) -> EncodeResult {
+        self.write_family(name, help, None, MetricType::Counter, |encoder| {
+            ConstCounter::new(count).encode(encoder)
         })
     }
 
-    pub(super) fn count_seconds(&mut self, name: &str, help: &str, count: f64) -> Done {
+    pub(super) fn write_seconds_counter(
+        &mut self,
+        name: &str,
+        help: &str,
+        count: f64,
+    ) -> EncodeResult {
         let unit = Some(&Unit::Seconds);
-        self.family(name, help, unit, MetricType::Counter, |to| {
-            ConstCounter::new(count).encode(to)
+        self.write_family(name, help, unit, MetricType::Counter, |encoder| {
+            ConstCounter::new(count).encode(encoder)
         })
     }
 
-    pub(super) fn counts<const N: usize>(
+    pub(super) fn write_labelled_counter<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
         counts: &[(Labels<'_, N>, u64)],
-    ) -> Done {
-        self.family(name, help, None, MetricType::Counter, |mut to| {
+    ) -> EncodeResult {
+        self.write_family(name, help, None, MetricType::Counter, |mut encoder| {
             for (labels, count) in counts {
-                ConstCounter::new(*count).encode(to.encode_family(labels)?)?;
+                ConstCounter::new(*count).encode(encoder.encode_family(labels)?)?;
             }
             Ok(())
         })
     }
 
-    /// Encodes histograms of microseconds in seconds, with both classic and native buckets.
-    pub(super) fn histogram<const N: usize>(
+    /// Writes a histogram family with both classic and native buckets. The values in `histograms`
+    /// are in microseconds and are exported in seconds.
+    pub(super) fn write_histograms<const N: usize>(
         &mut self,
         name: &str,
         help: &str,
-        of: &[Timed<'_, N>],
-    ) -> Done {
+        histograms: &[LabelledHistogram<'_, N>],
+    ) -> EncodeResult {
         let unit = Some(&Unit::Seconds);
-        self.family(name, help, unit, MetricType::Histogram, |mut to| {
-            for (labels, times) in of {
-                let (sum, buckets) = buckets(times);
+        self.write_family(name, help, unit, MetricType::Histogram, |mut encoder| {
+            for (labels, times) in histograms {
+                let (sum, buckets) = sum_and_classic_buckets(times);
                 let native = NativeBuckets::new(times);
-                to.encode_family(labels)?
+                encoder
+                    .encode_family(labels)?
                     .encode_histogram_with_native::<NoLabelSet>(
                         sum,
                         times.len(),
@@ -165,48 +179,53 @@ impl Put<'_, '_> {
         })
     }
 
-    pub(super) fn metric(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> Done {
+    pub(super) fn write_seconds_metric(
+        &mut self,
+        name: &str,
+        help: &str,
+        metric: &impl EncodeMetric,
+    ) -> EncodeResult {
         let unit = Some(&Unit::Seconds);
-        self.family(name, help, unit, metric.metric_type(), |to| {
-            metric.encode(to)
+        self.write_family(name, help, unit, metric.metric_type(), |encoder| {
+            metric.encode(encoder)
         })
     }
 }
 
-/// Returns the sum in seconds, accurate to 1%, and the bound and count of each classic bucket.
-/// Each recorded value counts as the midpoint of its range in `times`.
-fn buckets(times: &Histogram<u64>) -> (f64, Vec<(f64, u64)>) {
+/// Returns the sum of `times` in seconds, accurate to 1%, and the upper bound and count of each
+/// classic Prometheus bucket. Each recorded value counts as the midpoint of its HdrHistogram range.
+fn sum_and_classic_buckets(times: &Histogram<u64>) -> (f64, Vec<(f64, u64)>) {
     let mut counts = [0; BUCKETS_US.len() + 1];
     let mut sum_us = 0.0;
     for step in times.iter_recorded() {
         let value = times.median_equivalent(step.value_iterated_to());
         let bucket = BUCKETS_US.partition_point(|bound| *bound < value);
         counts[bucket] += step.count_at_value();
-        sum_us += whole(value) * whole(step.count_at_value());
+        sum_us += u64_to_f64(value) * u64_to_f64(step.count_at_value());
     }
-    let bounds = BUCKETS_US.iter().map(|bound| microseconds(*bound));
+    let bounds = BUCKETS_US.iter().map(|bound| us_to_seconds(*bound));
     let bounds = bounds.chain([f64::INFINITY]);
     (sum_us / 1e6, bounds.zip(counts).collect())
 }
 
-pub(super) fn integer(value: usize) -> i64 {
+pub(super) fn saturating_i64(value: usize) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-pub(super) fn milliseconds(count: u64) -> f64 {
-    whole(count) / 1e3
+pub(super) fn ms_to_seconds(count: u64) -> f64 {
+    u64_to_f64(count) / 1e3
 }
 
-pub(super) fn microseconds(count: u64) -> f64 {
-    whole(count) / 1e6
+pub(super) fn us_to_seconds(count: u64) -> f64 {
+    u64_to_f64(count) / 1e6
 }
 
-pub(super) fn nanoseconds(count: u64) -> f64 {
-    whole(count) / 1e9
+pub(super) fn ns_to_seconds(count: u64) -> f64 {
+    u64_to_f64(count) / 1e9
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the first 15 digits are enough")]
-pub(super) const fn whole(count: u64) -> f64 {
+pub(super) const fn u64_to_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -224,18 +243,18 @@ mod tests {
     struct Sample;
 
     impl Collector for Sample {
-        fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Done {
+        fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> EncodeResult {
             let mut times = Histogram::new_with_bounds(1, 60_000_000, 2).unwrap();
             for us in [1, 480_000, 480_000, 20_000_000] {
                 times.record(us).unwrap();
             }
-            let mut put = Put(&mut encoder);
-            put.counts("a", "A.", &[([("origin", NAME)], 2)])?;
-            put.histogram("b", "B.", &[([("kind", "tcp")], &times)])
+            let mut writer = FamilyWriter(&mut encoder);
+            writer.write_labelled_counter("a", "A.", &[([("origin", NAME)], 2)])?;
+            writer.write_histograms("b", "B.", &[([("kind", "tcp")], &times)])
         }
     }
 
-    fn registry() -> Registry {
+    fn sample_registry() -> Registry {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(Sample));
         registry
@@ -244,7 +263,7 @@ mod tests {
     #[test]
     fn text_escapes_label_values_once_and_has_an_infinite_bucket() {
         let mut page = String::new();
-        text::encode(&mut page, &registry()).unwrap();
+        text::encode(&mut page, &sample_registry()).unwrap();
         assert!(
             page.contains(r#"a_total{origin="a\"},b=\\\n"} 2"#),
             "{page}"
@@ -258,7 +277,7 @@ mod tests {
 
     #[test]
     fn protobuf_has_raw_label_values_and_both_kinds_of_buckets() {
-        let families = prometheus_protobuf::encode(&registry()).unwrap();
+        let families = prometheus_protobuf::encode(&sample_registry()).unwrap();
         let names: Vec<_> = families.iter().map(|it| it.name.as_str()).collect();
         assert_eq!(names, ["a_total", "b_seconds"]);
         assert_eq!(families[0].metric[0].label[0].value, NAME);
@@ -277,12 +296,12 @@ mod tests {
     }
 
     #[test]
-    fn buckets_hold_what_was_recorded_and_the_sum_is_right_to_a_percent() {
+    fn buckets_count_all_values_and_the_sum_is_within_one_percent() {
         let mut times = Histogram::new_with_bounds(1, 60_000_000, 2).unwrap();
         for us in [50, 100, 101, 3_000, 20_000_000] {
             times.record(us).unwrap();
         }
-        let (sum, buckets) = buckets(&times);
+        let (sum, buckets) = sum_and_classic_buckets(&times);
         assert_eq!(buckets.iter().map(|(_, count)| count).sum::<u64>(), 5);
         assert_eq!(buckets[0], (0.000_1, 2));
         assert_eq!(buckets[1].1, 1);
