@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::answer::{Failure, Format, print_json};
-use crate::demo::{self, play};
+use crate::demo::{self, run_demo};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -30,7 +30,7 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    let report = play(demo::Options {
+    let report = run_demo(demo::Options {
         origins: options.origins,
         nodes: usize::from(options.nodes),
         seconds: options.seconds,
@@ -41,7 +41,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     } else {
         say!("{report}");
     }
-    if report.is_good() {
+    if report.is_success() {
         Ok(())
     } else {
         Err(Failure::No)

@@ -1,22 +1,22 @@
-//! What the farm's log says about who probed what when: pure functions over
-//! hits, with no word of the agents in them.
+//! Analyses the request log of the demo's test origins (the farm) to determine which agent probed
+//! which origin and when. The analysis uses no data from the agents.
 
 use std::collections::BTreeSet;
 
-/// One request at one origin, by the farm's clock.
+/// One probe request that a test origin received, with times from the origin farm's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FarmHit {
-    /// Which origin.
+    /// The index of the origin that received the request.
     pub(crate) origin: u32,
-    /// When it arrived, microseconds.
+    /// The time at which the request arrived, in microseconds.
     pub(crate) at_us: u64,
-    /// When the answer was out, microseconds.
+    /// The time at which the response was sent, in microseconds.
     pub(crate) ended_us: u64,
-    /// Which agent, by its User-Agent.
-    pub(crate) who: u32,
+    /// The ID that the farm assigned to the probing agent's `User-Agent` header.
+    pub(crate) agent_id: u32,
 }
 
-/// A span of the farm's time, microseconds, the end excluded.
+/// A half-open time range on the origin farm's clock, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Window {
     pub(crate) from_us: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    fn holds(self, at_us: u64) -> bool {
+    fn contains(self, at_us: u64) -> bool {
         (self.from_us..self.to_us).contains(&at_us)
     }
 
@@ -33,7 +33,7 @@ impl Window {
     }
 }
 
-/// All probes of a run, by origin and then by time.
+/// All probes that the test origins received, grouped by origin and sorted by arrival time.
 #[derive(Debug)]
 pub(crate) struct FarmLog {
     by_origin: Vec<Vec<FarmHit>>,
@@ -42,9 +42,9 @@ pub(crate) struct FarmLog {
 /// Counts of probes that followed another agent's probe of the same origin within one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Overlaps {
-    /// Overlaps that no [`Handover`] explains.
+    /// The number of overlapping probes outside any [`Handover`] of their origin.
     pub(crate) duplicates: u64,
-    /// Overlaps within a [`Handover`] of the same origin.
+    /// The number of overlapping probes during a [`Handover`] of their origin.
     pub(crate) handovers: u64,
 }
 
@@ -55,20 +55,21 @@ pub(crate) struct Handover {
     pub(crate) window: Window,
 }
 
-/// What became of a killed agent's origins.
+/// Measurements of how the other agents took over the origins of a killed agent.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Takeover {
-    /// Origins that it probed last before it died.
+    /// The origins whose last probe before the kill came from the killed agent.
     pub(crate) owned: Vec<u32>,
-    /// From its last probe to the first of another agent, per origin that was
-    /// taken over, microseconds, in order.
+    /// For each origin that was taken over, the time from the killed agent's last probe to another
+    /// agent's first probe, in microseconds. The values are sorted in ascending order.
     pub(crate) gaps_us: Vec<u64>,
-    /// From the kill to the first probe of any of its origins by another.
+    /// The time from the kill until another agent first probed any of the killed agent's origins.
     pub(crate) detected_us: Option<u64>,
 }
 
 impl FarmLog {
-    /// Sorts what the farm saw.
+    /// Groups `probes` by origin and sorts each group by arrival time. `origins` is the number of
+    /// origins.
     pub(crate) fn new(origins: u32, probes: &[FarmHit]) -> Self {
         let mut by_origin = vec![Vec::new(); origins as usize];
         for probe in probes {
@@ -82,18 +83,19 @@ impl FarmLog {
         Self { by_origin }
     }
 
-    /// All probes.
-    pub(crate) fn count(&self) -> u64 {
+    /// Returns the total number of probes of all origins.
+    pub(crate) fn probe_count(&self) -> u64 {
         self.by_origin.iter().map(|list| list.len() as u64).sum()
     }
 
-    /// The probes of one origin, in order of time.
-    pub(crate) fn of(&self, origin: u32) -> &[FarmHit] {
+    /// Returns the probes of `origin`, sorted by arrival time.
+    pub(crate) fn probes_of_origin(&self, origin: u32) -> &[FarmHit] {
         &self.by_origin[origin as usize]
     }
 
-    /// Probes per origin and interval over these windows: the median origin's.
-    pub(crate) fn rate_p50(&self, windows: &[Window], interval_us: u64) -> f64 {
+    /// Returns the median, across all origins, of the number of probes per `interval_us` within
+    /// `windows`.
+    pub(crate) fn median_probes_per_interval(&self, windows: &[Window], interval_us: u64) -> f64 {
         let intervals: f64 = windows
             .iter()
             .map(|window| window.length_us() as f64 / interval_us as f64)
@@ -104,7 +106,7 @@ impl FarmLog {
             .map(|list| {
                 let probes = list
                     .iter()
-                    .filter(|probe| windows.iter().any(|window| window.holds(probe.at_us)))
+                    .filter(|probe| windows.iter().any(|window| window.contains(probe.at_us)))
                     .count();
                 probes as f64 / intervals
             })
@@ -115,7 +117,12 @@ impl FarmLog {
 
     /// Counts the probes from `from_us` on that arrived less than `span_us` after another agent's
     /// probe of the same origin.
-    pub(crate) fn overlaps(&self, from_us: u64, span_us: u64, handovers: &[Handover]) -> Overlaps {
+    pub(crate) fn count_overlaps(
+        &self,
+        from_us: u64,
+        span_us: u64,
+        handovers: &[Handover],
+    ) -> Overlaps {
         let mut overlaps = Overlaps::default();
         for list in &self.by_origin {
             for (index, probe) in list.iter().enumerate() {
@@ -124,12 +131,12 @@ impl FarmLog {
                     .iter()
                     .rev()
                     .take_while(|earlier| earlier.at_us > since)
-                    .any(|earlier| earlier.who != probe.who);
+                    .any(|earlier| earlier.agent_id != probe.agent_id);
                 if !doubled || probe.at_us < from_us {
                     continue;
                 }
                 let mut of_origin = handovers.iter().filter(|it| it.origin == probe.origin);
-                if of_origin.any(|handover| handover.window.holds(probe.at_us)) {
+                if of_origin.any(|handover| handover.window.contains(probe.at_us)) {
                     overlaps.handovers += 1;
                 } else {
                     overlaps.duplicates += 1;
@@ -139,22 +146,23 @@ impl FarmLog {
         overlaps
     }
 
-    /// Returns the handovers in which the restarted agent `who` takes `origins` back.
+    /// Returns the handovers in which the restarted agent `agent_id` takes `origins` back.
     ///
     /// A restarted agent waits until the membership is stable before it probes, and the interim
     /// owner stops only when it receives that agent's verdict. Each handover therefore starts at
     /// the restarted agent's first probe of the origin, however long after `restarted_us` that
     /// is. It lasts for `span_us`, which covers at most one more probe by the interim owner.
-    pub(crate) fn handbacks(
+    pub(crate) fn find_handovers_after_restart(
         &self,
-        who: u32,
+        agent_id: u32,
         origins: &[u32],
         restarted_us: u64,
         span_us: u64,
     ) -> Vec<Handover> {
         let handback = |&origin: &u32| {
-            let mut probes = self.of(origin).iter();
-            let first = probes.find(|probe| probe.who == who && probe.at_us >= restarted_us)?;
+            let mut probes = self.probes_of_origin(origin).iter();
+            let first =
+                probes.find(|probe| probe.agent_id == agent_id && probe.at_us >= restarted_us)?;
             let window = Window {
                 from_us: first.at_us,
                 to_us: first.at_us + span_us,
@@ -164,12 +172,12 @@ impl FarmLog {
         origins.iter().filter_map(handback).collect()
     }
 
-    /// Origins that went unprobed for longer than `bound_us` at any time in
-    /// the window, its end included.
-    pub(crate) fn uncovered(&self, window: Window, bound_us: u64) -> u64 {
+    /// Counts the origins that received no probe for longer than `bound_us` within `window`. The
+    /// gaps at the start and end of the window also count.
+    pub(crate) fn count_uncovered_origins(&self, window: Window, bound_us: u64) -> u64 {
         let gap_too_long = |list: &Vec<FarmHit>| {
             let mut last = window.from_us;
-            for probe in list.iter().filter(|probe| window.holds(probe.at_us)) {
+            for probe in list.iter().filter(|probe| window.contains(probe.at_us)) {
                 if probe.at_us - last > bound_us {
                     return true;
                 }
@@ -183,16 +191,17 @@ impl FarmLog {
             .count() as u64
     }
 
-    /// What became of the origins of an agent that was killed at this time.
-    pub(crate) fn takeover(&self, who: u32, killed_us: u64) -> Takeover {
+    /// Measures how other agents took over the origins of the agent `agent_id`, which was killed at
+    /// `killed_us`.
+    pub(crate) fn measure_takeover(&self, agent_id: u32, killed_us: u64) -> Takeover {
         let mut takeover = Takeover::default();
         for (origin, list) in self.by_origin.iter().enumerate() {
             let cut = list.partition_point(|probe| probe.at_us < killed_us);
-            let Some(last) = list[..cut].last().filter(|last| last.who == who) else {
+            let Some(last) = list[..cut].last().filter(|last| last.agent_id == agent_id) else {
                 continue;
             };
             takeover.owned.push(origin as u32);
-            let Some(next) = list[cut..].iter().find(|probe| probe.who != who) else {
+            let Some(next) = list[cut..].iter().find(|probe| probe.agent_id != agent_id) else {
                 continue;
             };
             takeover.gaps_us.push(next.at_us - last.at_us);
@@ -204,33 +213,33 @@ impl FarmLog {
         takeover
     }
 
-    /// Origins whose last prober before `from_us` is another than their last
-    /// before `to_us`.
-    pub(crate) fn moved(&self, from_us: u64, to_us: u64) -> u64 {
+    /// Counts the origins whose most recent prober at `to_us` differs from the one at `from_us`.
+    pub(crate) fn count_prober_changes(&self, from_us: u64, to_us: u64) -> u64 {
         let prober = |list: &[FarmHit], at_us: u64| {
             let cut = list.partition_point(|probe| probe.at_us < at_us);
-            list[..cut].last().map(|probe| probe.who)
+            list[..cut].last().map(|probe| probe.agent_id)
         };
         let moved = |list: &&Vec<FarmHit>| prober(list, from_us) != prober(list, to_us);
         self.by_origin.iter().filter(moved).count() as u64
     }
 
-    /// Everybody who probed anything.
-    pub(crate) fn agents(&self) -> BTreeSet<u32> {
+    /// Returns the IDs of all agents that sent at least one probe.
+    pub(crate) fn agent_ids(&self) -> BTreeSet<u32> {
         let probes = self.by_origin.iter().flatten();
-        probes.map(|probe| probe.who).collect()
+        probes.map(|probe| probe.agent_id).collect()
     }
 
-    /// When the probe ended that was the `count`th at this origin to arrive
-    /// at `from_us` or later.
-    pub(crate) fn ended_nth(&self, origin: u32, from_us: u64, count: usize) -> Option<u64> {
-        let list = self.of(origin);
+    /// Returns the time at which the `count`th probe of `origin` ended, counting from 1 among the
+    /// probes that arrived at or after `from_us`.
+    pub(crate) fn nth_probe_end_us(&self, origin: u32, from_us: u64, count: usize) -> Option<u64> {
+        let list = self.probes_of_origin(origin);
         let cut = list.partition_point(|probe| probe.at_us < from_us);
         list.get(cut + count - 1).map(|probe| probe.ended_us)
     }
 }
 
-/// The value that so many of 100 values do not exceed; 0 of none.
+/// Returns the `percent`th percentile of `sorted` by the nearest-rank method, or 0 if `sorted` is
+/// empty.
 pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
     if sorted.is_empty() {
         return 0;
@@ -246,14 +255,14 @@ mod tests {
     const S: u64 = 1_000_000;
     const SPAN: u64 = S - S / 20;
 
-    fn log(probes: &[(u32, u64, u32)]) -> FarmLog {
+    fn build_log(probes: &[(u32, u64, u32)]) -> FarmLog {
         let probes: Vec<_> = probes
             .iter()
-            .map(|&(origin, at_us, who)| FarmHit {
+            .map(|&(origin, at_us, agent_id)| FarmHit {
                 origin,
                 at_us,
                 ended_us: at_us + 100,
-                who,
+                agent_id,
             })
             .collect();
         FarmLog::new(
@@ -264,34 +273,37 @@ mod tests {
 
     #[test]
     fn one_agent_per_second_is_a_rate_of_one_and_no_overlap() {
-        let log = log(&[(0, S, 1), (0, 2 * S, 1), (0, 3 * S, 1)]);
+        let log = build_log(&[(0, S, 1), (0, 2 * S, 1), (0, 3 * S, 1)]);
         let window = Window {
             from_us: S,
             to_us: 4 * S,
         };
-        assert!((log.rate_p50(&[window], S) - 1.0).abs() < 1e-9);
-        assert_eq!(log.overlaps(0, SPAN, &[]), Overlaps::default());
+        assert!((log.median_probes_per_interval(&[window], S) - 1.0).abs() < 1e-9);
+        assert_eq!(log.count_overlaps(0, SPAN, &[]), Overlaps::default());
     }
 
     #[test]
     fn a_second_agent_within_the_interval_is_a_duplicate_unless_near_a_kill() {
-        let log = log(&[(0, S, 1), (0, S + S / 2, 2), (0, 3 * S, 1)]);
-        assert_eq!(log.overlaps(0, SPAN, &[]).duplicates, 1);
+        let log = build_log(&[(0, S, 1), (0, S + S / 2, 2), (0, 3 * S, 1)]);
+        assert_eq!(log.count_overlaps(0, SPAN, &[]).duplicates, 1);
         let window = Window {
             from_us: S,
             to_us: 2 * S,
         };
         let near = Handover { origin: 0, window };
-        let overlaps = log.overlaps(0, SPAN, &[near]);
+        let overlaps = log.count_overlaps(0, SPAN, &[near]);
         assert_eq!((overlaps.duplicates, overlaps.handovers), (0, 1));
     }
 
-    /// Returns the duplicates and the handovers among `probes`, given as origin, milliseconds
-    /// and agent. Agent 1 owned origin 0 before it was killed, and restarts at 1 s.
-    fn overlaps_after_restart(probes: &[(u32, u64, u32)]) -> (u64, u64) {
-        let in_us = |&(origin, at_ms, who): &(u32, u64, u32)| (origin, at_ms * 1_000, who);
-        let log = log(&probes.iter().map(in_us).collect::<Vec<_>>());
-        let overlaps = log.overlaps(0, SPAN, &log.handbacks(1, &[0], S, SPAN));
+    /// Returns the numbers of duplicate and handover probes among `probes`, which are tuples of
+    /// origin, time in milliseconds and agent ID. Agent 1 owned origin 0 before it was killed, and
+    /// restarts at 1 s.
+    fn count_overlaps_after_restart(probes: &[(u32, u64, u32)]) -> (u64, u64) {
+        let in_us =
+            |&(origin, at_ms, agent_id): &(u32, u64, u32)| (origin, at_ms * 1_000, agent_id);
+        let log = build_log(&probes.iter().map(in_us).collect::<Vec<_>>());
+        let overlaps =
+            log.count_overlaps(0, SPAN, &log.find_handovers_after_restart(1, &[0], S, SPAN));
         (overlaps.duplicates, overlaps.handovers)
     }
 
@@ -300,9 +312,9 @@ mod tests {
         for at_ms in [2_000, 4_000, 60_000] {
             let before_kill = (0, 0, 1);
             let after_phase = [before_kill, (0, at_ms, 2), (0, at_ms + 100, 1)];
-            assert_eq!(overlaps_after_restart(&after_phase), (0, 1));
+            assert_eq!(count_overlaps_after_restart(&after_phase), (0, 1));
             let before_phase = [(0, at_ms, 2), (0, at_ms + 900, 1), (0, at_ms + 1_000, 2)];
-            assert_eq!(overlaps_after_restart(&before_phase), (0, 2));
+            assert_eq!(count_overlaps_after_restart(&before_phase), (0, 2));
         }
     }
 
@@ -315,24 +327,25 @@ mod tests {
             (0, 5_100, 1),
             (0, 6_000, 2),
         ];
-        assert_eq!(overlaps_after_restart(&probes), (2, 2));
+        assert_eq!(count_overlaps_after_restart(&probes), (2, 2));
     }
 
     #[test]
     fn a_handback_does_not_excuse_overlaps_at_other_origins() {
         let probes = [(0, 4_000, 2), (0, 4_100, 1), (1, 4_000, 2), (1, 4_100, 1)];
-        assert_eq!(overlaps_after_restart(&probes), (1, 1));
+        assert_eq!(count_overlaps_after_restart(&probes), (1, 1));
     }
 
     #[test]
     fn a_gap_counts_at_both_ends_of_the_window_too() {
-        let log = log(&[(0, 2 * S, 1), (0, 3 * S, 1)]);
-        let uncovered = |from_us, to_us| log.uncovered(Window { from_us, to_us }, 2 * S);
+        let log = build_log(&[(0, 2 * S, 1), (0, 3 * S, 1)]);
+        let uncovered =
+            |from_us, to_us| log.count_uncovered_origins(Window { from_us, to_us }, 2 * S);
         assert_eq!(uncovered(S, 4 * S), 0);
-        assert_eq!(uncovered(S, 6 * S), 1, "silent at the end");
-        let late = FarmLog::new(1, &log.of(0)[1..]);
+        assert_eq!(uncovered(S, 6 * S), 1, "no probe at the end of the window");
+        let late = FarmLog::new(1, &log.probes_of_origin(0)[1..]);
         assert_eq!(
-            late.uncovered(
+            late.count_uncovered_origins(
                 Window {
                     from_us: 0,
                     to_us: 4 * S
@@ -344,18 +357,18 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_is_told_by_the_killed_agents_last_probes() {
-        let log = log(&[(0, S, 1), (1, S, 2), (0, 2 * S + 5, 2), (1, 2 * S, 2)]);
-        let takeover = log.takeover(1, S + 10);
+    fn takeover_is_measured_from_the_killed_agents_last_probes() {
+        let log = build_log(&[(0, S, 1), (1, S, 2), (0, 2 * S + 5, 2), (1, 2 * S, 2)]);
+        let takeover = log.measure_takeover(1, S + 10);
         assert_eq!(takeover.owned, [0]);
         assert_eq!(takeover.gaps_us, [S + 5]);
         assert_eq!(takeover.detected_us, Some(S - 5));
-        assert_eq!(log.moved(S + 10, 3 * S), 1);
-        assert_eq!(log.agents(), BTreeSet::from([1, 2]));
+        assert_eq!(log.count_prober_changes(S + 10, 3 * S), 1);
+        assert_eq!(log.agent_ids(), BTreeSet::from([1, 2]));
     }
 
     #[test]
-    fn percentiles_are_values_that_were_seen() {
+    fn percentile_uses_the_nearest_rank() {
         assert_eq!(percentile(&[], 99), 0);
         assert_eq!(percentile(&[7], 50), 7);
         let hundred: Vec<u64> = (1..=100).collect();

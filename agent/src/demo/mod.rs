@@ -1,9 +1,9 @@
-//! `watchfire demo`: the main job before one's eyes.
+//! `watchfire demo`: runs a small POP on this machine and reports how it behaves.
 //!
-//! An origin farm inside this program, a POP of agents as processes of their
-//! own, and a story: settle, turn origins bad and good again, kill an agent,
-//! restart it. What is reported comes from the farm's log and from the tables;
-//! the agents' own counters are never asked.
+//! The test origins (the farm) run in this process, and each agent runs in a child process. The
+//! scenario waits for convergence, makes some origins fail and recover, kills an agent and restarts
+//! it. The report is based on the farm's request log and on the agents' tables, never on the
+//! agents' own counters.
 
 mod analysis;
 mod pop;
@@ -31,47 +31,49 @@ use self::report::UNCOVERED_AFTER;
 use self::tables::{FarmState, WatchedFlip, Watcher};
 use crate::clock;
 
-/// What the checks of the demo say, and what its judgement builds on.
+/// The probe interval of the demo's checks. The report's analysis also depends on this value, and
+/// on `RISE` and `FALL`.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RISE: usize = 2;
 const FALL: usize = 3;
 
 /// For this long after the kill, overlapping probes of the killed agent's origins count as
 /// handovers.
-const TAKEOVER: Duration = Duration::from_secs(2);
+const TAKEOVER_WINDOW: Duration = Duration::from_secs(2);
 
-/// Two agents' clocks start an interval at most this far apart: the phase is
-/// the same by construction, the processes' wake-ups are not.
+/// The maximum difference between the times at which two agents probe an origin in the same
+/// interval. Both compute the same schedule, but their processes wake up at different times.
 const PHASE_SLACK: Duration = Duration::from_millis(50);
 
-/// A change that some table has not shown after this long is a wrong verdict.
-const FLIP_PATIENCE: Duration = Duration::from_secs(8);
+/// The time within which every table must show an origin's change. A later change counts as a wrong
+/// verdict.
+const FLIP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// One of so many origins turns bad, and at most so many of all.
+/// The demo makes one in `ORIGINS_PER_FLIP` origins fail, up to a total of `FLIPPED_MAX`.
 const ORIGINS_PER_FLIP: u32 = 125;
 const FLIPPED_MAX: u32 = 40;
 
-/// How long the POP may take to settle before the demo gives up.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(20);
+/// The maximum time that the demo waits for every table to show all origins as Up.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the checks take to come to those members who came later.
-const HANDOVERS: Duration = Duration::from_secs(6);
+/// The time allowed for checks to be handed over to the members that joined last.
+const REBALANCE_TIME: Duration = Duration::from_secs(6);
 
-/// Time that the story itself takes; what the user allows beyond it makes the
-/// quiet times longer.
-const STORY: Duration = Duration::from_secs(18);
+/// The minimum duration of the scenario. If the user requests a longer demo, the extra time extends
+/// the two steady-state phases.
+const SCENARIO_DURATION: Duration = Duration::from_secs(18);
 
-/// What the user chose.
+/// The demo's settings from the command line.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) origins: u32,
     pub(crate) nodes: usize,
     pub(crate) seconds: u64,
-    /// Where to write every probe that the origins saw.
+    /// The path of a CSV file in which to record every probe that the origins received.
     pub(crate) trace: Option<PathBuf>,
 }
 
-/// Why the demo could not be played.
+/// An error that prevents the demo from completing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {
     #[error(
@@ -82,20 +84,20 @@ pub(crate) enum DemoError {
     Farm(#[from] watchfire_origin::FarmError),
     #[error("{0}")]
     Agent(String),
-    #[error("the agents did not converge within {limit} s: {0}", limit = SETTLE_PATIENCE.as_secs())]
-    Unsettled(String),
+    #[error("the agents did not converge within {limit} s: {0}", limit = CONVERGENCE_TIMEOUT.as_secs())]
+    NotConverged(String),
     #[error("the demo was interrupted")]
     Interrupted,
 }
 
-/// Plays the whole story.
-pub(crate) fn play(options: Options) -> Result<DemoReport, DemoError> {
-    let stage = Stage::build(options)?;
-    stage.play()
+/// Starts the origins and agents, runs the demo's scenario and returns the report.
+pub(crate) fn run_demo(options: Options) -> Result<DemoReport, DemoError> {
+    let scenario = Scenario::start(options)?;
+    scenario.run_scenario()
 }
 
-/// Everything that the story needs.
-struct Stage {
+/// The origins, agents and observers of a running demo.
+struct Scenario {
     options: Options,
     farm: Farm,
     pop: DemoPop,
@@ -103,18 +105,19 @@ struct Stage {
     names: Vec<String>,
     progress: TimeBar,
     interrupted: Arc<AtomicBool>,
-    quiet: Duration,
-    /// Removed when the story is over; declared last, so after the agents.
+    extra_steady_time: Duration,
+    /// The agents' temporary directory. The directories are declared last, so that they are removed
+    /// after the agents have been killed.
     _home: TempDir,
     _tables: TempDir,
 }
 
-impl Stage {
-    fn build(options: Options) -> Result<Self, DemoError> {
+impl Scenario {
+    fn start(options: Options) -> Result<Self, DemoError> {
         let interrupted = watch_for_interrupts()?;
         let progress = TimeBar::new(options.seconds);
-        progress.phase("starting the origins and the agents");
-        // Every connection of the farm, and each agent's table.
+        progress.start_phase("starting the origins and the agents");
+        // This process needs a file descriptor for every connection and for each agent's table.
         watchfire_origin::raise_open_files()?;
         let farm = Farm::start(FarmOptions {
             count: options.origins,
@@ -127,11 +130,11 @@ impl Stage {
         let home = tempfile::Builder::new()
             .prefix("watchfire-demo-")
             .tempdir()?;
-        let tables = tmpfs_folder()?;
-        let origins = origins_file(&farm, &names);
-        let mut pop = DemoPop::prepare(home.path(), tables.path(), options.nodes, &origins)?;
+        let tables = create_table_dir()?;
+        let origins = render_origins_file(&farm, &names);
+        let mut pop = DemoPop::write_configs(home.path(), tables.path(), options.nodes, &origins)?;
         for index in 0..options.nodes {
-            pop.start(index)?;
+            pop.start_agent(index)?;
         }
         pop.wait_for_tables().map_err(DemoError::Agent)?;
         let paths = pop
@@ -141,7 +144,9 @@ impl Stage {
             .collect();
         Ok(Self {
             watcher: Watcher::start(paths, names.clone()),
-            quiet: Duration::from_secs(options.seconds).saturating_sub(STORY) / 2,
+            extra_steady_time: Duration::from_secs(options.seconds)
+                .saturating_sub(SCENARIO_DURATION)
+                / 2,
             options,
             farm,
             pop,
@@ -153,83 +158,84 @@ impl Stage {
         })
     }
 
-    fn play(mut self) -> Result<DemoReport, DemoError> {
+    fn run_scenario(mut self) -> Result<DemoReport, DemoError> {
         self.progress
-            .phase("waiting until every origin is Up in every table");
-        self.settle()?;
+            .start_phase("waiting until every origin is Up in every table");
+        self.wait_until_converged()?;
         let settled_us = now_us();
         self.watcher
-            .board(|board| board.truth.fill(Some(FarmState::Good)));
+            .with_state(|state| state.expected_state.fill(Some(FarmState::Good)));
         self.progress
-            .phase("steady state: each origin is probed once per second");
-        self.wait(Duration::from_secs(2) + self.quiet)?;
+            .start_phase("steady state: each origin is probed once per second");
+        self.sleep_interruptibly(Duration::from_secs(2) + self.extra_steady_time)?;
         let flipped_us = now_us();
 
-        let chosen = self.choose_origins();
+        let chosen = self.choose_origins_to_fail();
         self.progress
-            .phase(&format!("making {} of the origins fail", chosen.len()));
-        self.flip(&chosen, TableVerdict::Down)?;
-        self.progress.phase("restoring the failed origins");
-        self.flip(&chosen, TableVerdict::Up)?;
-        self.check_all();
+            .start_phase(&format!("making {} of the origins fail", chosen.len()));
+        self.flip_origins_and_wait(&chosen, TableVerdict::Down)?;
+        self.progress.start_phase("restoring the failed origins");
+        self.flip_origins_and_wait(&chosen, TableVerdict::Up)?;
+        self.record_wrong_verdicts();
 
         let victim = self.options.nodes / 2;
         let name = self.pop.agents()[victim].name.clone();
-        self.progress.phase(&format!("killing agent {name}"));
-        self.watcher.board(|board| board.skip[victim] = true);
+        self.progress.start_phase(&format!("killing agent {name}"));
+        self.watcher.with_state(|state| state.skip[victim] = true);
         let killed_us = now_us();
-        self.pop.kill(victim)?;
-        self.wait(Duration::from_millis(3_500))?;
-        self.check_all();
-        self.progress.phase(&format!("restarting agent {name}"));
-        let restarted_us = now_us();
-        self.pop.start(victim)?;
-        self.wait(Duration::from_millis(3_500))?;
-        self.watcher.board(|board| board.skip[victim] = false);
+        self.pop.kill_agent(victim)?;
+        self.sleep_interruptibly(Duration::from_millis(3_500))?;
+        self.record_wrong_verdicts();
         self.progress
-            .phase("steady state: all agents are running again");
-        self.wait(Duration::from_secs(1) + self.quiet)?;
-        self.check_all();
-        let tables_agree = self.tables_agree()?;
+            .start_phase(&format!("restarting agent {name}"));
+        let restarted_us = now_us();
+        self.pop.start_agent(victim)?;
+        self.sleep_interruptibly(Duration::from_millis(3_500))?;
+        self.watcher.with_state(|state| state.skip[victim] = false);
+        self.progress
+            .start_phase("steady state: all agents are running again");
+        self.sleep_interruptibly(Duration::from_secs(1) + self.extra_steady_time)?;
+        self.record_wrong_verdicts();
+        let tables_agree = self.all_tables_agree()?;
         let end_us = now_us();
-        if let Some(name) = self.pop.ended().first() {
+        if let Some(name) = self.pop.exited_agents().first() {
             return Err(DemoError::Agent(format!(
                 "agent {name} exited unexpectedly"
             )));
         }
 
-        let log = self.log();
+        let log = self.take_farm_log();
         if let Some(file) = &self.options.trace {
             self.write_trace(file, &log, killed_us)?;
         }
-        let times = Times {
+        let times = PhaseTimes {
             settled_us,
             flipped_us,
             killed_us,
             restarted_us,
             end_us,
         };
-        let report = self.judge(&log, &times, &name, tables_agree);
+        let report = self.build_report(&log, &times, &name, tables_agree);
         self.progress.finish();
         Ok(report)
     }
 
-    /// Waits until all tables show all origins Up.
-    fn settle(&mut self) -> Result<(), DemoError> {
-        let deadline = Instant::now() + SETTLE_PATIENCE;
+    /// Waits until every table shows all origins as Up, and then for the checks to be rebalanced.
+    fn wait_until_converged(&mut self) -> Result<(), DemoError> {
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
-            let missing = self.count_unlike(TableVerdict::Up);
+            let missing = self.count_mismatched_entries(TableVerdict::Up);
             if missing == 0 {
-                // Those who came later have their share of the checks soon.
-                return self.wait(HANDOVERS);
+                // Members that joined later still have to receive their share of the checks.
+                return self.sleep_interruptibly(REBALANCE_TIME);
             }
             if Instant::now() > deadline {
-                return Err(DemoError::Unsettled(format!(
+                return Err(DemoError::NotConverged(format!(
                     "{missing} table entries are not Up; the log of the first agent ends with:\n{}",
                     self.pop.log_tail(0)
                 )));
             }
-            if let Some(name) = self.pop.ended().first() {
+            if let Some(name) = self.pop.exited_agents().first() {
                 let index = self
                     .pop
                     .agents()
@@ -240,40 +246,49 @@ impl Stage {
                     self.pop.log_tail(index.unwrap_or(0))
                 )));
             }
-            self.wait(Duration::from_millis(50))?;
+            self.sleep_interruptibly(Duration::from_millis(50))?;
         }
     }
 
-    /// Entries over all tables that do not show this verdict.
-    fn count_unlike(&self, verdict: TableVerdict) -> usize {
+    /// Counts the entries in all tables that do not show `verdict`. All entries of an unreadable
+    /// table count.
+    fn count_mismatched_entries(&self, verdict: TableVerdict) -> usize {
         self.pop
             .agents()
             .iter()
-            .map(|agent| match tables::verdicts(&agent.table, &self.names) {
-                Ok(verdicts) => verdicts.iter().filter(|shown| **shown != verdict).count(),
-                Err(_) => self.names.len(),
-            })
+            .map(
+                |agent| match tables::read_verdicts(&agent.table, &self.names) {
+                    Ok(verdicts) => verdicts.iter().filter(|shown| **shown != verdict).count(),
+                    Err(_) => self.names.len(),
+                },
+            )
             .sum()
     }
 
-    /// Some origins, spread over all. They are few on purpose: before one
-    /// turns Down two more agents probe it once, and those second opinions
-    /// count as duplicates.
-    fn choose_origins(&self) -> Vec<u32> {
+    /// Returns the evenly spaced origins that the demo makes fail.
+    ///
+    /// The number is deliberately small. Before an origin is marked Down, two more agents probe it
+    /// for a second opinion, and those probes count as duplicates.
+    fn choose_origins_to_fail(&self) -> Vec<u32> {
         let count = (self.options.origins / ORIGINS_PER_FLIP).clamp(1, FLIPPED_MAX);
         let step = (self.options.origins / count) as usize;
         let chosen = (0..self.options.origins).step_by(step);
         chosen.take(count as usize).collect()
     }
 
-    /// Turns origins bad or good, one after the other within a second, and
-    /// waits until all tables have shown it.
-    fn flip(&mut self, origins: &[u32], to: TableVerdict) -> Result<(), DemoError> {
+    /// Makes `origins` recover if `to` is Up and fail otherwise, spread over one second. Then waits
+    /// up to [`FLIP_TIMEOUT`] for all tables to show the verdict `to`.
+    fn flip_origins_and_wait(
+        &mut self,
+        origins: &[u32],
+        to: TableVerdict,
+    ) -> Result<(), DemoError> {
         let tables = self.options.nodes;
         let pause = Duration::from_secs(1) / u32::try_from(origins.len()).unwrap_or(1).max(1);
         for (index, &origin) in origins.iter().enumerate() {
-            self.watcher
-                .board(|board| board.truth[origin as usize] = Some(FarmState::Changing));
+            self.watcher.with_state(|state| {
+                state.expected_state[origin as usize] = Some(FarmState::Changing)
+            });
             let range = origin..origin + 1;
             match to {
                 TableVerdict::Up => self.farm.clear_fault(range)?,
@@ -288,59 +303,64 @@ impl Stage {
                 to,
                 seen_us: vec![None; tables],
             };
-            self.watcher.board(|board| board.waiting.push(flip));
-            self.wait(pause)?;
+            self.watcher.with_state(|state| state.waiting.push(flip));
+            self.sleep_interruptibly(pause)?;
         }
-        let deadline = Instant::now() + FLIP_PATIENCE;
-        while self.watcher.board(|board| !board.waiting.is_empty()) && Instant::now() < deadline {
-            self.wait(Duration::from_millis(20))?;
+        let deadline = Instant::now() + FLIP_TIMEOUT;
+        while self.watcher.with_state(|state| !state.waiting.is_empty())
+            && Instant::now() < deadline
+        {
+            self.sleep_interruptibly(Duration::from_millis(20))?;
         }
-        let truth = match to {
+        let expected_state = match to {
             TableVerdict::Up => FarmState::Good,
             _ => FarmState::Bad,
         };
-        self.watcher.board(|board| {
+        self.watcher.with_state(|state| {
             for &origin in origins {
-                board.truth[origin as usize] = Some(truth);
+                state.expected_state[origin as usize] = Some(expected_state);
             }
         });
         Ok(())
     }
 
-    /// At a quiet moment every table must show every origin as it is.
-    fn check_all(&self) {
-        let truth = self.watcher.board(|board| board.truth.clone());
-        let skip = self.watcher.board(|board| board.skip.clone());
+    /// Records each origin whose verdict in a running agent's table differs from its real state.
+    /// Call this only while no change is propagating.
+    fn record_wrong_verdicts(&self) {
+        let expected_state = self
+            .watcher
+            .with_state(|state| state.expected_state.clone());
+        let skip = self.watcher.with_state(|state| state.skip.clone());
         for (agent, _) in self.pop.agents().iter().zip(skip).filter(|(_, skip)| !skip) {
-            let shown = tables::verdicts(&agent.table, &self.names);
+            let shown = tables::read_verdicts(&agent.table, &self.names);
             let Ok(shown) = shown else { continue };
-            for (origin, (truth, shown)) in truth.iter().zip(shown).enumerate() {
-                let expected = match truth {
+            for (origin, (expected_state, shown)) in expected_state.iter().zip(shown).enumerate() {
+                let expected = match expected_state {
                     Some(FarmState::Good) => TableVerdict::Up,
                     Some(FarmState::Bad) => TableVerdict::Down,
                     Some(FarmState::Changing) | None => continue,
                 };
                 if shown != expected {
-                    let what = format!(
+                    let message = format!(
                         "the table of {} shows the wrong verdict \"{shown}\"",
                         agent.name
                     );
                     self.watcher
-                        .board(|board| board.wrong.insert(origin as u32, what));
+                        .with_state(|state| state.wrong.insert(origin as u32, message));
                 }
             }
         }
     }
 
-    fn tables_agree(&self) -> Result<bool, DemoError> {
+    fn all_tables_agree(&self) -> Result<bool, DemoError> {
         let mut all = Vec::new();
         for agent in self.pop.agents() {
-            all.push(tables::verdicts(&agent.table, &self.names).map_err(DemoError::Agent)?);
+            all.push(tables::read_verdicts(&agent.table, &self.names).map_err(DemoError::Agent)?);
         }
         Ok(all.windows(2).all(|pair| pair[0] == pair[1]))
     }
 
-    fn log(&self) -> FarmLog {
+    fn take_farm_log(&self) -> FarmLog {
         let mut hits = Vec::new();
         self.farm.take_hits(&mut hits);
         let probes: Vec<_> = hits
@@ -349,48 +369,57 @@ impl Stage {
                 origin: hit.origin,
                 at_us: hit.at_us,
                 ended_us: hit.ended_us,
-                who: hit.who,
+                agent_id: hit.who,
             })
             .collect();
         FarmLog::new(self.options.origins, &probes)
     }
 
-    /// Every probe by origin and time, in seconds from the kill.
+    /// Writes all probes to `file` as CSV, sorted by origin and time. Times are in seconds relative
+    /// to `killed_us`.
     fn write_trace(&self, file: &Path, log: &FarmLog, killed_us: u64) -> std::io::Result<()> {
         let mut out = std::io::BufWriter::new(std::fs::File::create(file)?);
         writeln!(out, "origin,at_s,took_ms,agent")?;
         for (origin, name) in self.names.iter().enumerate() {
-            for probe in log.of(origin as u32) {
+            for probe in log.probes_of_origin(origin as u32) {
                 writeln!(
                     out,
                     "{name},{:.6},{:.3},{}",
                     (probe.at_us as f64 - killed_us as f64) / 1e6,
-                    millis(probe.ended_us.saturating_sub(probe.at_us)),
-                    self.farm.who(probe.who)
+                    us_to_ms(probe.ended_us.saturating_sub(probe.at_us)),
+                    self.farm.who(probe.agent_id)
                 )?;
             }
         }
         out.flush()
     }
 
-    fn judge(&self, log: &FarmLog, times: &Times, killed: &str, tables_agree: bool) -> DemoReport {
-        let interval_us = micros(INTERVAL);
-        let victim = self.who(log, killed);
+    fn build_report(
+        &self,
+        log: &FarmLog,
+        times: &PhaseTimes,
+        killed: &str,
+        tables_agree: bool,
+    ) -> DemoReport {
+        let interval_us = duration_to_us(INTERVAL);
+        let victim = self.find_agent_id(log, killed);
         let takeover = victim
-            .map(|who| log.takeover(who, times.killed_us))
+            .map(|who| log.measure_takeover(who, times.killed_us))
             .unwrap_or_default();
-        let span_us = interval_us - micros(PHASE_SLACK);
+        let span_us = interval_us - duration_to_us(PHASE_SLACK);
         let mut handovers = victim
-            .map(|who| log.handbacks(who, &takeover.owned, times.restarted_us, span_us))
+            .map(|who| {
+                log.find_handovers_after_restart(who, &takeover.owned, times.restarted_us, span_us)
+            })
             .unwrap_or_default();
         let window = Window {
             from_us: times.killed_us,
-            to_us: times.killed_us + micros(TAKEOVER),
+            to_us: times.killed_us + duration_to_us(TAKEOVER_WINDOW),
         };
         let taken_over = takeover.owned.iter();
         handovers.extend(taken_over.map(|&origin| Handover { origin, window }));
-        let overlaps = log.overlaps(times.settled_us, span_us, &handovers);
-        let quiet = [
+        let overlaps = log.count_overlaps(times.settled_us, span_us, &handovers);
+        let steady_windows = [
             window_of_whole_intervals(times.settled_us, times.flipped_us),
             window_of_whole_intervals(times.flipped_us, times.killed_us),
         ];
@@ -398,53 +427,55 @@ impl Stage {
             from_us: times.settled_us,
             to_us: times.end_us,
         };
-        let moved_back = log.moved(times.restarted_us, times.end_us);
-        let (flips, delays_us) = self.flip_delays(log);
-        let wrong = self.watcher.board(|board| {
-            let late = std::mem::take(&mut board.waiting);
+        let moved_back = log.count_prober_changes(times.restarted_us, times.end_us);
+        let (flips, delays_us) = self.measure_flip_delays(log);
+        let wrong = self.watcher.with_state(|state| {
+            let late = std::mem::take(&mut state.waiting);
             for flip in late {
-                let what = format!(
+                let message = format!(
                     "the verdict \"{}\" did not reach every table within {} s",
                     flip.to,
-                    FLIP_PATIENCE.as_secs()
+                    FLIP_TIMEOUT.as_secs()
                 );
-                board.wrong.insert(flip.origin, what);
+                state.wrong.insert(flip.origin, message);
             }
-            board.wrong.clone()
+            state.wrong.clone()
         });
-        for (origin, what) in &wrong {
+        for (origin, message) in &wrong {
             self.progress
-                .note(&format!("{}: {what}", self.names[*origin as usize]));
+                .print_note(&format!("{}: {message}", self.names[*origin as usize]));
         }
         DemoReport {
             nodes: self.options.nodes,
             origins: self.options.origins,
-            probes: log.count(),
-            probes_per_check_interval_p50: log.rate_p50(&quiet, interval_us),
+            probes: log.probe_count(),
+            probes_per_check_interval_p50: log
+                .median_probes_per_interval(&steady_windows, interval_us),
             duplicate_probes: overlaps.duplicates,
             handover_probes: overlaps.handovers,
             moved_checks: takeover.owned.len() as u64 + moved_back,
             killed: killed.to_owned(),
-            takeover_gap_ms_p50: millis(percentile(&takeover.gaps_us, 50)),
-            takeover_gap_ms_p99: millis(percentile(&takeover.gaps_us, 99)),
-            takeover_gap_ms_max: millis(percentile(&takeover.gaps_us, 100)),
-            detect_ms: millis(takeover.detected_us.unwrap_or(0)),
+            takeover_gap_ms_p50: us_to_ms(percentile(&takeover.gaps_us, 50)),
+            takeover_gap_ms_p99: us_to_ms(percentile(&takeover.gaps_us, 99)),
+            takeover_gap_ms_max: us_to_ms(percentile(&takeover.gaps_us, 100)),
+            detect_ms: us_to_ms(takeover.detected_us.unwrap_or(0)),
             flips,
-            flip_to_all_tables_ms_p50: millis(percentile(&delays_us, 50)),
-            flip_to_all_tables_ms_p99: millis(percentile(&delays_us, 99)),
-            flip_to_all_tables_ms_max: millis(percentile(&delays_us, 100)),
+            flip_to_all_tables_ms_p50: us_to_ms(percentile(&delays_us, 50)),
+            flip_to_all_tables_ms_p99: us_to_ms(percentile(&delays_us, 99)),
+            flip_to_all_tables_ms_max: us_to_ms(percentile(&delays_us, 100)),
             wrong_verdicts: wrong.len() as u64,
-            uncovered_checks: log.uncovered(whole, micros(UNCOVERED_AFTER)),
+            uncovered_checks: log.count_uncovered_origins(whole, duration_to_us(UNCOVERED_AFTER)),
             tables_agree,
         }
     }
 
-    /// From the answer that completed fall or rise to the last table, for
-    /// every flip that all tables showed.
-    fn flip_delays(&self, log: &FarmLog) -> (u64, Vec<u64>) {
+    /// Returns the number of origin state changes, and the sorted delay of each change that reached
+    /// all tables. A delay runs from the response that completed `fall` or `rise` until the last
+    /// table was updated.
+    fn measure_flip_delays(&self, log: &FarmLog) -> (u64, Vec<u64>) {
         let (seen, waiting) = self
             .watcher
-            .board(|board| (board.seen.clone(), board.waiting.len()));
+            .with_state(|state| (state.seen.clone(), state.waiting.len()));
         let mut delays_us: Vec<u64> = seen
             .iter()
             .filter_map(|flip| {
@@ -452,7 +483,7 @@ impl Stage {
                     TableVerdict::Up => RISE,
                     _ => FALL,
                 };
-                let cause_us = log.ended_nth(flip.origin, flip.set_us, needed)?;
+                let cause_us = log.nth_probe_end_us(flip.origin, flip.set_us, needed)?;
                 Some(flip.seen_by_all_us()?.saturating_sub(cause_us))
             })
             .collect();
@@ -460,21 +491,22 @@ impl Stage {
         ((seen.len() + waiting) as u64, delays_us)
     }
 
-    /// The farm's number for an agent.
-    fn who(&self, log: &FarmLog, node: &str) -> Option<u32> {
+    /// Returns the ID under which the farm logged the probes of the agent named `node`.
+    fn find_agent_id(&self, log: &FarmLog, node: &str) -> Option<u32> {
         let agent = user_agent(USER_AGENT_OF_NODE, node);
-        log.agents()
+        log.agent_ids()
             .into_iter()
             .find(|who| self.farm.who(*who) == agent)
     }
 
-    fn wait(&self, duration: Duration) -> Result<(), DemoError> {
+    fn sleep_interruptibly(&self, duration: Duration) -> Result<(), DemoError> {
         let until = Instant::now() + duration;
         loop {
             if self.interrupted.load(Ordering::Relaxed) {
                 return Err(DemoError::Interrupted);
             }
-            self.progress.tick(self.watcher.board(|board| board.tally));
+            self.progress
+                .update_progress(self.watcher.with_state(|state| state.tally));
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(());
@@ -484,8 +516,8 @@ impl Stage {
     }
 }
 
-/// The moments of the story, microseconds of the farm's clock.
-struct Times {
+/// The times at which the scenario's phases started, in microseconds on the origin farm's clock.
+struct PhaseTimes {
     settled_us: u64,
     flipped_us: u64,
     killed_us: u64,
@@ -493,10 +525,11 @@ struct Times {
     end_us: u64,
 }
 
-/// The longest window of whole intervals that ends here: an origin's phase
-/// must not decide whether it got one probe more.
+/// Returns the longest window that ends at `to_us`, starts no earlier than `from_us` and spans a
+/// whole number of probe intervals. The number of probes in such a window does not depend on an
+/// origin's phase offset.
 fn window_of_whole_intervals(from_us: u64, to_us: u64) -> Window {
-    let interval_us = micros(INTERVAL);
+    let interval_us = duration_to_us(INTERVAL);
     let length_us = (to_us - from_us) / interval_us * interval_us;
     Window {
         from_us: to_us - length_us,
@@ -504,7 +537,7 @@ fn window_of_whole_intervals(from_us: u64, to_us: u64) -> Window {
     }
 }
 
-fn origins_file(farm: &Farm, names: &[String]) -> String {
+fn render_origins_file(farm: &Farm, names: &[String]) -> String {
     let mut text = format!(
         "[defaults]\nkind = \"http\"\npath = \"/health\"\ninterval = \"{}s\"\n\
          timeout = \"500ms\"\nrise = {RISE}\nfall = {FALL}\n\n",
@@ -519,8 +552,8 @@ fn origins_file(farm: &Farm, names: &[String]) -> String {
     text
 }
 
-/// A folder for tables: on the tmpfs that every Linux has, if it is there.
-fn tmpfs_folder() -> std::io::Result<TempDir> {
+/// Creates a temporary directory for the agents' tables, on the tmpfs `/dev/shm` if it exists.
+fn create_table_dir() -> std::io::Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("watchfire-demo-");
     let shm = Path::new("/dev/shm");
@@ -531,8 +564,8 @@ fn tmpfs_folder() -> std::io::Result<TempDir> {
     }
 }
 
-/// A flag that the first Ctrl-C raises, so that agents and folders are
-/// cleaned up.
+/// Returns a flag that the first Ctrl-C sets, so that the demo can stop its agents and remove its
+/// directories before it exits.
 fn watch_for_interrupts() -> std::io::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     let raised = flag.clone();
@@ -541,7 +574,7 @@ fn watch_for_interrupts() -> std::io::Result<Arc<AtomicBool>> {
         .build()?;
     thread::spawn(move || {
         runtime.block_on(async {
-            // Without a handler Ctrl-C ends the demo the hard way.
+            // If the handler cannot be installed, Ctrl-C terminates the demo without cleanup.
             if tokio::signal::ctrl_c().await.is_ok() {
                 raised.store(true, Ordering::Relaxed);
             }
@@ -554,10 +587,10 @@ fn now_us() -> u64 {
     clock::now().as_micros()
 }
 
-fn micros(duration: Duration) -> u64 {
+fn duration_to_us(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn millis(us: u64) -> f64 {
+fn us_to_ms(us: u64) -> f64 {
     us as f64 / 1_000.0
 }

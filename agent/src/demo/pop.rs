@@ -1,5 +1,4 @@
-//! A POP of agents as processes of their own: their files, their lives and
-//! their ends.
+//! Configures, starts and kills the demo's agents, each of which runs in a child process.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -8,29 +7,30 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What the agents' probes call themselves: the farm's log tells them apart by it.
+/// The `User-Agent` template of the agents' probes. It contains the node name, so that the origin
+/// farm's log can distinguish the agents.
 pub(super) const USER_AGENT_OF_NODE: &str = "watchfire/{version} ({node})";
 
-/// How long an agent may take to start.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+/// The maximum time to wait for the started agents to create their tables.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ports that are tried for one agent.
+/// The number of ports that are tried for each agent's gossip address.
 const PORT_TRIES: usize = 16;
 
-/// Names that a table has room for at first; it grows by moving. Small, for a
-/// container has 64 MB of shared memory.
-const TABLE_NAMES: usize = 1_024;
+/// The initial number of origins that each table can hold. A table grows on demand, and the value
+/// is small because a container has only 64 MB of shared memory by default.
+const INITIAL_TABLE_CAPACITY: usize = 1_024;
 
-/// Agents on loopback, each with its folder.
+/// The demo's agents, each with its own loopback address and directory.
 pub(crate) struct DemoPop {
     agents: Vec<DemoAgent>,
 }
 
-/// One agent.
+/// The files and the child process of one demo agent.
 pub(crate) struct DemoAgent {
-    /// Its node name.
+    /// The agent's `node.name`.
     pub(crate) name: String,
-    /// Its table's file.
+    /// The path of the agent's shared-memory table.
     pub(crate) table: PathBuf,
     config: PathBuf,
     log: PathBuf,
@@ -38,15 +38,16 @@ pub(crate) struct DemoAgent {
 }
 
 impl DemoPop {
-    /// Writes the files of so many agents into the folder; starts none.
-    /// `tables` is a folder on a tmpfs.
-    pub(crate) fn prepare(
+    /// Writes the gossip key, the origins file with the content `origins`, and the configurations
+    /// of `nodes` agents into `dir`. Does not start the agents. `tables` is a directory on a tmpfs
+    /// for their tables.
+    pub(crate) fn write_configs(
         dir: &Path,
         tables: &Path,
         nodes: usize,
         origins: &str,
     ) -> io::Result<Self> {
-        let ports = free_addresses(nodes)?;
+        let ports = find_free_addresses(nodes)?;
         let key_file = dir.join("pop.key");
         crate::credentials::gossip_key::create(&key_file, 1)?;
         let origins_file = dir.join("origins.toml");
@@ -66,7 +67,7 @@ impl DemoPop {
                  [gossip]\nbind = \"{addr}\"\njoin = [{join}]\nkey_file = \"{key}\"\n\n\
                  [probe]\nuser_agent = \"{USER_AGENT_OF_NODE}\"\n\
                  allow = [\"127.0.0.0/8\"]\n\n\
-                 [table]\npath = \"{table}\"\ncapacity = {TABLE_NAMES}\n\n\
+                 [table]\npath = \"{table}\"\ncapacity = {INITIAL_TABLE_CAPACITY}\n\n\
                  [admin]\nsocket = \"{home}/admin.sock\"\n\n\
                  [origins]\nfiles = [\"{origins}\"]\n",
                 home = home.display(),
@@ -90,8 +91,8 @@ impl DemoPop {
         &self.agents
     }
 
-    /// Starts an agent that does not run.
-    pub(crate) fn start(&mut self, index: usize) -> io::Result<()> {
+    /// Spawns the process of the agent at `index`, which must not be running.
+    pub(crate) fn start_agent(&mut self, index: usize) -> io::Result<()> {
         let agent = &mut self.agents[index];
         let log = File::options().create(true).append(true).open(&agent.log)?;
         let child = Command::new(std::env::current_exe()?)
@@ -108,9 +109,10 @@ impl DemoPop {
         Ok(())
     }
 
-    /// Waits until every agent that was started shows its table.
+    /// Waits until every agent has created its table. Fails if an agent exits first or
+    /// [`START_TIMEOUT`] expires.
     pub(crate) fn wait_for_tables(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         for agent in &mut self.agents {
             while !agent.table.exists() {
                 let ended = agent
@@ -130,8 +132,8 @@ impl DemoPop {
         Ok(())
     }
 
-    /// Kills an agent with SIGKILL: no goodbye, no cleaning up.
-    pub(crate) fn kill(&mut self, index: usize) -> io::Result<()> {
+    /// Kills the agent at `index` with SIGKILL, so that it can neither leave the POP nor clean up.
+    pub(crate) fn kill_agent(&mut self, index: usize) -> io::Result<()> {
         if let Some(mut child) = self.agents[index].process.take() {
             child.kill()?;
             child.wait()?;
@@ -139,8 +141,8 @@ impl DemoPop {
         Ok(())
     }
 
-    /// Names of agents that run no more though nobody killed them.
-    pub(crate) fn ended(&mut self) -> Vec<String> {
+    /// Returns the names of the agents that have exited although the demo did not kill them.
+    pub(crate) fn exited_agents(&mut self) -> Vec<String> {
         self.agents
             .iter_mut()
             .filter_map(|agent| {
@@ -150,7 +152,7 @@ impl DemoPop {
             .collect()
     }
 
-    /// The last lines of an agent's log.
+    /// Returns the last 20 lines of the log of the agent at `index`.
     pub(crate) fn log_tail(&self, index: usize) -> String {
         let text = fs::read_to_string(&self.agents[index].log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -161,18 +163,18 @@ impl DemoPop {
 impl Drop for DemoPop {
     fn drop(&mut self) {
         for index in 0..self.agents.len() {
-            // On the way out there is nobody left to tell.
-            let _ = self.kill(index);
+            // Errors cannot be reported from `drop`.
+            let _ = self.kill_agent(index);
             let _ = fs::remove_file(&self.agents[index].table);
         }
     }
 }
 
-/// Loopback addresses with a port each that is free for UDP and TCP. They are
-/// not 127.0.0.1, from which the probes of this host connect: its ephemeral
-/// ports come and go. Nothing holds them until the agents start, so an agent
-/// may still find one taken, and says so.
-fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
+/// Returns `count` loopback addresses, each with a port that is free for both UDP and TCP.
+///
+/// The addresses avoid 127.0.0.1, because probes use ephemeral ports on that address. The ports are
+/// not reserved, so an agent may still fail to bind one, and then reports the error.
+fn find_free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     let net = Ipv4Addr::new(127, 77, (std::process::id() % 250) as u8, 0);
     (1..=count)
         .map(|host| {

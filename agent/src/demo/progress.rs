@@ -1,12 +1,12 @@
-//! The demo's progress: one live line on a terminal, a line for each phase
-//! elsewhere.
+//! Shows the demo's progress as a live progress bar on a terminal, and otherwise as one line per
+//! phase.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A bar that fills with the time that was promised.
+/// A progress bar that shows the elapsed part of the demo's expected duration.
 pub(crate) struct TimeBar {
     bar: ProgressBar,
 }
@@ -15,28 +15,29 @@ impl TimeBar {
     pub(crate) fn new(seconds: u64) -> Self {
         let bar = ProgressBar::new(seconds * 10);
         let style = ProgressStyle::with_template("{elapsed:>4} [{bar:24}] {prefix}  {msg}")
-            .expect("the template is fixed and right")
+            .expect("the constant template is valid")
             .progress_chars("=> ");
         bar.set_style(style);
         bar.enable_steady_tick(Duration::from_millis(100));
         Self { bar }
     }
 
-    /// What goes on now. On a terminal what went on before stays above as a line.
-    pub(crate) fn phase(&self, what: &str) {
+    /// Shows `message` as the current phase. On a terminal, the previous phase is printed above the
+    /// bar.
+    pub(crate) fn start_phase(&self, message: &str) {
         let before = self.bar.prefix();
         if !before.is_empty() {
             self.bar
                 .println(format!("{:>4}s  {before}", self.bar.elapsed().as_secs()));
         }
         if self.bar.is_hidden() {
-            print_to_stderr(&format!("{:>4}s  {what}", self.bar.elapsed().as_secs()));
+            print_to_stderr(&format!("{:>4}s  {message}", self.bar.elapsed().as_secs()));
         }
-        self.bar.set_prefix(what.to_owned());
+        self.bar.set_prefix(message.to_owned());
     }
 
-    /// Time has passed; this many origins are up, down and unknown.
-    pub(crate) fn tick(&self, [up, down, unknown]: [u64; 3]) {
+    /// Advances the bar to the elapsed time, and shows the numbers of Up, Down and Unknown origins.
+    pub(crate) fn update_progress(&self, [up, down, unknown]: [u64; 3]) {
         let tenths = u64::try_from(self.bar.elapsed().as_millis() / 100).unwrap_or(u64::MAX);
         self.bar
             .set_position(tenths.min(self.bar.length().unwrap_or(0)));
@@ -44,10 +45,10 @@ impl TimeBar {
             .set_message(format!("{up} up, {down} down, {unknown} unknown"));
     }
 
-    /// Something that a person should know even without a terminal.
-    pub(crate) fn note(&self, what: &str) {
+    /// Prints `message` to standard error, even if the bar is hidden because there is no terminal.
+    pub(crate) fn print_note(&self, message: &str) {
         self.bar
-            .suspend(|| print_to_stderr(&format!("note: {what}")));
+            .suspend(|| print_to_stderr(&format!("note: {message}")));
     }
 
     pub(crate) fn finish(&self) {

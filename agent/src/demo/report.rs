@@ -1,62 +1,67 @@
-//! What the demo found, for people and for programs.
+//! The results of the demo, formatted as text or JSON.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// An origin that has no probe for longer than this is uncovered. The value is one interval plus
-/// the takeover bound.
+/// The time without a probe after which an origin counts as uncovered. The value is one probe
+/// interval plus the maximum time for a takeover.
 pub(super) const UNCOVERED_AFTER: Duration = Duration::from_secs(3);
 
-/// The demo's result: the last line of `watchfire demo --json`.
+/// The demo's results, which `watchfire demo --json` prints as its last line.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct DemoReport {
-    /// Agents, each a process.
+    /// The number of agent processes.
     pub(crate) nodes: usize,
-    /// Origins in the farm.
+    /// The number of test origins.
     pub(crate) origins: u32,
-    /// Requests that the farm saw.
+    /// The total number of probes that the test origins received.
     pub(crate) probes: u64,
-    /// Requests per origin and interval in quiet times, the median origin's.
+    /// The median, across origins, of the number of probes per interval before the agent was
+    /// killed.
     pub(crate) probes_per_check_interval_p50: f64,
-    /// Probes within one interval of another agent's probe of the same origin, excluding handovers.
-    /// The count includes the second opinions before each Down.
+    /// The number of probes within one interval of another agent's probe of the same origin,
+    /// excluding handovers. The count includes the second opinions before each Down verdict.
     pub(crate) duplicate_probes: u64,
-    /// Such overlapping probes of the killed agent's origins, while other agents take them over and
-    /// while the restarted agent takes them back.
+    /// The number of probes within one interval of another agent's probe, while other agents take
+    /// over the killed agent's origins or the restarted agent takes them back.
     pub(crate) handover_probes: u64,
-    /// Origins that changed their prober at the kill and at the restart.
+    /// The number of times that an origin moved to another agent because of the kill or the
+    /// restart.
     pub(crate) moved_checks: u64,
-    /// The agent that was killed.
+    /// The name of the agent that was killed.
     pub(crate) killed: String,
-    /// From the last probe of the killed agent to the first of another.
+    /// The median time between the killed agent's last probe of an origin and another agent's first
+    /// probe of that origin.
     pub(crate) takeover_gap_ms_p50: f64,
-    /// The same, 99 of 100 origins.
+    /// The 99th percentile of the gap between probes of an origin that was taken over.
     pub(crate) takeover_gap_ms_p99: f64,
-    /// The same, the worst origin.
+    /// The longest gap between probes of an origin that was taken over.
     pub(crate) takeover_gap_ms_max: f64,
-    /// From the kill to the first probe of its origins by another agent.
+    /// The time from the kill until another agent first probed one of the killed agent's origins.
     pub(crate) detect_ms: f64,
-    /// Changes of origins between good and bad.
+    /// The number of origin failures and recoveries that the demo caused.
     pub(crate) flips: u64,
-    /// From the answer that completed fall or rise to the last table's change.
+    /// The median time from the response that completed `fall` or `rise` until all tables showed
+    /// the new verdict.
     pub(crate) flip_to_all_tables_ms_p50: f64,
-    /// The same, 99 of 100 flips.
+    /// The 99th percentile of the time until all tables showed a new verdict.
     pub(crate) flip_to_all_tables_ms_p99: f64,
-    /// The same, the worst flip.
+    /// The longest time until all tables showed a new verdict.
     pub(crate) flip_to_all_tables_ms_max: f64,
-    /// Origins that any table showed against the truth, or late beyond reason.
+    /// The number of origins for which a table showed a wrong verdict or did not show a change in
+    /// time.
     pub(crate) wrong_verdicts: u64,
-    /// Origins that went unprobed for longer than the takeover bound.
+    /// The number of origins that received no probe for longer than [`UNCOVERED_AFTER`].
     pub(crate) uncovered_checks: u64,
-    /// Whether all tables said the same at the end.
+    /// Whether all tables contained the same verdicts at the end of the demo.
     pub(crate) tables_agree: bool,
 }
 
 impl DemoReport {
-    /// Whether the run was as it should be.
-    pub(crate) fn is_good(&self) -> bool {
+    /// Returns `true` if no verdict was wrong, no origin went unprobed and all tables agree.
+    pub(crate) fn is_success(&self) -> bool {
         self.wrong_verdicts == 0 && self.uncovered_checks == 0 && self.tables_agree
     }
 }

@@ -1,5 +1,4 @@
-//! Reads all tables of the POP, as proxies would, and notes what they show
-//! when.
+//! Polls the tables of the demo's agents as a proxy would, and records when each verdict appears.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,38 +11,39 @@ use watchfire_table::{Reader, TableVerdict};
 
 use crate::clock;
 
-/// How often the origins that are waited for are looked up in every table.
-const LOOK: Duration = Duration::from_millis(2);
+/// The interval at which every table is polled for the origins with a pending change.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Every so many looks, all origins are looked up for verdicts that are wrong.
+/// The number of polls between two full scans of the tables for wrong verdicts.
 const SWEEP_EVERY: u32 = 50;
 
-/// What the farm does to an origin now, and so what a table may say of it.
+/// The real state of a test origin, which determines the verdicts that a table may show for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FarmState {
-    /// It answers: Down is wrong.
+    /// The origin is healthy, so a Down verdict is wrong.
     Good,
-    /// It fails: Up is wrong once the flip was seen.
+    /// The origin is failing and the failure has had time to propagate, so an Up verdict is wrong.
     Bad,
-    /// It has just changed: either may show.
+    /// The origin's state has just changed, so both Up and Down are acceptable.
     Changing,
 }
 
-/// One change of one origin, and when each table showed it.
+/// A failure or recovery (flip) of one origin, with the time at which each table first showed it.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchedFlip {
-    /// Which origin.
+    /// The index of the origin that changed.
     pub(crate) origin: u32,
-    /// When the farm changed it, microseconds.
+    /// The time at which the demo changed the origin's state, in microseconds.
     pub(crate) set_us: u64,
-    /// What the tables are to show.
+    /// The verdict that the tables are expected to show.
     pub(crate) to: TableVerdict,
-    /// When each table first did, microseconds.
+    /// For each table, the time at which it first showed the expected verdict, in microseconds.
     pub(crate) seen_us: Vec<Option<u64>>,
 }
 
 impl WatchedFlip {
-    /// When the last table showed it.
+    /// Returns the time at which the last table showed the change, or `None` if a table has not
+    /// shown it yet.
     pub(crate) fn seen_by_all_us(&self) -> Option<u64> {
         self.seen_us
             .iter()
@@ -54,58 +54,58 @@ impl WatchedFlip {
     }
 }
 
-/// What the watcher and the demo share.
+/// The state that the watcher thread shares with the demo's main thread.
 #[derive(Debug, Default)]
-pub(crate) struct DemoBoard {
-    /// Truth by origin; the farm's doing.
-    pub(crate) truth: Vec<Option<FarmState>>,
-    /// Flips that are waited for.
+pub(crate) struct WatchState {
+    /// The real state of each origin, or `None` before the agents have converged.
+    pub(crate) expected_state: Vec<Option<FarmState>>,
+    /// The origin state changes that at least one table does not show yet.
     pub(crate) waiting: Vec<WatchedFlip>,
-    /// Flips that every table has shown.
+    /// The origin state changes that every table has shown.
     pub(crate) seen: Vec<WatchedFlip>,
-    /// Origins that a table showed against the truth, with the last table
-    /// and verdict.
+    /// The origins that had a wrong verdict, each with a description of the latest occurrence.
     pub(crate) wrong: BTreeMap<u32, String>,
-    /// Tables of dead agents are not looked at.
+    /// For each table, whether to skip it because its agent was killed.
     pub(crate) skip: Vec<bool>,
-    /// Origins by verdict in the first living table, for the progress line.
+    /// The numbers of Up, Down and other origins in the first running agent's table, for the
+    /// progress bar.
     pub(crate) tally: [u64; 3],
 }
 
-/// A thread that reads all tables all the time.
+/// A handle to a thread that continuously polls the tables of all agents.
 pub(crate) struct Watcher {
-    board: Arc<Mutex<DemoBoard>>,
+    state: Arc<Mutex<WatchState>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Watcher {
-    /// Starts to watch these tables for these names.
+    /// Starts a thread that polls the tables at `paths` for the origins in `names`.
     pub(crate) fn start(paths: Vec<PathBuf>, names: Vec<String>) -> Self {
-        let board = Arc::new(Mutex::new(DemoBoard {
-            truth: vec![None; names.len()],
+        let state = Arc::new(Mutex::new(WatchState {
+            expected_state: vec![None; names.len()],
             skip: vec![false; paths.len()],
-            ..DemoBoard::default()
+            ..WatchState::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
-            let (board, stop) = (board.clone(), stop.clone());
-            thread::spawn(move || watch(&paths, &names, &board, &stop))
+            let (state, stop) = (state.clone(), stop.clone());
+            thread::spawn(move || run_watcher(&paths, &names, &state, &stop))
         };
         Self {
-            board,
+            state,
             stop,
             thread: Some(thread),
         }
     }
 
-    /// Looks at or changes the board.
-    pub(crate) fn board<T>(&self, with: impl FnOnce(&mut DemoBoard) -> T) -> T {
+    /// Locks the shared state and calls `with` on it.
+    pub(crate) fn with_state<T>(&self, with: impl FnOnce(&mut WatchState) -> T) -> T {
         with(
             &mut self
-                .board
+                .state
                 .lock()
-                .expect("no thread panics while it holds the board"),
+                .expect("no thread panics while it holds the lock"),
         )
     }
 }
@@ -114,92 +114,95 @@ impl Drop for Watcher {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to tell that the board does not say.
+            // The thread returns no result, because all its findings are in the shared state.
             let _ = thread.join();
         }
     }
 }
 
-/// All verdicts of one table, by origin.
-pub(crate) fn verdicts(
+/// Returns the verdict of each origin in `names` from the table at `path`.
+pub(crate) fn read_verdicts(
     path: &std::path::Path,
     names: &[String],
 ) -> Result<Vec<TableVerdict>, String> {
     let reader = Reader::open(path).map_err(|e| e.to_string())?;
     Ok(names
         .iter()
-        .map(|name| look_up(&reader, name).unwrap_or_default())
+        .map(|name| lookup_verdict(&reader, name).unwrap_or_default())
         .collect())
 }
 
-fn look_up(reader: &Reader, name: &str) -> Option<TableVerdict> {
+fn lookup_verdict(reader: &Reader, name: &str) -> Option<TableVerdict> {
     let found = reader.get(name.as_bytes(), clock::now_ns());
     Some(found.entry()?.verdict)
 }
 
-fn watch(paths: &[PathBuf], names: &[String], board: &Mutex<DemoBoard>, stop: &AtomicBool) {
+fn run_watcher(paths: &[PathBuf], names: &[String], state: &Mutex<WatchState>, stop: &AtomicBool) {
     let mut readers: Vec<Option<Reader>> = paths.iter().map(|_| None).collect();
     let mut round = 0u32;
     while !stop.load(Ordering::Relaxed) {
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
         round = round.wrapping_add(1);
         for (reader, path) in readers.iter_mut().zip(paths) {
             if reader.is_none() {
                 *reader = Reader::open(path).ok();
             }
         }
-        let mut board = board
+        let mut state = state
             .lock()
-            .expect("no thread panics while it holds the board");
-        look_for_flips(&mut board, &readers, names);
+            .expect("no thread panics while it holds the lock");
+        poll_pending_flips(&mut state, &readers, names);
         if round.is_multiple_of(SWEEP_EVERY) {
-            sweep(&mut board, &readers, names);
+            scan_for_wrong_verdicts(&mut state, &readers, names);
         }
     }
 }
 
-fn look_for_flips(board: &mut DemoBoard, readers: &[Option<Reader>], names: &[String]) {
-    let skip = board.skip.clone();
-    for flip in &mut board.waiting {
+fn poll_pending_flips(state: &mut WatchState, readers: &[Option<Reader>], names: &[String]) {
+    let skip = state.skip.clone();
+    for flip in &mut state.waiting {
         let name = &names[flip.origin as usize];
         for (table, reader) in readers.iter().enumerate() {
             if flip.seen_us[table].is_some() || skip[table] {
                 continue;
             }
-            let verdict = reader.as_ref().and_then(|reader| look_up(reader, name));
+            let verdict = reader
+                .as_ref()
+                .and_then(|reader| lookup_verdict(reader, name));
             if verdict == Some(flip.to) {
                 flip.seen_us[table] = Some(clock::now().as_micros());
             }
         }
     }
-    let (seen, waiting) = std::mem::take(&mut board.waiting)
+    let (seen, waiting) = std::mem::take(&mut state.waiting)
         .into_iter()
         .partition(|flip: &WatchedFlip| flip.seen_by_all_us().is_some());
-    board.waiting = waiting;
-    board.seen.extend::<Vec<WatchedFlip>>(seen);
+    state.waiting = waiting;
+    state.seen.extend::<Vec<WatchedFlip>>(seen);
 }
 
-/// Looks up every origin in every table for verdicts that cannot be right.
-fn sweep(board: &mut DemoBoard, readers: &[Option<Reader>], names: &[String]) {
+/// Records every verdict in any table that contradicts the origin's real state, and updates the
+/// verdict counts for the progress bar.
+fn scan_for_wrong_verdicts(state: &mut WatchState, readers: &[Option<Reader>], names: &[String]) {
     let mut counted = false;
     let mut tally = [0; 3];
     for (table, reader) in readers.iter().enumerate() {
-        let Some(reader) = reader.as_ref().filter(|_| !board.skip[table]) else {
+        let Some(reader) = reader.as_ref().filter(|_| !state.skip[table]) else {
             continue;
         };
         for (origin, name) in names.iter().enumerate() {
-            let verdict = look_up(reader, name).unwrap_or_default();
+            let verdict = lookup_verdict(reader, name).unwrap_or_default();
             let wrong = matches!(
-                (board.truth[origin], verdict),
+                (state.expected_state[origin], verdict),
                 (Some(FarmState::Good), TableVerdict::Down)
                     | (Some(FarmState::Bad), TableVerdict::Up)
             );
             if wrong {
-                let what = format!(
+                let message = format!(
                     "the table of edge-{} shows the wrong verdict \"{verdict}\"",
                     table + 1
                 );
-                board.wrong.insert(origin as u32, what);
+                state.wrong.insert(origin as u32, message);
             }
             if !counted {
                 tally[match verdict {
@@ -210,7 +213,7 @@ fn sweep(board: &mut DemoBoard, readers: &[Option<Reader>], names: &[String]) {
             }
         }
         if !counted {
-            board.tally = tally;
+            state.tally = tally;
         }
         counted = true;
     }
