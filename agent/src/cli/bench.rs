@@ -16,28 +16,28 @@ use watchfire_probe::{BenchOptions, BenchRate, BenchResult, Options as ProbeOpti
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{CheckDraft, KIND_KEYS};
 
-use super::answer::{Failure, Format, print_json};
 use super::check::BackendName;
-use super::target::{KindKeys, Target, read_kind};
-use super::text::counted;
+use super::output::{Failure, Format, print_json};
+use super::target::{KindKeys, Target, parse_check_kind};
+use super::text::count_with_noun;
 
-/// Runs before the measurement.
+/// The duration of the warm-up phase that precedes the measurement.
 const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Subcommand)]
-pub(super) enum BenchVerb {
+pub(super) enum BenchCommand {
     /// Measure probe throughput, CPU cost, latency and scheduling delay.
     ///
     /// By default, the benchmark probes built-in test origins, which run in a separate process on
     /// this machine. The reported CPU time covers only the probe threads. With a numeric --rate,
     /// the benchmark schedules probes at that rate whether or not earlier probes have completed
     /// (open loop).
-    Probe(ProbeVerb),
+    Probe(BenchProbeOptions),
     /// Run test origins on loopback addresses until standard input is closed.
     ///
     /// This subcommand prints the address of the first test origin. `watchfire bench probe` starts
     /// its own test origins, so you do not need to run `watchfire bench origins` first.
-    Origins(OriginsVerb),
+    Origins(BenchOriginsOptions),
 }
 
 #[derive(Args)]
@@ -45,7 +45,7 @@ pub(super) enum BenchVerb {
                         watchfire bench probe --kind tcp --rate max\n  \
                         watchfire bench probe --kind http --targets 10000 --rate 10000\n  \
                         watchfire bench probe --kind https --targets my-origins.txt --rate 100")]
-pub(super) struct ProbeVerb {
+pub(super) struct BenchProbeOptions {
     /// Kind of check to benchmark; the built-in test origins support only tcp and http
     #[arg(long, default_value = "http", value_parser = PossibleValuesParser::new(KIND_KEYS))]
     kind: String,
@@ -86,32 +86,32 @@ pub(super) struct ProbeVerb {
 }
 
 #[derive(Args)]
-pub(super) struct OriginsVerb {
+pub(super) struct BenchOriginsOptions {
     /// Protocol that the test origins serve
-    #[arg(long, value_enum, default_value_t = FarmSpeaks::Http)]
-    kind: FarmSpeaks,
+    #[arg(long, value_enum, default_value_t = FarmProtocol::Http)]
+    kind: FarmProtocol,
     /// Number of test origins, which use consecutive loopback addresses
     #[arg(long, default_value_t = 1_000)]
     count: u32,
 }
 
-/// What the built-in origins speak.
+/// The protocol that the built-in test origins serve.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum FarmSpeaks {
+enum FarmProtocol {
     /// Accept TCP connections
     Tcp,
     /// Respond to HTTP requests
     Http,
 }
 
-pub(super) fn run(verb: &BenchVerb) -> Result<(), Failure> {
-    match verb {
-        BenchVerb::Probe(options) => probe(options),
-        BenchVerb::Origins(options) => origins(options),
+pub(super) fn run_bench_command(subcommand: &BenchCommand) -> Result<(), Failure> {
+    match subcommand {
+        BenchCommand::Probe(options) => run_probe_benchmark(options),
+        BenchCommand::Origins(options) => serve_test_origins(options),
     }
 }
 
-fn probe(options: &ProbeVerb) -> Result<(), Failure> {
+fn run_probe_benchmark(options: &BenchProbeOptions) -> Result<(), Failure> {
     let rate = match options.rate.as_str() {
         "max" => BenchRate::Max,
         number => BenchRate::PerSecond(number.parse().map_err(|_| {
@@ -122,16 +122,19 @@ fn probe(options: &ProbeVerb) -> Result<(), Failure> {
         })?),
     };
     watchfire_origin::raise_open_files()?;
-    // The farm lives as long as this name.
+    // The test origins keep running until `_farm` is dropped.
     let (specs, _farm) = match options.targets.parse::<u32>() {
         Ok(count) => {
-            let farm = OwnFarm::start(&options.kind, count)?;
-            let specs = farm.addresses.iter().map(|addr| spec(options, *addr, None));
+            let farm = FarmProcess::start(&options.kind, count)?;
+            let specs = farm
+                .addresses
+                .iter()
+                .map(|addr| build_check_draft(options, *addr, None));
             (specs.collect::<Result<_, _>>()?, Some(farm))
         }
         Err(_) => (read_targets(options, Path::new(&options.targets))?, None),
     };
-    let bar = progress_bar(options.duration);
+    let bar = new_progress_bar(options.duration);
     let result = bench(
         BenchOptions {
             specs,
@@ -150,7 +153,7 @@ fn probe(options: &ProbeVerb) -> Result<(), Failure> {
         },
         |progress| {
             bar.set_position(u64::try_from(progress.elapsed.as_millis()).unwrap_or(u64::MAX));
-            bar.set_message(counted(progress.probes, "probe"));
+            bar.set_message(count_with_noun(progress.probes, "probe"));
         },
     )?;
     bar.finish_and_clear();
@@ -162,13 +165,13 @@ fn probe(options: &ProbeVerb) -> Result<(), Failure> {
     if options.format.json {
         print_json(&result)
     } else {
-        print_text(&result);
+        print_bench_result(&result);
         Ok(())
     }
 }
 
-fn spec(
-    options: &ProbeVerb,
+fn build_check_draft(
+    options: &BenchProbeOptions,
     addr: SocketAddr,
     target: Option<&Target>,
 ) -> Result<CheckDraft, String> {
@@ -176,7 +179,7 @@ fn spec(
     let host = target.map_or_else(|| addr.to_string(), Target::host_header);
     let path = target.map_or("/", |target| &target.path);
     let connection = if options.reuse { "reuse" } else { "new" };
-    let mut keys = options.keys.of(&options.kind)?;
+    let mut keys = options.keys.parse_for_kind(&options.kind)?;
     keys.extend([
         ("host", text(&host)),
         ("path", text(path)),
@@ -185,7 +188,7 @@ fn spec(
         ("connection", text(connection)),
     ]);
     let server_name = target.map(|target| target.host.as_str());
-    let (kind, mut tls) = read_kind(&options.kind, keys, &addr, server_name)?;
+    let (kind, mut tls) = parse_check_kind(&options.kind, keys, &addr, server_name)?;
     if let Some(tls) = &mut tls {
         tls.verify &= !options.no_verify;
     }
@@ -196,7 +199,7 @@ fn spec(
     })
 }
 
-fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckDraft>, Failure> {
+fn read_targets(options: &BenchProbeOptions, path: &Path) -> Result<Vec<CheckDraft>, Failure> {
     let file = File::open(path).map_err(|error| {
         format!(
             "failed to open the --targets file {}: {error}\n  \
@@ -211,9 +214,9 @@ fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckDraft>, Fai
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let place = |error: String| format!("{}:{}: {error}", path.display(), index + 1);
-        let target = Target::parse(line).map_err(place)?;
-        // One without a kind is of the kind that is asked for.
+        let with_location = |error: String| format!("{}:{}: {error}", path.display(), index + 1);
+        let target = Target::parse(line).map_err(with_location)?;
+        // A target without a URL scheme parses as TCP, and is probed with the kind in `--kind`.
         let matching = target.kind == options.kind || target.kind == KIND_KEYS[0];
         if !matching {
             let error = format!(
@@ -221,73 +224,74 @@ fn read_targets(options: &ProbeVerb, path: &Path) -> Result<Vec<CheckDraft>, Fai
                  help: change the target's URL scheme or the value of --kind",
                 target.kind, options.kind
             );
-            return Err(Failure::Error(place(error)));
+            return Err(Failure::Error(with_location(error)));
         }
-        let addr = target.resolve().map_err(place)?[0];
-        let spec = spec(options, addr, Some(&target)).map_err(place)?;
+        let addr = target.resolve().map_err(with_location)?[0];
+        let spec = build_check_draft(options, addr, Some(&target)).map_err(with_location)?;
         spec.clone()
             .build()
-            .map_err(|error| place(error.to_string()))?;
+            .map_err(|error| with_location(error.to_string()))?;
         specs.push(spec);
     }
     Ok(specs)
 }
 
-fn progress_bar(seconds: u64) -> ProgressBar {
+fn new_progress_bar(seconds: u64) -> ProgressBar {
     let total = Duration::from_secs(seconds) + WARM_UP;
     let bar = ProgressBar::new(u64::try_from(total.as_millis()).unwrap_or(u64::MAX));
     let style = ProgressStyle::with_template("{elapsed:>4} [{bar:32}] {msg}")
-        .expect("the template is fixed and right")
+        .expect("the constant template is valid")
         .progress_chars("=> ");
     bar.set_style(style);
     bar
 }
 
-fn print_text(result: &BenchResult) {
-    say!(
+fn print_bench_result(result: &BenchResult) {
+    outln!(
         "{} of {} on {} (backend: {})",
-        counted(result.probes, "probe"),
-        counted(result.targets, &format!("{} target", result.kind)),
-        counted(result.threads, "thread"),
+        count_with_noun(result.probes, "probe"),
+        count_with_noun(result.targets, &format!("{} target", result.kind)),
+        count_with_noun(result.threads, "thread"),
         result.backend
     );
-    say!(
+    outln!(
         "  outcomes          {} passed, {} failed, {} not measured, {} skipped",
         result.ok,
         result.failed,
         result.not_measured,
         result.skipped
     );
-    say!(
+    outln!(
         "  rate              {:.0} probes per second",
         result.rate_per_s
     );
-    say!(
+    outln!(
         "  CPU time          {:.1} us per probe",
         result.cpu_us_per_probe
     );
-    say!(
+    outln!(
         "  latency           p50 {} us, p99 {} us",
         result.latency_us_p50,
         result.latency_us_p99
     );
-    say!(
+    outln!(
         "  scheduling delay  p50 {} us, p99 {} us",
         result.late_us_p50,
         result.late_us_p99
     );
-    say!("  memory (RSS)      {} MiB", result.rss_bytes >> 20);
+    outln!("  memory (RSS)      {} MiB", result.rss_bytes >> 20);
 }
 
-/// A farm in a process of its own, so that its CPU and memory are not ours.
-struct OwnFarm {
+/// The built-in test origins, running in a child process so that their CPU time and memory are not
+/// included in the benchmark's results.
+struct FarmProcess {
     process: Child,
     addresses: Vec<SocketAddr>,
 }
 
-impl OwnFarm {
+impl FarmProcess {
     fn start(kind: &str, count: u32) -> Result<Self, Failure> {
-        if FarmSpeaks::from_str(kind, false).is_err() {
+        if FarmProtocol::from_str(kind, false).is_err() {
             return Err(Failure::Error(format!(
                 "the built-in test origins do not support the check kind {kind}\n  \
                  help: list your own origins in a file, and pass that file with --targets FILE"
@@ -305,7 +309,10 @@ impl OwnFarm {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let stdout = process.stdout.take().expect("it is piped");
+        let stdout = process
+            .stdout
+            .take()
+            .expect("the child's standard output is piped");
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
         let mut farm = Self {
@@ -329,26 +336,26 @@ impl OwnFarm {
     }
 }
 
-impl Drop for OwnFarm {
+impl Drop for FarmProcess {
     fn drop(&mut self) {
-        // Its standard input closes with the child's handle, and it ends.
+        // The child process exits when its standard input is closed.
         drop(self.process.stdin.take());
         let _ = self.process.wait();
     }
 }
 
-fn origins(options: &OriginsVerb) -> Result<(), Failure> {
+fn serve_test_origins(options: &BenchOriginsOptions) -> Result<(), Failure> {
     watchfire_origin::raise_open_files()?;
     let farm = Farm::start(FarmOptions {
         count: options.count,
         kind: match options.kind {
-            FarmSpeaks::Tcp => OriginKind::Tcp,
-            FarmSpeaks::Http => OriginKind::Http,
+            FarmProtocol::Tcp => OriginKind::Tcp,
+            FarmProtocol::Http => OriginKind::Http,
         },
         ..FarmOptions::default()
     })?;
-    say!("{}", farm.address(0));
-    // Whatever is said there means nothing; its end is ours.
+    outln!("{}", farm.address(0));
+    // Discard all input, and stop when standard input is closed.
     std::io::stdin().read_to_end(&mut Vec::new())?;
     farm.stop();
     Ok(())

@@ -19,11 +19,11 @@ use watchfire_probe_core::tape::Tape;
 use watchfire_probe_core::{CheckDraft, CheckSpec, HealthRule};
 use watchfire_wire::{CheckId, Reason};
 
-use super::answer::{Failure, Format, print_json};
-use super::asking::CONFIG;
-use super::target::{KindKeys, Target, read_kind};
-use super::text::counted;
-use super::{everywhere, shown};
+use super::client::DEFAULT_CONFIG_PATH;
+use super::output::{Failure, Format, print_json};
+use super::target::{KindKeys, Target, parse_check_kind};
+use super::text::count_with_noun;
+use super::{everywhere, transcript};
 use crate::sources::all_sources;
 use crate::sources::files::{Files, How};
 
@@ -96,7 +96,7 @@ enum MethodName {
     Head,
 }
 
-/// The drivers by name.
+/// The values of the `--backend` option, which selects the I/O backend of the probe engine.
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum BackendName {
     /// Use io_uring if it is available, and epoll otherwise
@@ -118,20 +118,20 @@ impl From<BackendName> for watchfire_probe::Backend {
     }
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
     if options.everywhere {
         let config = options.config.as_deref();
-        return everywhere::run(&options.target, config, options.format);
+        return everywhere::check_from_all_members(&options.target, config, options.format);
     }
-    // What has no port is a name of the agent of this host, if there is one.
-    let is_name = !options.target.contains([':', '/']) && Path::new(CONFIG).exists();
+    // A target without a port or path is an origin name, if the default configuration exists.
+    let is_name = !options.target.contains([':', '/']) && Path::new(DEFAULT_CONFIG_PATH).exists();
     let config = options.config.as_deref();
-    if let Some(file) = config.or(is_name.then_some(Path::new(CONFIG))) {
-        return run_configured(&options.target, file, options.format);
+    if let Some(file) = config.or(is_name.then_some(Path::new(DEFAULT_CONFIG_PATH))) {
+        return check_configured_origin(&options.target, file, options.format);
     }
     let target = Target::parse(&options.target)?;
     let specs = target.resolve()?.into_iter();
-    let specs = specs.map(|address| Ok(spec(options, &target, address)?.build()?));
+    let specs = specs.map(|address| Ok(build_check_draft(options, &target, address)?.build()?));
     let specs: Vec<_> = specs.collect::<Result<_, Failure>>()?;
     let probe = ProbeOptions {
         backend: options.backend.into(),
@@ -139,16 +139,17 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         tls_roots: options.roots.clone(),
         ..ProbeOptions::default()
     };
-    let (answer, outcome) = summarize(probe_until_pass(&specs, &probe, options.format)?)?;
+    let (answer, outcome) =
+        select_deciding_result(probe_until_pass(&specs, &probe, options.format)?)?;
     if options.format.json {
         print_json(&answer)?;
     }
-    ends(outcome == Outcome::Pass)
+    result_from_passed(outcome == Outcome::Pass)
 }
 
-/// Probes an origin of a configuration as its agent would, which probes none
-/// that it is not to.
-fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure> {
+/// Probes the origin `name` with the settings in the agent configuration `file`. Like the agent, it
+/// does not probe addresses that the configuration denies.
+fn check_configured_origin(name: &str, file: &Path, format: Format) -> Result<(), Failure> {
     let config = AgentConfig::load(file)?;
     let read = Files::new(&config, all_sources(&config), None).read(&config, How::Start)?;
     let set = read
@@ -171,18 +172,18 @@ fn run_configured(name: &str, file: &Path, format: Format) -> Result<(), Failure
         .into());
     };
     let (answer, passed) = match is_per_address(&checks) {
-        true => probe_entries(origin, checks, address, &set, &config, format)?,
+        true => probe_address_entries(origin, checks, address, &set, &config, format)?,
         false => probe_origin(checks, &set, &config, format)?,
     };
     if format.json {
         print_json(&answer)?;
     }
-    ends(passed)
+    result_from_passed(passed)
 }
 
-/// Probes each address of an origin with `addresses = "each"`, or just the address `only`. Returns
-/// the JSON result, and whether an address passed.
-fn probe_entries(
+/// Probes each address of an origin with `addresses = "each"`, or only the address in `only` if
+/// that is set. Returns the JSON result, and whether any address passed.
+fn probe_address_entries(
     origin: &str,
     templates: &OriginChecks,
     only: Option<SocketAddr>,
@@ -200,7 +201,9 @@ fn probe_entries(
     for spec in &specs {
         match select_addresses(spec, &known, &config.judge()) {
             Ok(selection) => permitted.push(selection.alternates),
-            Err(refusal) => return Ok((not_measured(spec, &refusal, config, format).0, false)),
+            Err(refusal) => {
+                return Ok((report_not_measured(spec, &refusal, config, format).0, false));
+            }
         }
     }
     let inputs: Vec<_> = specs
@@ -215,9 +218,9 @@ fn probe_entries(
         }
         let name = entry_name(origin, address);
         if !format.json {
-            say!("{name}:");
+            outln!("{name}:");
         }
-        // The checks of the address take the places of the templates.
+        // Replace each template with the check for this address, under the template's ID.
         let ids = templates.ids().iter().copied();
         let at_address = Origins {
             checks: ids.zip(checks.into_iter().map(Arc::new)).collect(),
@@ -231,7 +234,7 @@ fn probe_entries(
         answers.push(answer);
         passed += usize::from(has_passed);
         if !format.json {
-            say!("");
+            outln!("");
         }
     }
     if let Some(address) = only {
@@ -242,7 +245,7 @@ fn probe_entries(
         .into());
     }
     if !format.json {
-        say!(
+        outln!(
             "addresses that passed: {passed} of {}; 1 must pass",
             answers.len()
         );
@@ -265,22 +268,22 @@ fn probe_origin(
     format: Format,
 ) -> Result<(serde_json::Value, bool), Failure> {
     let OriginChecks::Several(several) = checks else {
-        let (answer, outcome) = probe_configured(checks.ids()[0], set, config, format)?;
+        let (answer, outcome) = probe_configured_check(checks.ids()[0], set, config, format)?;
         return Ok((answer, outcome == Outcome::Pass));
     };
     let mut answers = Vec::new();
     let (mut passed, mut failed) = (0, 0);
     for (id, called) in several.checks.iter().zip(&several.called) {
         if !format.json {
-            say!("{called}:");
+            outln!("{called}:");
         }
-        let (mut answer, outcome) = probe_configured(*id, set, config, format)?;
+        let (mut answer, outcome) = probe_configured_check(*id, set, config, format)?;
         answer["called"] = (**called).into();
         answers.push(answer);
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));
         if !format.json {
-            say!("");
+            outln!("");
         }
     }
     let (count, combine) = (several.checks.len(), several.combine);
@@ -290,20 +293,24 @@ fn probe_origin(
             0 => String::new(),
             others => format!(", {others} not measured"),
         };
-        let checks = counted(count, "check");
-        say!("{passed} of {checks} passed{unmeasured}; {needed} must pass (combine: {combine})");
+        let checks = count_with_noun(count, "check");
+        outln!("{passed} of {checks} passed{unmeasured}; {needed} must pass (combine: {combine})");
     }
     let answer = json!({ "combine": combine.to_string(), "checks": answers });
     Ok((answer, passed >= needed))
 }
 
-const fn ends(well: bool) -> Result<(), Failure> {
-    if well { Ok(()) } else { Err(Failure::No) }
+const fn result_from_passed(passed: bool) -> Result<(), Failure> {
+    if passed {
+        Ok(())
+    } else {
+        Err(Failure::Negative)
+    }
 }
 
-/// Probes one check of a configuration once, and says what came of it. The answer is for
-/// who wants JSON.
-fn probe_configured(
+/// Probes the configured check `id` once, and prints the result unless the format is JSON. Returns
+/// the result as JSON, together with the outcome.
+fn probe_configured_check(
     id: CheckId,
     set: &Origins,
     config: &AgentConfig,
@@ -328,19 +335,19 @@ fn probe_configured(
     }
     let spec = &*spec;
     if !format.json {
-        say!("{spec}");
+        outln!("{spec}");
     }
     if let Some(refusal) = refused {
-        return Ok(not_measured(spec, &refusal, config, format));
+        return Ok(report_not_measured(spec, &refusal, config, format));
     }
     let probe = ProbeOptions {
-        // A running agent has its cores to itself.
+        // Do not pin to the configured cores, because a running agent may be using them.
         pin_cores: None,
         ..config.probe.clone()
     };
     if spec.addresses.several().is_none() {
         alternates.insert(0, spec.clone());
-        return summarize(probe_until_pass(&alternates, &probe, format)?);
+        return select_deciding_result(probe_until_pass(&alternates, &probe, format)?);
     }
     let mut results = Vec::new();
     for part in spec.parts() {
@@ -371,8 +378,9 @@ fn probe_configured(
     Ok((answer, outcome))
 }
 
-/// Reports that `spec` is not probed because of `refusal`.
-fn not_measured(
+/// Prints that `spec` was not probed because of `refusal`, unless the format is JSON. Returns the
+/// JSON result and the not-measured outcome.
+fn report_not_measured(
     spec: &CheckSpec,
     refusal: &Refusal,
     config: &AgentConfig,
@@ -387,9 +395,9 @@ fn not_measured(
         tape: Tape::default(),
     };
     if !format.json {
-        say!("not measured: {words}");
+        outln!("not measured: {words}");
     }
-    let mut answer = as_json(spec, &report);
+    let mut answer = probe_report_to_json(spec, &report);
     answer["because"] = words.into();
     (answer, report.outcome)
 }
@@ -404,9 +412,9 @@ fn probe_until_pass(
     for spec in specs {
         let report = once(spec.clone(), probe)?;
         if !format.json {
-            print_text(spec, &report);
+            print_probe_report(spec, &report);
         }
-        results.push((as_json(spec, &report), report.outcome));
+        results.push((probe_report_to_json(spec, &report), report.outcome));
         if report.outcome == Outcome::Pass {
             break;
         }
@@ -414,9 +422,9 @@ fn probe_until_pass(
     Ok(results)
 }
 
-/// Returns the deciding result: the pass, or else the first failure. The results at the other
-/// addresses become its field `other_addresses`.
-fn summarize(
+/// Returns the result that decides the check's outcome: a pass if there is one, otherwise the first
+/// failure. The remaining results are stored in its JSON field `other_addresses`.
+fn select_deciding_result(
     mut results: Vec<(serde_json::Value, Outcome)>,
 ) -> Result<(serde_json::Value, Outcome), Failure> {
     let order = |index: &usize| match results[*index].1 {
@@ -430,14 +438,18 @@ fn summarize(
     Ok((answer, outcome))
 }
 
-fn spec(options: &Options, target: &Target, addr: SocketAddr) -> Result<CheckDraft, Failure> {
+fn build_check_draft(
+    options: &Options,
+    target: &Target,
+    addr: SocketAddr,
+) -> Result<CheckDraft, Failure> {
     let text = |text: &str| KeyValue::Text(text.to_owned());
     let method = match options.method {
         MethodName::Get => "GET",
         MethodName::Head => "HEAD",
     };
-    // The first of a name is the one that counts.
-    let mut keys = options.keys.of(target.kind)?;
+    // The first occurrence of a key wins, so `--key` takes precedence over the keys added below.
+    let mut keys = options.keys.parse_for_kind(target.kind)?;
     keys.extend([
         ("method", text(method)),
         ("path", text(&target.path)),
@@ -445,10 +457,10 @@ fn spec(options: &Options, target: &Target, addr: SocketAddr) -> Result<CheckDra
         ("service", text(target.path.trim_start_matches('/'))),
         ("query", text(target.path.trim_start_matches('/'))),
     ]);
-    // As the agent's own checks have it: of an address, its port too.
+    // For an IP address, use the same default Host header as the agent, which includes the port.
     match &options.host {
         Some(host) => keys.push(("host", text(host))),
-        None if target.is_address() => {}
+        None if target.is_ip_address() => {}
         None => keys.push(("host", text(&target.host_header()))),
     }
     let host = options.host.as_ref().and_then(|host| host.parse().ok());
@@ -457,7 +469,7 @@ fn spec(options: &Options, target: &Target, addr: SocketAddr) -> Result<CheckDra
         .map_or(target.host.trim_end_matches('.'), |host: &Authority| {
             host.host().trim_matches(['[', ']'])
         });
-    let (kind, mut tls) = read_kind(target.kind, keys, &addr, Some(name))?;
+    let (kind, mut tls) = parse_check_kind(target.kind, keys, &addr, Some(name))?;
     if let Some(tls) = &mut tls {
         tls.verify &= !options.no_verify;
     }
@@ -477,14 +489,14 @@ fn spec(options: &Options, target: &Target, addr: SocketAddr) -> Result<CheckDra
     })
 }
 
-fn print_text(spec: &CheckSpec, report: &OnceReport) {
+fn print_probe_report(spec: &CheckSpec, report: &OnceReport) {
     let address = match spec.target.port() {
         0 => spec.target.ip().to_string(),
         _ => spec.target.to_string(),
     };
     match &spec.name {
-        Some(name) => say!("{} {address} (host name {name})", spec.kind_key()),
-        None => say!("{} {address}", spec.kind_key()),
+        Some(name) => outln!("{} {address} (host name {name})", spec.kind_key()),
+        None => outln!("{} {address}", spec.kind_key()),
     }
     let phases = [
         ("connect", report.phases.connect_us),
@@ -494,26 +506,26 @@ fn print_text(spec: &CheckSpec, report: &OnceReport) {
     ];
     for (name, us) in phases {
         if let Some(us) = us {
-            say!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
+            outln!("  {name:<11} {:>9.3} ms", f64::from(us) / 1_000.0);
         }
     }
     if let Some(status) = report.phases.status {
-        say!("  status      {status}");
+        outln!("  status      {status}");
     }
     if report.phases.degraded {
-        say!("  degraded    the response matches a degraded_* condition of the check");
+        outln!("  degraded    the response matches a degraded_* condition of the check");
     }
-    shown::print(&report.tape, &spec.kind);
+    transcript::print_transcript(&report.tape, &spec.kind);
     let verdict = match report.outcome {
         Outcome::Pass => "passed",
         Outcome::Fail(_) => "failed",
         Outcome::NotMeasured(_) => "not measured",
     };
-    say!("{verdict}: {}", words(report));
+    outln!("{verdict}: {}", outcome_description(report));
 }
 
-/// Why, to follow "because".
-fn words(report: &OnceReport) -> &'static str {
+/// Returns a human-readable description of the reason for the probe's outcome.
+fn outcome_description(report: &OnceReport) -> &'static str {
     if report.phases.silent {
         Reason::Silent.words()
     } else {
@@ -521,7 +533,7 @@ fn words(report: &OnceReport) -> &'static str {
     }
 }
 
-fn as_json(spec: &CheckSpec, report: &OnceReport) -> serde_json::Value {
+fn probe_report_to_json(spec: &CheckSpec, report: &OnceReport) -> serde_json::Value {
     let outcome = match report.outcome {
         Outcome::Pass => "pass",
         Outcome::Fail(_) => "fail",
@@ -533,13 +545,13 @@ fn as_json(spec: &CheckSpec, report: &OnceReport) -> serde_json::Value {
         "check": spec.id().to_string(),
         "outcome": outcome,
         "reason": if report.phases.silent { Reason::Silent.key() } else { report.outcome.key() },
-        "because": words(report),
+        "because": outcome_description(report),
         "status": report.phases.status,
         "connect_us": report.phases.connect_us,
         "tls_us": report.phases.tls_us,
         "first_byte_us": report.phases.first_byte_us,
         "total_us": report.phases.total_us,
         "degraded": report.phases.degraded,
-        "tape": shown::as_json(&report.tape, &spec.kind),
+        "tape": transcript::transcript_to_json(&report.tape, &spec.kind),
     })
 }

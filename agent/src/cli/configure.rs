@@ -10,18 +10,18 @@ use watchfire_core::gate::Sealing;
 use watchfire_core::swim::SwimConfig;
 use watchfire_host::per_address::ENTRIES;
 
-use super::answer::{Failure, Format, print_json};
-use super::asking::{AgentQuery, CONFIG};
+use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
 use super::convert;
-use super::text::{columns, counted};
+use super::output::{Failure, Format, print_json};
+use super::text::{count_with_noun, format_columns};
 use crate::credentials::gossip_key;
 use crate::daemon::check_config;
 
-/// The example that `config example` prints; a test reads it back.
+/// The example agent configuration that `watchfire config example` prints. A test validates it.
 pub(super) const EXAMPLE: &str = include_str!("../../examples/agent.toml");
 
 #[derive(Subcommand)]
-pub(super) enum ConfigVerb {
+pub(super) enum ConfigCommand {
     /// Validate an agent configuration and its origins files, or one origins file.
     ///
     /// This subcommand performs the same validation as `watchfire run`, including tests of file
@@ -56,7 +56,7 @@ pub(super) enum ConfigVerb {
                         unreachable")]
 pub(super) struct DiffOptions {
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -67,14 +67,14 @@ pub(super) struct DiffOptions {
                         2  the agent would fail to start, or would reject an origins file")]
 pub(super) struct CheckOptions {
     /// Path of the agent configuration file or origins file to validate
-    #[arg(value_name = "FILE", default_value = CONFIG)]
+    #[arg(value_name = "FILE", default_value = DEFAULT_CONFIG_PATH)]
     config: PathBuf,
     #[command(flatten)]
     format: Format,
 }
 
 #[derive(Subcommand)]
-pub(super) enum KeyVerb {
+pub(super) enum KeyCommand {
     /// Generate a random gossip key.
     ///
     /// The agents use the gossip key to encrypt and authenticate their messages to each other, so
@@ -104,20 +104,20 @@ pub(super) struct NewOptions {
     id: u32,
 }
 
-pub(super) fn config(verb: &ConfigVerb) -> Result<(), Failure> {
-    match verb {
-        ConfigVerb::Check(options) => check(options),
-        ConfigVerb::Diff(options) => diff(options),
-        ConfigVerb::Convert(options) => convert::run(options),
-        ConfigVerb::Example => {
-            say!("{}", EXAMPLE.trim_end());
+pub(super) fn run_config_command(subcommand: &ConfigCommand) -> Result<(), Failure> {
+    match subcommand {
+        ConfigCommand::Check(options) => validate_config_file(options),
+        ConfigCommand::Diff(options) => print_config_diff(options),
+        ConfigCommand::Convert(options) => convert::run_convert_command(options),
+        ConfigCommand::Example => {
+            outln!("{}", EXAMPLE.trim_end());
             Ok(())
         }
     }
 }
 
-/// Validates an origins file without an agent's configuration.
-fn check_origins(source: &Source, format: Format) -> Result<(), Failure> {
+/// Validates an origins file by itself, without an agent configuration, and prints a summary.
+fn validate_origins_file(source: &Source, format: Format) -> Result<(), Failure> {
     let file = watchfire_config::parse(source, &OriginDefaults::default()).map_err(ConfigErrors)?;
     let set = watchfire_config::merge(&[&file], &|_| None);
     let set = set.map_err(|conflict| conflict.errors[0].clone())?;
@@ -132,25 +132,26 @@ fn check_origins(source: &Source, format: Format) -> Result<(), Failure> {
             "warnings": set.warnings,
         }));
     }
-    say!(
+    outln!(
         "{} is a valid origins file: {} and {}",
         source.path().display(),
-        counted(origins, "origin"),
-        counted(checks, "check"),
+        count_with_noun(origins, "origin"),
+        count_with_noun(checks, "check"),
     );
-    say!("to apply an agent's defaults, quotas and address restrictions, check its agent.toml");
-    say_cost(&cost);
+    outln!("to apply an agent's defaults, quotas and address restrictions, check its agent.toml");
+    print_probe_cost(&cost);
     for warning in &set.warnings {
-        say!("{warning}");
+        outln!("{warning}");
     }
     Ok(())
 }
 
-/// Loads a configuration as `run` would, and prints a summary of it.
-fn check(options: &CheckOptions) -> Result<(), Failure> {
+/// Validates an agent configuration as `watchfire run` would, or a single origins file, and prints
+/// a summary.
+fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     let source = Source::read(&options.config)?;
     if watchfire_config::is_origins_file(&source) {
-        return check_origins(&source, options.format);
+        return validate_origins_file(&source, options.format);
     }
     let reading = check_config(&options.config)?;
     let config = reading.agent;
@@ -179,68 +180,69 @@ fn check(options: &CheckOptions) -> Result<(), Failure> {
             "warnings": origins.warnings,
         }));
     }
-    say!(
+    outln!(
         "{} is valid: node {}, {} and {} in {}, {} gossip on {}",
         options.config.display(),
         config.name,
-        counted(origins.origins.names.len(), "origin"),
-        counted(origins.origins.checks.len(), "check"),
-        counted(origins.files.len(), "file"),
+        count_with_noun(origins.origins.names.len(), "origin"),
+        count_with_noun(origins.origins.checks.len(), "check"),
+        count_with_noun(origins.files.len(), "file"),
         if sealed { "encrypted" } else { "unencrypted" },
         config.gossip.bind,
     );
     if added > 0 {
-        say!(
+        outln!(
             "the total includes {} added at run time (see `watchfire origin added`)",
-            counted(added, "origin")
+            count_with_noun(added, "origin")
         );
     }
     if let Some(remote) = &config.remote {
-        say!(
+        outln!(
             "the total includes {} from the last saved response of {}; the agent starts even if \
              that URL is unreachable",
-            counted(by_url, "origin"),
+            count_with_noun(by_url, "origin"),
             remote.url
         );
     }
     if !config.proxy_sources.is_empty() {
-        say!(
+        outln!(
             "the total includes {} from the last saved server lists of the followed proxies; the \
              agent starts even if a proxy is unreachable",
-            counted(by_proxy, "origin")
+            count_with_noun(by_proxy, "origin")
         );
     }
-    say_cost(&cost);
-    origins.log_denied(None, |line| say!("{line}"));
+    print_probe_cost(&cost);
+    origins.log_denied(None, |line| outln!("{line}"));
     for warning in &origins.warnings {
-        say!("{warning}");
+        outln!("{warning}");
     }
     Ok(())
 }
 
-/// Classes of checks that people are shown; the rest are counted.
+/// The maximum number of rows in the table of detection times. Further rows are only counted.
 const CLASSES_SHOWN: usize = 20;
 
-/// What the checks cost the POP, and how soon each kind tells of a fault.
-fn say_cost(cost: &Cost) {
-    say!(
+/// Prints the POP's total probe rate, and the worst-case failure detection time of each class of
+/// checks.
+fn print_probe_cost(cost: &Cost) {
+    outln!(
         "{} to probe in {}, {:.1} probes per second across the POP",
-        counted(cost.checks, "check"),
-        counted(cost.networks, "network"),
+        count_with_noun(cost.checks, "check"),
+        count_with_noun(cost.networks, "network"),
         cost.probes_per_s
     );
     if cost.names > 0 {
-        say!(
+        outln!(
             "the checks use {}, which the agents resolve at run time; `watchfire why` shows the \
              resolved addresses",
-            counted(cost.names, "host name")
+            count_with_noun(cost.names, "host name")
         );
     }
     if cost.per_address > 0 {
-        say!(
+        outln!(
             "these totals assume one address for {} with addresses = \"each\"; every resolved \
              address adds a check and a table entry, up to {ENTRIES} per origin",
-            counted(cost.per_address, "check")
+            count_with_noun(cost.per_address, "check")
         );
     }
     if !cost.classes.is_empty() {
@@ -264,21 +266,21 @@ fn say_cost(cost: &Cost) {
                 span(class.fault_to_table_ms),
             ]);
         }
-        say!("{}", columns(&rows).trim_end());
+        outln!("{}", format_columns(&rows).trim_end());
         if let Some(more @ 1..) = cost.classes.len().checked_sub(CLASSES_SHOWN) {
-            say!(
+            outln!(
                 "({} with shorter detection times omitted)",
-                counted(more, "row")
+                count_with_noun(more, "row")
             );
         }
     }
 }
 
-fn diff(options: &DiffOptions) -> Result<(), Failure> {
-    let answer = options.asking.ask(&AdminCall::Diff)?;
+fn print_config_diff(options: &DiffOptions) -> Result<(), Failure> {
+    let answer = options.client.send_request(&AdminCall::Diff)?;
     let diff: Diff = serde_json::from_value(answer.clone())?;
     let changes = diff.added.len() + diff.changed.len() + diff.removed.len();
-    if options.asking.format.json {
+    if options.client.format.json {
         print_json(&answer)?;
     } else {
         for (sign, names) in [
@@ -287,13 +289,13 @@ fn diff(options: &DiffOptions) -> Result<(), Failure> {
             ("-", &diff.removed),
         ] {
             for name in names {
-                say!("{sign} {name}");
+                outln!("{sign} {name}");
             }
         }
         for key in &diff.after_restart {
-            say!("! {key} takes effect only after a restart");
+            outln!("! {key} takes effect only after a restart");
         }
-        say!(
+        outln!(
             "{} added, {} changed, {} removed",
             diff.added.len(),
             diff.changed.len(),
@@ -304,15 +306,15 @@ fn diff(options: &DiffOptions) -> Result<(), Failure> {
         return Err(Failure::Error(diff.refused.join("\n")));
     }
     if changes + diff.after_restart.len() > 0 {
-        return Err(Failure::No);
+        return Err(Failure::Negative);
     }
     Ok(())
 }
 
-pub(super) fn key(verb: &KeyVerb) -> Result<(), Failure> {
-    let KeyVerb::New(options) = verb;
+pub(super) fn generate_gossip_key(subcommand: &KeyCommand) -> Result<(), Failure> {
+    let KeyCommand::New(options) = subcommand;
     match &options.file {
-        None => say!("{}", gossip_key::generate(options.id).trim_end()),
+        None => outln!("{}", gossip_key::generate(options.id).trim_end()),
         Some(file) => gossip_key::create(file, options.id).map_err(|error| {
             format!(
                 "failed to create the key file {}: {error}\n  \
@@ -331,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_is_a_configuration_that_is_accepted() {
+    fn example_configuration_is_valid() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("agent.toml");
         std::fs::write(&file, EXAMPLE).unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use watchfire_convert::{ConvertedOrigin, Program, Remark};
 
-use super::answer::{Failure, Format, print_json};
+use super::output::{Failure, Format, print_json};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -25,7 +25,7 @@ pub(super) struct Options {
     format: Format,
 }
 
-/// The output of `--json`.
+/// The JSON object that `watchfire config convert --json` prints.
 #[derive(serde::Serialize)]
 struct Output<'a> {
     origins: &'a [ConvertedOrigin],
@@ -33,7 +33,7 @@ struct Output<'a> {
     toml: &'a str,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     let converted = watchfire_convert::convert_path(options.program, &options.file)?;
     let toml = watchfire_convert::file(&converted, options.program, &options.file);
     if options.format.json {
@@ -44,29 +44,29 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         })?;
     } else {
         print_remarks(&options.file, &converted.remarks);
-        say!("{}", toml.trim_end());
+        outln!("{}", toml.trim_end());
     }
     if converted.remarks.is_empty() {
         Ok(())
     } else {
-        Err(Failure::No)
+        Err(Failure::Negative)
     }
 }
 
 /// Prints each distinct remark once to standard error, with the lines of `file` that it concerns.
 pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
-    let mut said: Vec<(&Remark, Vec<String>)> = Vec::new();
-    let mut places = HashMap::new();
+    let mut distinct: Vec<(&Remark, Vec<String>)> = Vec::new();
+    let mut indices = HashMap::new();
     for remark in remarks {
-        let place = *places
+        let index = *indices
             .entry((&remark.what, &remark.help))
-            .or_insert(said.len());
-        if place == said.len() {
-            said.push((remark, Vec::new()));
+            .or_insert(distinct.len());
+        if index == distinct.len() {
+            distinct.push((remark, Vec::new()));
         }
-        said[place].1.push(remark.line.to_string());
+        distinct[index].1.push(remark.line.to_string());
     }
-    for (remark, mut lines) in said {
+    for (remark, mut lines) in distinct {
         let more = lines.len().saturating_sub(LINES_SHOWN);
         lines.truncate(LINES_SHOWN);
         let more = if more > 0 {
@@ -75,7 +75,7 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
             String::new()
         };
         let (file, lines) = (file.display(), lines.join(","));
-        say_to_stderr!(
+        errln!(
             "{file}:{lines}{more}: {}\n  help: {}",
             remark.what,
             remark.help
@@ -83,5 +83,5 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
     }
 }
 
-/// Maximum number of lines that are listed for one remark. `--json` lists all of them.
+/// The maximum number of line numbers that are listed for one remark. `--json` lists all of them.
 const LINES_SHOWN: usize = 20;

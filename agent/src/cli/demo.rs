@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::answer::{Failure, Format, print_json};
+use super::output::{Failure, Format, print_json};
 use crate::demo::{self, run_demo};
 
 #[derive(Args)]
@@ -29,7 +29,7 @@ pub(super) struct Options {
     format: Format,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_demo_command(options: &Options) -> Result<(), Failure> {
     let report = run_demo(demo::Options {
         origins: options.origins,
         nodes: usize::from(options.nodes),
@@ -39,11 +39,11 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     if options.format.json {
         print_json(&report)?;
     } else {
-        say!("{report}");
+        outln!("{report}");
     }
     if report.is_success() {
         Ok(())
     } else {
-        Err(Failure::No)
+        Err(Failure::Negative)
     }
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use watchfire_api::{AdminCall, Status};
 
-use super::answer::{Failure, print_json};
-use super::ask;
-use super::asking::AgentQuery;
-use super::text::counted;
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
+use super::request;
+use super::text::count_with_noun;
 
-/// From one look at the agent to the next.
-const LOOK: Duration = Duration::from_millis(200);
+/// The interval between status requests while `--wait` waits for the drain to complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -33,63 +33,70 @@ pub(super) struct Options {
     )]
     wait: Option<Duration>,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    let asking = &options.asking;
-    let Some(patience) = options.wait else {
-        return ask::order(asking, &AdminCall::Drain);
+pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
+    let client = &options.client;
+    let Some(timeout) = options.wait else {
+        return request::send_and_print_result(client, &AdminCall::Drain);
     };
     let status = || -> Result<Status, Failure> {
-        Ok(serde_json::from_value(asking.ask(&AdminCall::Status)?)?)
+        Ok(serde_json::from_value(
+            client.send_request(&AdminCall::Status)?,
+        )?)
     };
     let began = Instant::now();
     let first = status()?.checks_probed;
-    asking.ask(&AdminCall::Drain)?;
-    let mut told = usize::MAX;
+    client.send_request(&AdminCall::Drain)?;
+    let mut last_printed = usize::MAX;
     loop {
         let now = status()?;
         let left = now.checks_probed;
         if left == 0 && now.draining {
-            return done(asking, first, began.elapsed());
+            return print_drain_complete(client, first, began.elapsed());
         }
         if !now.draining {
             return Err("the drain was cancelled before it completed\n  \
                         help: run `watchfire drain` to start the drain again"
                 .into());
         }
-        if began.elapsed() >= patience {
-            return Err(still_here(&now).into());
+        if began.elapsed() >= timeout {
+            return Err(drain_timeout_message(&now).into());
         }
-        if left != told && !asking.format.json {
-            say!(
+        if left != last_printed && !client.format.json {
+            outln!(
                 "waiting for other members to take over {left} of {}",
-                counted(first, "check")
+                count_with_noun(first, "check")
             );
         }
-        told = left;
-        std::thread::sleep(LOOK);
+        last_printed = left;
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn done(asking: &AgentQuery, checks: usize, took: Duration) -> Result<(), Failure> {
-    if asking.format.json {
+fn print_drain_complete(
+    client: &ClientOptions,
+    checks: usize,
+    took: Duration,
+) -> Result<(), Failure> {
+    if client.format.json {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         return print_json(&serde_json::json!({
             "ok": "drained", "checks": checks, "took_ms": ms
         }));
     }
-    say!(
+    outln!(
         "drain complete: other members took over {} in {:.1} s",
-        counted(checks, "check"),
+        count_with_noun(checks, "check"),
         took.as_secs_f64()
     );
     Ok(())
 }
 
-/// Why it is not over, as far as it can be told from here.
-fn still_here(status: &Status) -> String {
+/// Returns the error message for a drain that timed out, with the likely cause according to
+/// `status`.
+fn drain_timeout_message(status: &Status) -> String {
     let others = status.members.iter().filter(|member| {
         let able = member.prober_healthy && !member.draining;
         member.state == "alive" && member.name != status.node && able
@@ -101,7 +108,7 @@ fn still_here(status: &Status) -> String {
         others => format!(
             "the POP has {} available, but a member takes over a check only if it has the check \
              in its configuration and can reach the origin",
-            counted(others, "other member")
+            count_with_noun(others, "other member")
         ),
     };
     format!(
@@ -109,6 +116,6 @@ fn still_here(status: &Status) -> String {
          {why}\n  \
          help: the drain continues in the background; run `watchfire status` to inspect the \
          members, or `watchfire undrain` to cancel the drain",
-        counted(status.checks_probed, "check")
+        count_with_noun(status.checks_probed, "check")
     )
 }

@@ -5,32 +5,41 @@ use std::path::Path;
 use watchfire_api::{AdminCall, OriginQuery, Seen, ask};
 use watchfire_config::AgentConfig;
 
-use super::answer::{Failure, Format, print_json};
-use super::asking::default_socket;
-use super::text::columns;
+use super::client::default_socket;
+use super::output::{Failure, Format, print_json};
+use super::text::format_columns;
 
-/// Asks the agent of this configuration, or the one of this machine, to ask all.
-pub(super) fn run(name: &str, config: Option<&Path>, format: Format) -> Result<(), Failure> {
+/// Requests a probe of the origin `name` from every member, and prints the results. The request
+/// goes to the agent that `config` describes, or to the default agent.
+pub(super) fn check_from_all_members(
+    name: &str,
+    config: Option<&Path>,
+    format: Format,
+) -> Result<(), Failure> {
     let socket = match config {
         Some(file) => AgentConfig::load(file)?.admin_socket,
         None => default_socket(),
     };
-    let verb = AdminCall::Query(OriginQuery {
+    let call = AdminCall::Query(OriginQuery {
         origin: name.to_owned(),
     });
-    let answer = ask(&socket, &verb)?;
+    let answer = ask(&socket, &call)?;
     let seen: Vec<Seen> = serde_json::from_value(answer.clone())?;
     if format.json {
         print_json(&answer)?;
     } else {
-        let rows: Vec<Vec<String>> = seen.iter().map(row).collect();
-        say!("{}", columns(&rows).trim_end());
+        let rows: Vec<Vec<String>> = seen.iter().map(format_result_row).collect();
+        outln!("{}", format_columns(&rows).trim_end());
     }
     let all_pass = seen.iter().all(|it| it.outcome.as_deref() == Some("pass"));
-    if all_pass { Ok(()) } else { Err(Failure::No) }
+    if all_pass {
+        Ok(())
+    } else {
+        Err(Failure::Negative)
+    }
 }
 
-fn row(seen: &Seen) -> Vec<String> {
+fn format_result_row(seen: &Seen) -> Vec<String> {
     let outcome = match seen.outcome.as_deref() {
         Some("pass") if seen.degraded => "degraded",
         Some("not_measured") => "not measured",

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::answer::Failure;
 use super::configure::EXAMPLE;
+use super::output::Failure;
 
-/// Who may read the table, as the example says it, and as it is where a package has made
-/// this group: both are as long.
-const READERS: [&str; 2] = [
+/// The `table.group` line of the example configuration, and its uncommented replacement for
+/// packages, which create that group. Both have the same length, so that the trailing comment stays
+/// aligned.
+const READERS_GROUP_LINES: [&str; 2] = [
     "# group = \"watchfire-readers\"  ",
     "group = \"watchfire-readers\"    ",
 ];
@@ -22,7 +23,10 @@ pub(super) struct Options {
     folder: PathBuf,
 }
 
-pub(super) fn run(options: &Options, mut command: Command) -> Result<(), Failure> {
+pub(super) fn generate_package_files(
+    options: &Options,
+    mut command: Command,
+) -> Result<(), Failure> {
     let (pages, completions) = (
         options.folder.join("man1"),
         options.folder.join("completions"),
@@ -35,13 +39,13 @@ pub(super) fn run(options: &Options, mut command: Command) -> Result<(), Failure
             )
         })?;
     }
-    let config = EXAMPLE.replacen(READERS[0], READERS[1], 1);
+    let config = EXAMPLE.replacen(READERS_GROUP_LINES[0], READERS_GROUP_LINES[1], 1);
     fs::write(options.folder.join("agent.toml"), config)?;
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
         clap_complete::generate_to(shell, &mut command, "watchfire", &completions)?;
     }
     clap_mangen::generate_to(command, &pages)?;
-    // A page on each verb's help about help helps nobody.
+    // Remove the man pages of clap's automatic `help` subcommands, which have no useful content.
     for page in fs::read_dir(&pages)?.flatten() {
         if page.file_name().to_string_lossy().contains("-help") {
             fs::remove_file(page.path())?;

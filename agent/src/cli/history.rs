@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use watchfire_api::{AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnswer, Record};
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
-use super::text::{columns, counted, stdout_closes_within};
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
+use super::text::{count_with_noun, format_columns, stdout_closes_within};
 use crate::clock;
 
-/// From one question to the next while following.
+/// The interval at which `watchfire events --follow` polls the agent.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
@@ -20,7 +20,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 pub(super) struct EventsOptions {
     /// Show only transitions after TIME, which is a UTC time of day (03:12), a timestamp
     /// (2026-01-31T03:12:00Z) or a duration before now (2h)
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     since: Option<u64>,
     /// Show only origins whose name matches the pattern GLOB, such as 'shop-*'
     #[arg(long, value_name = "GLOB")]
@@ -32,34 +32,34 @@ pub(super) struct EventsOptions {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
 #[derive(Args)]
 pub(super) struct FlappingOptions {
     /// Count the transitions after TIME, which is a UTC time of day (03:12), a timestamp
     /// (2026-01-31T03:12:00Z) or a duration before now (2h)
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = moment)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_time_ms)]
     since: u64,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
+pub(super) fn run_events_command(options: &EventsOptions) -> Result<(), Failure> {
     let (mut after, mut since_ms) = (0, options.since.unwrap_or(0));
     let mut newest_ms = clock::wall_ms();
-    let (mut is_following, mut is_there) = (false, true);
+    let (mut is_following, mut is_reachable) = (false, true);
     loop {
-        let verb = AdminCall::Events(EventsQuery {
+        let call = AdminCall::Events(EventsQuery {
             after,
             since_ms,
             name: options.name.clone(),
             limit: Some(usize::from(options.limit)),
         });
-        let answer = match options.asking.ask(&verb) {
+        let answer = match options.client.send_request(&call) {
             Err(Failure::Error(error)) if is_following => {
-                if std::mem::take(&mut is_there) {
-                    say_to_stderr!("waiting for the agent: {error}");
+                if std::mem::take(&mut is_reachable) {
+                    errln!("waiting for the agent: {error}");
                 }
                 if stdout_closes_within(FOLLOW_EVERY) {
                     return Ok(());
@@ -69,8 +69,8 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
             answer => answer?,
         };
         let EventsAnswer { events, last } = serde_json::from_value(answer)?;
-        if !std::mem::replace(&mut is_there, true) || last < after {
-            // An agent that starts counts anew.
+        if !std::mem::replace(&mut is_reachable, true) || last < after {
+            // The agent may have restarted, which resets its sequence numbers. Resume by timestamp.
             (after, since_ms) = (0, newest_ms + 1);
             continue;
         }
@@ -78,18 +78,18 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
             newest_ms = event.at_ms;
         }
         for event in &events {
-            if options.asking.format.json {
+            if options.client.format.json {
                 print_json(event)?;
             } else {
-                say!("{}", line(event, true));
+                outln!("{}", format_transition(event, true));
             }
         }
         if !options.follow {
-            // People would take what they see for all there is.
-            if events.len() == usize::from(options.limit) && !options.asking.format.json {
-                say_to_stderr!(
+            // Without this note, the user could mistake a truncated list for the complete one.
+            if events.len() == usize::from(options.limit) && !options.client.format.json {
+                errln!(
                     "note: the output is limited to the newest {}; use --limit to show up to 1000",
-                    counted(events.len(), "transition")
+                    count_with_noun(events.len(), "transition")
                 );
             }
             return Ok(());
@@ -101,19 +101,19 @@ pub(super) fn events(options: &EventsOptions) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn flapping(options: &FlappingOptions) -> Result<(), Failure> {
+pub(super) fn run_flapping_command(options: &FlappingOptions) -> Result<(), Failure> {
     let since_ms = options.since;
     let answer = options
-        .asking
-        .ask(&AdminCall::Flapping(Flapping { since_ms }))?;
-    if options.asking.format.json {
+        .client
+        .send_request(&AdminCall::Flapping(Flapping { since_ms }))?;
+    if options.client.format.json {
         return print_json(&answer);
     }
     let FlappingAnswer { origins } = serde_json::from_value(answer)?;
     if origins.is_empty() {
-        say!(
+        outln!(
             "no origin has changed its verdict more than once since {}",
-            time(since_ms)
+            format_timestamp(since_ms)
         );
         return Ok(());
     }
@@ -123,12 +123,13 @@ pub(super) fn flapping(options: &FlappingOptions) -> Result<(), Failure> {
             .into_iter()
             .map(|it| vec![it.origin, it.transitions.to_string()]),
     );
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
     Ok(())
 }
 
-/// One transition for people.
-pub(super) fn line(event: &Record, with_name: bool) -> String {
+/// Formats the transition `event` as one line of text. Includes the origin's name if `with_name` is
+/// set.
+pub(super) fn format_transition(event: &Record, with_name: bool) -> String {
     let name = if with_name {
         format!("{}  ", event.origin)
     } else {
@@ -136,7 +137,7 @@ pub(super) fn line(event: &Record, with_name: bool) -> String {
     };
     let mut text = format!(
         "{}  {name}{} -> {}  {}  by {}",
-        time(event.since_ms),
+        format_timestamp(event.since_ms),
         event.from,
         event.to,
         event.reason,
@@ -147,24 +148,26 @@ pub(super) fn line(event: &Record, with_name: bool) -> String {
     }
     if !event.opinions.is_empty() {
         let each = event.opinions.iter();
-        let said: Vec<_> = each.map(|it| format!("{}: {}", it.node, it.said)).collect();
-        text.push_str(&format!("  (second opinions: {})", said.join(", ")));
+        let opinions: Vec<_> = each.map(|it| format!("{}: {}", it.node, it.said)).collect();
+        text.push_str(&format!("  (second opinions: {})", opinions.join(", ")));
     }
     text
 }
 
-/// A time for people, UTC.
-pub(super) fn time(ms: u64) -> String {
+/// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
+pub(super) fn format_timestamp(ms: u64) -> String {
     clock::millis_in_words(ms)
 }
 
-/// A moment, milliseconds since 1970: a time of the day (the last such), a date with
-/// one, or so long ago.
-pub(super) fn moment(text: &str) -> Result<u64, String> {
-    moment_at(text, clock::wall_ms())
+/// Parses a time argument into a Unix time in milliseconds.
+///
+/// `text` is a UTC time of day (meaning its most recent occurrence), a timestamp, or a duration
+/// before now.
+pub(super) fn parse_time_ms(text: &str) -> Result<u64, String> {
+    parse_time_relative_to(text, clock::wall_ms())
 }
 
-fn moment_at(text: &str, now_ms: u64) -> Result<u64, String> {
+fn parse_time_relative_to(text: &str, now_ms: u64) -> Result<u64, String> {
     const DAY_MS: u64 = 86_400_000;
     let ms_of = |time: std::time::SystemTime| {
         let since = time
@@ -203,13 +206,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_as_people_write_them() {
-        let now = moment_at("2026-01-31T03:00:00Z", 0).unwrap();
-        assert_eq!(moment_at("2h", now), Ok(now - 7_200_000));
-        assert_eq!(moment_at("02:30", now), Ok(now - 1_800_000));
-        // Not yet today.
-        assert_eq!(moment_at("03:30", now), Ok(now + 1_800_000 - 86_400_000));
-        assert_eq!(moment_at("02:59:59", now), Ok(now - 1_000));
-        assert!(moment_at("yesterday", now).unwrap_err().contains("2h"));
+    fn times_parse_as_duration_timestamp_or_time_of_day() {
+        let now = parse_time_relative_to("2026-01-31T03:00:00Z", 0).unwrap();
+        assert_eq!(parse_time_relative_to("2h", now), Ok(now - 7_200_000));
+        assert_eq!(parse_time_relative_to("02:30", now), Ok(now - 1_800_000));
+        // A time of day that is still in the future refers to yesterday.
+        assert_eq!(
+            parse_time_relative_to("03:30", now),
+            Ok(now + 1_800_000 - 86_400_000)
+        );
+        assert_eq!(parse_time_relative_to("02:59:59", now), Ok(now - 1_000));
+        assert!(
+            parse_time_relative_to("yesterday", now)
+                .unwrap_err()
+                .contains("2h")
+        );
     }
 }

@@ -7,15 +7,17 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use watchfire_api::{AdminCall, OverrideStatus, Status};
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
-use super::origin::{Attribution, until, warn, when, wish};
-use super::text::{ago, columns};
+use super::client::ClientOptions;
+use super::origin::{
+    Attribution, format_expiry_time, format_override_expiry, print_override_warnings, send_override,
+};
+use super::output::{Failure, print_json};
+use super::text::{format_age, format_columns};
 
 #[derive(Subcommand)]
-pub(super) enum MemberVerb {
+pub(super) enum MemberCommand {
     /// List the members of the POP, including evicted members.
-    List(ListEvictions),
+    List(ListMembers),
     /// Evict a faulty member from the POP.
     ///
     /// The other members ignore the evicted member's messages and discard the results that it
@@ -36,9 +38,9 @@ pub(super) enum MemberVerb {
 }
 
 #[derive(Args)]
-pub(super) struct ListEvictions {
+pub(super) struct ListMembers {
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -55,7 +57,7 @@ pub(super) struct Evict {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    words: Attribution,
+    attribution: Attribution,
 }
 
 #[derive(Args)]
@@ -66,21 +68,21 @@ pub(super) struct Forget {
     /// Name of the member, as set by `node.name` in its configuration
     name: String,
     #[command(flatten)]
-    words: Attribution,
+    attribution: Attribution,
 }
 
-pub(super) fn run(verb: &MemberVerb) -> Result<(), Failure> {
-    match verb {
-        MemberVerb::List(options) => list(options),
-        MemberVerb::Evict(options) => evict(options),
-        MemberVerb::Forget(options) => forget(options),
+pub(super) fn run_member_command(subcommand: &MemberCommand) -> Result<(), Failure> {
+    match subcommand {
+        MemberCommand::List(options) => list_members(options),
+        MemberCommand::Evict(options) => evict_member(options),
+        MemberCommand::Forget(options) => forget_member(options),
     }
 }
 
-fn list(options: &ListEvictions) -> Result<(), Failure> {
-    let status: Status = serde_json::from_value(options.asking.ask(&AdminCall::Status)?)?;
-    let evictions = options.asking.ask(&AdminCall::Evictions)?;
-    if options.asking.format.json {
+fn list_members(options: &ListMembers) -> Result<(), Failure> {
+    let status: Status = serde_json::from_value(options.client.send_request(&AdminCall::Status)?)?;
+    let evictions = options.client.send_request(&AdminCall::Evictions)?;
+    if options.client.format.json {
         let members = serde_json::to_value(&status.members)?;
         return print_json(&json!({ "members": members, "evictions": evictions }));
     }
@@ -100,8 +102,10 @@ fn list(options: &ListEvictions) -> Result<(), Failure> {
         ]);
     }
     for it in evictions {
-        let since = format!("{} ago", ago(it.at_ms));
-        let until = it.until_ms.map_or_else(|| "-".to_owned(), when);
+        let since = format!("{} ago", format_age(it.at_ms));
+        let until = it
+            .until_ms
+            .map_or_else(|| "-".to_owned(), format_expiry_time);
         let state = "evicted".to_owned();
         rows.push(vec![
             it.name,
@@ -113,51 +117,51 @@ fn list(options: &ListEvictions) -> Result<(), Failure> {
             it.why,
         ]);
     }
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
     Ok(())
 }
 
-fn evict(options: &Evict) -> Result<(), Failure> {
+fn evict_member(options: &Evict) -> Result<(), Failure> {
     let names = [options.name.clone()];
-    let asking = &options.words.asking;
-    let status: Status = serde_json::from_value(asking.ask(&AdminCall::Status)?)?;
+    let client = &options.attribution.client;
+    let status: Status = serde_json::from_value(client.send_request(&AdminCall::Status)?)?;
     let known: BTreeSet<String> = status.members.into_iter().map(|it| it.name).collect();
-    let done = wish(&options.words, "evict", &names, options.lasts)?;
-    if options.words.asking.format.json {
+    let done = send_override(&options.attribution, "evict", &names, options.lasts)?;
+    if options.attribution.client.format.json {
         return print_json(&done);
     }
-    say!("{}: evicted{}", options.name, until(&done));
+    outln!("{}: evicted{}", options.name, format_override_expiry(&done));
     if !known.contains(&options.name) {
-        say_to_stderr!(
+        errln!(
             "warning: the eviction was saved, but this agent knows no member with that \
              name"
         );
     }
-    warn(&done);
+    print_override_warnings(&done);
     Ok(())
 }
 
-fn forget(options: &Forget) -> Result<(), Failure> {
+fn forget_member(options: &Forget) -> Result<(), Failure> {
     let names = [options.name.clone()];
-    let asking = &options.words.asking;
-    let status: Status = serde_json::from_value(asking.ask(&AdminCall::Status)?)?;
+    let client = &options.attribution.client;
+    let status: Status = serde_json::from_value(client.send_request(&AdminCall::Status)?)?;
     let evictions: Vec<OverrideStatus> =
-        serde_json::from_value(asking.ask(&AdminCall::Evictions)?)?;
+        serde_json::from_value(client.send_request(&AdminCall::Evictions)?)?;
     let members = status.members.into_iter().map(|it| it.name);
     let known: BTreeSet<String> = members
         .chain(evictions.into_iter().map(|it| it.name))
         .collect();
-    let done = wish(&options.words, "forget", &names, None)?;
-    if options.words.asking.format.json {
+    let done = send_override(&options.attribution, "forget", &names, None)?;
+    if options.attribution.client.format.json {
         return print_json(&done);
     }
-    say!(
+    outln!(
         "{}: forgotten; the member can rejoin in 10 seconds",
         options.name
     );
     if !known.contains(&options.name) {
-        say_to_stderr!("warning: this agent had no record of a member with that name");
+        errln!("warning: this agent had no record of a member with that name");
     }
-    warn(&done);
+    print_override_warnings(&done);
     Ok(())
 }

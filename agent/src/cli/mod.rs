@@ -1,18 +1,16 @@
 //! The command-line interface, with one module per subcommand or group of subcommands.
 
-// The standard macros panic on a closed pipe. Use `say!` and `say_to_stderr!`.
+// The standard print macros panic on a closed pipe. Use `outln!` and `errln!`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 #[macro_use]
 mod text;
 
-mod added;
-mod answer;
-mod ask;
-mod asking;
+mod added_origins;
 #[cfg(feature = "demo")]
 mod bench;
 mod check;
+mod client;
 mod configure;
 mod convert;
 #[cfg(feature = "demo")]
@@ -25,32 +23,34 @@ mod history;
 mod init;
 mod member;
 mod origin;
+mod output;
 mod page;
-mod probes;
+mod probe_history;
 mod report;
+mod request;
 mod routing;
 mod run;
 mod serve;
-mod shown;
 mod status;
 mod sync;
 mod table;
 mod target;
 mod top;
+mod transcript;
 mod why;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use self::answer::Failure;
-use self::asking::AgentQuery;
+use self::client::ClientOptions;
+use self::output::Failure;
 use self::text::MANUAL_DIR;
 
 #[cfg(feature = "demo")]
-const SEE_IT_WORK: &str = "To try Watchfire without any configuration, run `watchfire demo`.";
+const DEMO_HINT: &str = "To try Watchfire without any configuration, run `watchfire demo`.";
 #[cfg(not(feature = "demo"))]
-const SEE_IT_WORK: &str = "";
+const DEMO_HINT: &str = "";
 
 /// Check the health of origins and share the results among the servers of a POP.
 ///
@@ -62,7 +62,7 @@ const SEE_IT_WORK: &str = "";
 #[command(
     name = "watchfire",
     version = crate::version::VERSION,
-    before_help = SEE_IT_WORK,
+    before_help = DEMO_HINT,
     after_help = format!("Monitor a URL, without any files:\n  \
                           watchfire run https://example.com/\n\n\
                           Set up and start an agent:\n  \
@@ -77,11 +77,11 @@ const SEE_IT_WORK: &str = "";
 )]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    subcommand: CliCommand,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Create the configuration for a POP, optionally from a proxy's configuration.
     ///
     /// This subcommand creates agent.toml, a gossip key and the directory origins.d. The same files
@@ -113,7 +113,7 @@ enum Verb {
     ///
     /// The output includes the number of origins with each verdict, active overrides, configuration
     /// errors, the members of the POP, probe latencies and event counters.
-    Status(AgentQuery),
+    Status(ClientOptions),
     /// Explain the verdict of an origin.
     ///
     /// The output shows the reason for the verdict, the definition of the check, the member that
@@ -148,10 +148,10 @@ enum Verb {
     /// An override sets the verdict of an origin on every server of the POP, regardless of probe
     /// results. In contrast, `origin add` and `origin remove` affect only the local agent.
     #[command(subcommand)]
-    Origin(origin::OriginVerb),
+    Origin(origin::OriginCommand),
     /// List, evict or forget members of the POP.
     #[command(subcommand)]
-    Member(member::MemberVerb),
+    Member(member::MemberCommand),
     /// Stop probe results from changing any verdict in the POP.
     ///
     /// Use a freeze before planned network maintenance. During a freeze, probing continues,
@@ -173,7 +173,7 @@ enum Verb {
     /// The agent validates each origins file separately. If an origins file is invalid, the agent
     /// keeps using the last valid content of that file and still applies the other files. To
     /// preview the changes, run `watchfire config diff`.
-    Reload(ask::ReloadOptions),
+    Reload(request::ReloadOptions),
     /// Hand the running agent's checks over to the other members.
     ///
     /// The other members take over the checks, and the verdicts stay as they are. A drained agent
@@ -181,66 +181,68 @@ enum Verb {
     /// `watchfire undrain` or restart the agent.
     Drain(drain::Options),
     /// End a drain, so that the running agent probes origins again.
-    Undrain(AgentQuery),
+    Undrain(ClientOptions),
     /// Read verdicts directly from the shared-memory table.
     ///
     /// The `table` subcommands read the table file in the same way as a proxy, so they work even if
     /// the agent is not running.
     #[command(subcommand)]
-    Table(table::TableVerb),
+    Table(table::TableCommand),
     Sync(sync::Options),
     Serve(serve::Options),
     /// Validate, compare or convert a configuration, or print an example.
     #[command(subcommand)]
-    Config(configure::ConfigVerb),
+    Config(configure::ConfigCommand),
     /// Generate the key that encrypts gossip between agents.
     #[command(subcommand)]
-    Key(configure::KeyVerb),
+    Key(configure::KeyCommand),
     /// Benchmark probing on this machine.
     #[cfg(feature = "demo")]
     #[command(subcommand)]
-    Bench(bench::BenchVerb),
+    Bench(bench::BenchCommand),
     /// Generate the man pages, shell completions and default agent.toml for a package.
     #[command(hide = true)]
     Generate(generate::Options),
 }
 
-/// Reads the command line and does what it says.
+/// Parses the command line, runs the selected subcommand and returns its exit status.
 pub(crate) fn main() -> ExitCode {
-    let outcome = match Cli::parse().verb {
-        Verb::Init(options) => init::run(&options),
-        Verb::Run(options) => run::run(&options),
+    let outcome = match Cli::parse().subcommand {
+        CliCommand::Init(options) => init::run_init_command(&options),
+        CliCommand::Run(options) => run::run_agent(&options),
         #[cfg(feature = "demo")]
-        Verb::Demo(options) => demo::run(&options),
-        Verb::Check(options) => check::run(&options),
-        Verb::Status(options) => status::status(&options),
-        Verb::Why(options) => why::why(&options),
-        Verb::Top(options) => top::run(&options),
-        Verb::Page(options) => page::run(&options),
-        Verb::Events(options) => history::events(&options),
-        Verb::Flapping(options) => history::flapping(&options),
-        Verb::Origin(verb) => origin::run(&verb),
-        Verb::Member(verb) => member::run(&verb),
-        Verb::Freeze(options) => origin::freeze(&options),
-        Verb::Unfreeze(options) => origin::unfreeze(&options),
-        Verb::Doctor(options) => doctor::run(&options),
-        Verb::Reload(options) => ask::reload(&options),
-        Verb::Drain(options) => drain::run(&options),
-        Verb::Undrain(options) => ask::order(&options, &watchfire_api::AdminCall::Undrain),
-        Verb::Table(verb) => table::run(&verb),
-        Verb::Sync(options) => sync::run(&options),
-        Verb::Serve(options) => serve::run(&options),
-        Verb::Config(verb) => configure::config(&verb),
-        Verb::Key(verb) => configure::key(&verb),
+        CliCommand::Demo(options) => demo::run_demo_command(&options),
+        CliCommand::Check(options) => check::run_check_command(&options),
+        CliCommand::Status(options) => status::run_status_command(&options),
+        CliCommand::Why(options) => why::run_why_command(&options),
+        CliCommand::Top(options) => top::run_top_command(&options),
+        CliCommand::Page(options) => page::print_status_page_url(&options),
+        CliCommand::Events(options) => history::run_events_command(&options),
+        CliCommand::Flapping(options) => history::run_flapping_command(&options),
+        CliCommand::Origin(subcommand) => origin::run_origin_command(&subcommand),
+        CliCommand::Member(subcommand) => member::run_member_command(&subcommand),
+        CliCommand::Freeze(options) => origin::run_freeze_command(&options),
+        CliCommand::Unfreeze(options) => origin::run_unfreeze_command(&options),
+        CliCommand::Doctor(options) => doctor::run_doctor_command(&options),
+        CliCommand::Reload(options) => request::run_reload_command(&options),
+        CliCommand::Drain(options) => drain::run_drain_command(&options),
+        CliCommand::Undrain(options) => {
+            request::send_and_print_result(&options, &watchfire_api::AdminCall::Undrain)
+        }
+        CliCommand::Table(subcommand) => table::run_table_command(&subcommand),
+        CliCommand::Sync(options) => sync::run_sync_command(&options),
+        CliCommand::Serve(options) => serve::run_serve_command(&options),
+        CliCommand::Config(subcommand) => configure::run_config_command(&subcommand),
+        CliCommand::Key(subcommand) => configure::generate_gossip_key(&subcommand),
         #[cfg(feature = "demo")]
-        Verb::Bench(verb) => bench::run(&verb),
-        Verb::Generate(options) => generate::run(&options, Cli::command()),
+        CliCommand::Bench(subcommand) => bench::run_bench_command(&subcommand),
+        CliCommand::Generate(options) => generate::generate_package_files(&options, Cli::command()),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::No) => ExitCode::from(1),
+        Err(Failure::Negative) => ExitCode::from(1),
         Err(Failure::Error(error)) => {
-            say_to_stderr!("error: {error}");
+            errln!("error: {error}");
             ExitCode::from(2)
         }
     }

@@ -10,29 +10,29 @@ use serde_json::json;
 use watchfire_api::{AdminCall, Done, OverrideRequest, OverrideStatus, OverridesQuery};
 use watchfire_core::limits::NAMES_PER_DECISION;
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
-use super::text::{ago, columns, counted};
-use super::why::shown_as;
-use super::{added, report};
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
+use super::text::{count_with_noun, format_age, format_columns};
+use super::why::op_display_name;
+use super::{added_origins, report};
 use crate::clock;
 
 #[derive(Subcommand)]
-pub(super) enum OriginVerb {
+pub(super) enum OriginCommand {
     /// Mark origins as Down on all servers, regardless of probe results.
     ///
     /// Proxies stop using an origin that is Down. The agents continue to probe the origin, and
     /// `watchfire why` shows the measured verdict.
-    Down(Decide),
+    Down(OverrideOptions),
     /// Mark origins as Up on all servers, regardless of probe results.
     ///
     /// Proxies use an origin that is marked as Up even if its probes fail. The agents continue to
     /// probe the origin, and `watchfire why` shows the measured verdict.
-    Up(Decide),
+    Up(OverrideOptions),
     /// Mark origins as draining on all servers, regardless of probe results.
     ///
     /// Proxies send no new requests to a draining origin, but requests in progress can complete.
-    Drain(Decide),
+    Drain(OverrideOptions),
     /// Remove overrides, so that probe results determine the verdicts again.
     Auto(Auto),
     /// List the active overrides.
@@ -42,14 +42,14 @@ pub(super) enum OriginVerb {
     /// The agent saves the origin in its state directory, so the origin persists across restarts.
     /// Added origins are not copied to other agents. Run `watchfire origin add` on every server
     /// that needs the origin.
-    Add(added::Add),
+    Add(added_origins::Add),
     /// Remove an origin that was added with `watchfire origin add`.
     ///
     /// This subcommand affects only the local agent. To remove an origin that is defined in an
     /// origins file, edit that file instead.
-    Remove(added::Remove),
+    Remove(added_origins::Remove),
     /// List the origins that were added to the local agent with `watchfire origin add`.
-    Added(AgentQuery),
+    Added(ClientOptions),
     /// Report failed requests to origins, so that they are probed immediately.
     ///
     /// A report only brings the next probe forward, and the probes still decide the verdict. The
@@ -58,19 +58,19 @@ pub(super) enum OriginVerb {
     Report(report::Report),
 }
 
-/// What is said with a decision, and to whom.
+/// The reason to record with an override, and the agent to send the override to.
 #[derive(Args)]
 pub(super) struct Attribution {
     /// Record TEXT as the reason for this action, for other operators to read
     #[arg(long, value_name = "TEXT", default_value = "")]
     why: String,
     #[command(flatten)]
-    pub(super) asking: AgentQuery,
+    pub(super) client: ClientOptions,
 }
 
-/// How a decision is made.
+/// The options that preview or confirm an override of origins.
 #[derive(Args)]
-pub(super) struct DecisionOptions {
+pub(super) struct ConfirmOptions {
     /// List the origins that would be affected, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -78,7 +78,7 @@ pub(super) struct DecisionOptions {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    words: Attribution,
+    attribution: Attribution,
 }
 
 #[derive(Args)]
@@ -94,7 +94,7 @@ pub(super) struct DecisionOptions {
                   1  you declined the confirmation prompt\n  \
                   2  the request was rejected, or the agent is unreachable"
 )]
-pub(super) struct Decide {
+pub(super) struct OverrideOptions {
     /// Origin names, or patterns such as 'shop-*'
     ///
     /// A pattern matches only the origins that exist when you run the command. An exact name is
@@ -107,7 +107,7 @@ pub(super) struct Decide {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    manner: DecisionOptions,
+    decision: ConfirmOptions,
 }
 
 #[derive(Args)]
@@ -116,7 +116,7 @@ pub(super) struct Auto {
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    manner: DecisionOptions,
+    decision: ConfirmOptions,
 }
 
 #[derive(Args)]
@@ -125,7 +125,7 @@ pub(super) struct ListOverrides {
     #[arg(long)]
     ended: bool,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -136,78 +136,85 @@ pub(super) struct Freeze {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
-    words: Attribution,
+    attribution: Attribution,
 }
 
 #[derive(Args)]
 pub(super) struct Unfreeze {
     #[command(flatten)]
-    words: Attribution,
+    attribution: Attribution,
 }
 
-/// Names that are shown before an operator is asked.
-const SHOWN: usize = 100;
+/// The maximum number of origin names that are listed before the confirmation prompt.
+const MAX_PROMPT_NAMES: usize = 100;
 
-pub(super) fn run(verb: &OriginVerb) -> Result<(), Failure> {
-    match verb {
-        OriginVerb::Down(options) => decide("down", &options.names, options.lasts, &options.manner),
-        OriginVerb::Up(options) => decide("up", &options.names, options.lasts, &options.manner),
-        OriginVerb::Drain(options) => {
-            decide("drain", &options.names, options.lasts, &options.manner)
+pub(super) fn run_origin_command(subcommand: &OriginCommand) -> Result<(), Failure> {
+    match subcommand {
+        OriginCommand::Down(options) => {
+            override_origins("down", &options.names, options.lasts, &options.decision)
         }
-        OriginVerb::Auto(options) => decide("auto", &options.names, None, &options.manner),
-        OriginVerb::List(options) => list(options),
-        OriginVerb::Add(options) => added::add(options),
-        OriginVerb::Remove(options) => added::remove(options),
-        OriginVerb::Added(asking) => added::list(asking),
-        OriginVerb::Report(options) => report::run(options),
+        OriginCommand::Up(options) => {
+            override_origins("up", &options.names, options.lasts, &options.decision)
+        }
+        OriginCommand::Drain(options) => {
+            override_origins("drain", &options.names, options.lasts, &options.decision)
+        }
+        OriginCommand::Auto(options) => {
+            override_origins("auto", &options.names, None, &options.decision)
+        }
+        OriginCommand::List(options) => list_overrides(options),
+        OriginCommand::Add(options) => added_origins::add_origin(options),
+        OriginCommand::Remove(options) => added_origins::remove_added_origin(options),
+        OriginCommand::Added(client) => added_origins::list_added_origins(client),
+        OriginCommand::Report(options) => report::send_failure_reports(options),
     }
 }
 
-pub(super) fn freeze(options: &Freeze) -> Result<(), Failure> {
-    let done = wish(&options.words, "freeze", &[], options.lasts)?;
-    if options.words.asking.format.json {
+pub(super) fn run_freeze_command(options: &Freeze) -> Result<(), Failure> {
+    let done = send_override(&options.attribution, "freeze", &[], options.lasts)?;
+    if options.attribution.client.format.json {
         return print_json(&done);
     }
-    say!("the POP is frozen{}", until(&done));
-    warn(&done);
+    outln!("the POP is frozen{}", format_override_expiry(&done));
+    print_override_warnings(&done);
     Ok(())
 }
 
-pub(super) fn unfreeze(options: &Unfreeze) -> Result<(), Failure> {
-    let done = wish(&options.words, "auto", &[], None)?;
-    if options.words.asking.format.json {
+pub(super) fn run_unfreeze_command(options: &Unfreeze) -> Result<(), Failure> {
+    let done = send_override(&options.attribution, "auto", &[], None)?;
+    if options.attribution.client.format.json {
         return print_json(&done);
     }
-    say!("the POP is no longer frozen");
-    warn(&done);
+    outln!("the POP is no longer frozen");
+    print_override_warnings(&done);
     Ok(())
 }
 
-fn decide(
+fn override_origins(
     op: &str,
-    asked: &[String],
+    patterns: &[String],
     lasts: Option<Duration>,
-    manner: &DecisionOptions,
+    decision: &ConfirmOptions,
 ) -> Result<(), Failure> {
-    let names = expand(op, asked, &manner.words.asking)?;
-    let what = describe(op, names.len(), lasts);
-    let json = manner.words.asking.format.json;
-    if manner.dry_run {
+    let names = expand_name_patterns(op, patterns, &decision.attribution.client)?;
+    let what = describe_override(op, names.len(), lasts);
+    let json = decision.attribution.client.format.json;
+    if decision.dry_run {
         if json {
             return print_json(&json!({ "dry_run": true, "op": op, "names": names }));
         }
-        say!("dry run: would {what}:");
-        show(&names, usize::MAX);
+        outln!("dry run: would {what}:");
+        print_names(&names, usize::MAX);
         return Ok(());
     }
-    if names.len() > 1 && !manner.yes {
-        confirm(&what, &names)?;
+    if names.len() > 1 && !decision.yes {
+        prompt_for_confirmation(&what, &names)?;
     }
     let mut done: Vec<Done> = Vec::new();
     for part in names.chunks(NAMES_PER_DECISION) {
-        let part = wish(&manner.words, op, part, lasts);
-        let part = part.map_err(|error| after(error, done.len() * NAMES_PER_DECISION));
+        let part = send_override(&decision.attribution, op, part, lasts);
+        let part =
+            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_DECISION));
         done.push(part?);
     }
     if json {
@@ -218,32 +225,37 @@ fn decide(
     };
     let subject = match names.as_slice() {
         [name] => name.clone(),
-        names => counted(names.len(), "origin"),
+        names => count_with_noun(names.len(), "origin"),
     };
     match op {
-        "auto" => say!("{subject}: override removed"),
-        op => say!("{subject}: marked as {}{}", shown_as(op), until(first)),
+        "auto" => outln!("{subject}: override removed"),
+        op => outln!(
+            "{subject}: marked as {}{}",
+            op_display_name(op),
+            format_override_expiry(first)
+        ),
     }
     for done in &done {
-        warn(done);
+        print_override_warnings(done);
     }
     Ok(())
 }
 
 /// Describes an override of `count` origins, such as "mark 2 origins as down for 1h".
-fn describe(op: &str, count: usize, lasts: Option<Duration>) -> String {
-    let origins = counted(count, "origin");
+fn describe_override(op: &str, count: usize, lasts: Option<Duration>) -> String {
+    let origins = count_with_noun(count, "origin");
     let duration = lasts.map_or_else(String::new, |lasts| {
         format!(" for {}", humantime::format_duration(lasts))
     });
     match op {
         "auto" => format!("remove the override of {origins}"),
-        op => format!("mark {origins} as {}{duration}", shown_as(op)),
+        op => format!("mark {origins} as {}{duration}", op_display_name(op)),
     }
 }
 
-/// An error that came when part of a long list was decided already.
-fn after(error: Failure, decided: usize) -> Failure {
+/// Appends a note to `error` if the override was already applied to `decided` origins in earlier
+/// batches.
+fn add_partial_success_note(error: Failure, decided: usize) -> Failure {
     match error {
         Failure::Error(error) if decided > 0 => Failure::Error(format!(
             "{error}\n  \
@@ -253,17 +265,17 @@ fn after(error: Failure, decided: usize) -> Failure {
     }
 }
 
-fn list(options: &ListOverrides) -> Result<(), Failure> {
+fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
     let ended = options.ended;
     let answer = options
-        .asking
-        .ask(&AdminCall::Overrides(OverridesQuery { ended }))?;
-    if options.asking.format.json {
+        .client
+        .send_request(&AdminCall::Overrides(OverridesQuery { ended }))?;
+    if options.client.format.json {
         return print_json(&json!({ "overrides": answer }));
     }
     let all: Vec<OverrideStatus> = serde_json::from_value(answer)?;
     if all.is_empty() {
-        say!("no overrides");
+        outln!("no overrides");
         return Ok(());
     }
     let head = ["ORIGIN", "OVERRIDE", "SINCE", "UNTIL", "BY", "WHY"];
@@ -278,32 +290,42 @@ fn list(options: &ListOverrides) -> Result<(), Failure> {
             name if it.known_here => name.to_owned(),
             name => format!("{name} (not configured on this agent)"),
         };
-        let since = format!("{} ago", ago(it.at_ms));
-        let until = it.until_ms.map_or_else(|| "-".to_owned(), when);
+        let since = format!("{} ago", format_age(it.at_ms));
+        let until = it
+            .until_ms
+            .map_or_else(|| "-".to_owned(), format_expiry_time);
         rows.push(vec![name, op, since, until, it.who, it.why]);
     }
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
     Ok(())
 }
 
-/// The names that are meant. A pattern is expanded here and now; what is added
-/// to the configuration later is not part of the decision.
-fn expand(op: &str, asked: &[String], asking: &AgentQuery) -> Result<Vec<String>, Failure> {
+/// Returns the sorted origin names that `patterns` select. Names without wildcards are kept as they
+/// are.
+///
+/// Patterns are expanded only once, so the override does not cover origins that are configured
+/// later.
+fn expand_name_patterns(
+    op: &str,
+    patterns: &[String],
+    client: &ClientOptions,
+) -> Result<Vec<String>, Failure> {
     let is_pattern = |name: &&String| name.contains(['*', '?', '[']);
     let mut known: Vec<String> = Vec::new();
-    if asked.iter().any(|name| is_pattern(&name)) {
+    if patterns.iter().any(|name| is_pattern(&name)) {
         let mut names = Vec::new();
         if op != "auto" {
-            names = serde_json::from_value(asking.ask(&AdminCall::Origins)?)?;
+            names = serde_json::from_value(client.send_request(&AdminCall::Origins)?)?;
         }
-        let overrides = asking.ask(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
+        let overrides =
+            client.send_request(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
         let overrides: Vec<OverrideStatus> = serde_json::from_value(overrides)?;
         names.extend(overrides.into_iter().map(|it| it.name));
         known = names;
         known.retain(|name| !name.is_empty());
     }
     let mut names = BTreeSet::new();
-    for name in asked {
+    for name in patterns {
         if !is_pattern(&name) || known.contains(name) {
             names.insert(name.clone());
             continue;
@@ -336,8 +358,10 @@ fn expand(op: &str, asked: &[String], asking: &AgentQuery) -> Result<Vec<String>
     Ok(names.into_iter().collect())
 }
 
-pub(super) fn wish(
-    words: &Attribution,
+/// Sends the override operation `op` for `names` to the agent, and returns the agent's response.
+/// The override expires after `lasts`, if that is set.
+pub(super) fn send_override(
+    attribution: &Attribution,
     op: &str,
     names: &[String],
     lasts: Option<Duration>,
@@ -348,16 +372,18 @@ pub(super) fn wish(
             "the duration given with --for must be at least 1ms".into(),
         ));
     }
-    let verb = AdminCall::Decide(OverrideRequest {
+    let call = AdminCall::Decide(OverrideRequest {
         op: op.to_owned(),
         names: names.to_vec(),
         for_ms,
-        why: words.why.clone(),
+        why: attribution.why.clone(),
     });
-    Ok(serde_json::from_value(words.asking.ask(&verb)?)?)
+    Ok(serde_json::from_value(
+        attribution.client.send_request(&call)?,
+    )?)
 }
 
-fn confirm(what: &str, names: &[String]) -> Result<(), Failure> {
+fn prompt_for_confirmation(what: &str, names: &[String]) -> Result<(), Failure> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Err(Failure::Error(format!(
@@ -365,50 +391,51 @@ fn confirm(what: &str, names: &[String]) -> Result<(), Failure> {
              help: preview the affected origins with --dry-run, then confirm with --yes"
         )));
     }
-    show(names, SHOWN);
+    print_names(names, MAX_PROMPT_NAMES);
     write!(std::io::stderr(), "This will {what}. Continue? [y/N] ")?;
     let mut line = String::new();
     stdin.lock().read_line(&mut line)?;
     match line.trim() {
         "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::No),
+        _ => Err(Failure::Negative),
     }
 }
 
-fn show(names: &[String], most: usize) {
-    for name in names.iter().take(most) {
-        say!("  {name}");
+fn print_names(names: &[String], limit: usize) {
+    for name in names.iter().take(limit) {
+        outln!("  {name}");
     }
-    if names.len() > most {
-        say!("  and {} more", names.len() - most);
+    if names.len() > limit {
+        outln!("  and {} more", names.len() - limit);
     }
 }
 
-pub(super) fn until(done: &Done) -> String {
-    done.until_ms
-        .map_or_else(String::new, |ms| format!(" until {}", when(ms)))
+pub(super) fn format_override_expiry(done: &Done) -> String {
+    done.until_ms.map_or_else(String::new, |ms| {
+        format!(" until {}", format_expiry_time(ms))
+    })
 }
 
-pub(super) fn when(ms: u64) -> String {
+pub(super) fn format_expiry_time(ms: u64) -> String {
     clock::seconds_in_words(ms)
 }
 
-pub(super) fn warn(done: &Done) {
+pub(super) fn print_override_warnings(done: &Done) {
     if let Some(warning) = &done.warning {
-        say_to_stderr!("warning: {warning}");
+        errln!("warning: {warning}");
     }
     if !done.unknown_here.is_empty() {
         let names = done.unknown_here.join(", ");
-        say_to_stderr!(
+        errln!(
             "warning: the change was saved, but these origins are not configured on \
              this server: {names}"
         );
     }
     if done.until_ms.is_some() && done.clocks < watchfire_core::overrides::CLOCKS {
-        say_to_stderr!(
+        errln!(
             "warning: the expiry time is based on only {}; the POP needs at least 3 to detect a \
              wrong clock",
-            counted(done.clocks, "server clock")
+            count_with_noun(done.clocks, "server clock")
         );
     }
 }

@@ -6,8 +6,8 @@ use clap::Args;
 use serde_json::json;
 use watchfire_config::AgentConfig;
 
-use super::answer::{Failure, Format, print_json};
-use super::asking::CONFIG;
+use super::client::DEFAULT_CONFIG_PATH;
+use super::output::{Failure, Format, print_json};
 use crate::credentials::admin_token::reader_key;
 
 #[derive(Args)]
@@ -22,13 +22,13 @@ use crate::credentials::admin_token::reader_key;
 )]
 pub(super) struct Options {
     /// Read the agent's configuration from FILE [default: /etc/watchfire/agent.toml]
-    #[arg(long, value_name = "FILE", default_value = CONFIG, hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG_PATH, hide_default_value = true)]
     config: PathBuf,
     #[command(flatten)]
     format: Format,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn print_status_page_url(options: &Options) -> Result<(), Failure> {
     let config = AgentConfig::load(&options.config)?;
     let Some(tcp) = &config.admin_tcp else {
         return Err(Failure::Error(format!(
@@ -44,6 +44,6 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     if options.format.json {
         return print_json(&json!({ "url": url }));
     }
-    say!("{url}");
+    outln!("{url}");
     Ok(())
 }

@@ -9,8 +9,8 @@ use serde_json::json;
 use watchfire_config::{AgentConfig, REPORTS_SOCKET, TABLE};
 use watchfire_table::{Lookup, Reader};
 
-use super::answer::{Failure, Format, print_json};
-use super::text::counted;
+use super::output::{Failure, Format, print_json};
+use super::text::count_with_noun;
 use crate::clock;
 use crate::limits::REPORT_SEND_TIMEOUT;
 
@@ -38,7 +38,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Returns the paths of the reports socket and the table.
-    fn paths(&self) -> Result<(PathBuf, PathBuf), Failure> {
+    fn socket_and_table_paths(&self) -> Result<(PathBuf, PathBuf), Failure> {
         let Some(file) = &self.config else {
             let socket = self.reports_socket.clone().unwrap_or(REPORTS_SOCKET.into());
             return Ok((socket, self.table.clone().unwrap_or(TABLE.into())));
@@ -56,12 +56,12 @@ impl Report {
     }
 }
 
-pub(super) fn run(options: &Report) -> Result<(), Failure> {
-    let (path, table) = options.paths()?;
+pub(super) fn send_failure_reports(options: &Report) -> Result<(), Failure> {
+    let (path, table) = options.socket_and_table_paths()?;
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(REPORT_SEND_TIMEOUT))?;
     let connected = socket.connect(&path);
-    connected.map_err(|error| describe(&path, &error))?;
+    connected.map_err(|error| describe_socket_error(&path, &error))?;
 
     let (table, names) = (Reader::open(&table)?, &options.names);
     let unknown = names.iter().filter(|name| {
@@ -79,7 +79,7 @@ pub(super) fn run(options: &Report) -> Result<(), Failure> {
 
     for (sent, name) in names.iter().enumerate() {
         socket.send(name.as_bytes()).map_err(|error| {
-            let error = describe(&path, &error);
+            let error = describe_socket_error(&path, &error);
             format!(
                 "{error}\n  note: {sent} of {} reports were sent",
                 names.len()
@@ -90,14 +90,17 @@ pub(super) fn run(options: &Report) -> Result<(), Failure> {
         return print_json(&json!({ "reported": names }));
     }
     match names.as_slice() {
-        [name] => say!("{name}: failure reported"),
-        names => say!("{}: failure reported", counted(names.len(), "origin")),
+        [name] => outln!("{name}: failure reported"),
+        names => outln!(
+            "{}: failure reported",
+            count_with_noun(names.len(), "origin")
+        ),
     }
     Ok(())
 }
 
 /// Formats an error of the socket at `path`, with a remedy.
-fn describe(path: &Path, error: &io::Error) -> String {
+fn describe_socket_error(path: &Path, error: &io::Error) -> String {
     let help = match error.kind() {
         ErrorKind::PermissionDenied => "run the command as a member of the group in reports.group",
         ErrorKind::WouldBlock => "the agent is not reading the socket; run `watchfire status`",

@@ -32,7 +32,7 @@ enum StalePolicy {
 }
 
 impl RoutingOptions {
-    pub(super) const fn rule(&self) -> PoolRule {
+    pub(super) const fn pool_rule(&self) -> PoolRule {
         PoolRule {
             at_least: self.at_least,
             share_percent: self.share_percent,

@@ -9,8 +9,8 @@ use clap::Args;
 use nix::sys::signal::Signal;
 
 use self::urls::UrlOptions;
-use super::answer::{Failure, Format};
-use super::asking::CONFIG;
+use super::client::DEFAULT_CONFIG_PATH;
+use super::output::{Failure, Format};
 use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, RunOptions};
 
 #[derive(Args)]
@@ -48,9 +48,9 @@ pub(super) struct Options {
     journal: PathBuf,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_agent(options: &Options) -> Result<(), Failure> {
     if let Some(parent) = options.end_with {
-        // Whoever kills a demonstration means all of it.
+        // Exit together with the parent, so that killing the demo also kills its agents.
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         if nix::unistd::getppid().as_raw() != parent {
             return Err(Failure::Error(format!(
@@ -64,15 +64,23 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
         is_temporary: !options.urls.urls.is_empty(),
     };
     if run_options.is_temporary {
-        return temporary::run(&options.urls, Format { json: options.json }, &run_options);
+        return temporary::run_temporary_agent(
+            &options.urls,
+            Format { json: options.json },
+            &run_options,
+        );
     }
-    if options.config.is_none() && matches!(Path::new(CONFIG).try_exists(), Ok(false)) {
+    if options.config.is_none() && matches!(Path::new(DEFAULT_CONFIG_PATH).try_exists(), Ok(false))
+    {
         return Err(Failure::Error(format!(
-            "{CONFIG} does not exist\n  \
+            "{DEFAULT_CONFIG_PATH} does not exist\n  \
              help: create it with `watchfire init`, pass --config FILE, or pass a URL to check, \
              such as `watchfire run http://127.0.0.1:8000/`"
         )));
     }
-    let file = options.config.as_deref().unwrap_or(Path::new(CONFIG));
+    let file = options
+        .config
+        .as_deref()
+        .unwrap_or(Path::new(DEFAULT_CONFIG_PATH));
     daemon::run(file, &run_options).map_err(|error| Failure::Error(error.to_string()))
 }

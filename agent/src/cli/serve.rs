@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use watchfire_serve::Settings;
 
-use super::answer::Failure;
+use super::output::Failure;
 use super::routing::RoutingOptions;
 use crate::daemon::{JOURNAL_SOCKET, LogFormat, start_logging};
 
@@ -46,7 +46,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
     let format = if options.json {
         LogFormat::Json
     } else {
@@ -56,7 +56,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     Ok(watchfire_serve::run(Settings {
         listen: options.listen,
         table: options.routing.table.clone(),
-        rule: options.routing.rule(),
+        rule: options.routing.pool_rule(),
         forget_after: options.forget_after,
     })?)
 }

@@ -2,38 +2,41 @@
 
 use watchfire_api::{AdminCall, Status};
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
-use super::history::time;
-use super::text::{ago, because, columns, counted, until};
-use super::why::ends;
+use super::client::ClientOptions;
+use super::history::format_timestamp;
+use super::output::{Failure, print_json};
+use super::text::{
+    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
+};
+use super::why::format_certificate_expiry;
 
-pub(super) fn status(asking: &AgentQuery) -> Result<(), Failure> {
-    let answer = asking.ask(&AdminCall::Status)?;
-    if asking.format.json {
+pub(super) fn run_status_command(client: &ClientOptions) -> Result<(), Failure> {
+    let answer = client.send_request(&AdminCall::Status)?;
+    if client.format.json {
         return print_json(&answer);
     }
     let status: Status = serde_json::from_value(answer)?;
-    say_agent(&status);
-    log_held_back(&status);
-    say_overrides(&status);
-    say!(
+    print_agent_summary(&status);
+    print_brake_and_evictions(&status);
+    print_overrides(&status);
+    outln!(
         "replicated state digest {}, table {}",
         status.digest,
         status.table
     );
-    say_origins(&status);
-    say_refused(&status);
-    say_generations(&status);
-    say_keys(&status);
-    say_members(&status);
-    say_numbers(&status);
+    print_origin_details(&status);
+    print_config_errors(&status);
+    print_config_generations(&status);
+    print_gossip_keys(&status);
+    print_members(&status);
+    print_latencies_and_counters(&status);
     Ok(())
 }
 
-/// Which agent it is, and what it does.
-fn say_agent(status: &Status) {
-    say!(
+/// Prints the agent's identity, its numbers of origins and checks, and a warning if it is
+/// overloaded.
+fn print_agent_summary(status: &Status) {
+    outln!(
         "{} (ID {}), epoch {}, uptime {}, watchfire {}{}",
         status.node,
         status.node_id,
@@ -42,9 +45,9 @@ fn say_agent(status: &Status) {
         status.version,
         if status.draining { ", draining" } else { "" }
     );
-    say!(
+    outln!(
         "{} ({} up, {} down, {} unknown{}), {}, {} probed by this agent (backend: {})",
-        counted(status.origins, "origin"),
+        count_with_noun(status.origins, "origin"),
         status.up,
         status.down,
         status.unknown,
@@ -52,12 +55,12 @@ fn say_agent(status: &Status) {
             0 => String::new(),
             draining => format!(", {draining} draining"),
         },
-        counted(status.checks, "check"),
+        count_with_noun(status.checks, "check"),
         status.checks_probed,
         status.backend
     );
     if status.interval_stretch_percent >= watchfire_host::limits::OVERLOAD_PERCENT {
-        say!(
+        outln!(
             "OVER CAPACITY: this agent has stretched its probe intervals to {}% of their \
              configured length",
             status.interval_stretch_percent
@@ -65,48 +68,49 @@ fn say_agent(status: &Status) {
     }
 }
 
-/// What keeps verdicts from changing, or members from being heard.
-fn log_held_back(status: &Status) {
+/// Prints the state of the brake if it is engaged, and the evictions of this agent and of other
+/// members.
+fn print_brake_and_evictions(status: &Status) {
     if let Some(braked) = status.braked {
-        say!(
+        outln!(
             "BRAKED for {}: this agent is withholding the Down verdict of {}. The POP's own \
              uplink may have failed, because many checks are failing at once or no reference \
              address responds (see [brake] in agent.toml).",
             humantime::format_duration(std::time::Duration::from_secs(braked.for_s)),
-            counted(braked.held, "failing check")
+            count_with_noun(braked.held, "failing check")
         );
     }
     if let Some(evicted) = &status.evicted {
-        say!(
+        outln!(
             "EVICTED from the POP by {} {} ago{}{}: the other members ignore this agent",
             evicted.who,
-            ago(evicted.at_ms),
-            until(evicted.until_ms),
-            because(&evicted.why)
+            format_age(evicted.at_ms),
+            format_expiry_suffix(evicted.until_ms),
+            format_reason_suffix(&evicted.why)
         );
     }
     for it in &status.evictions {
-        say!(
+        outln!(
             "member {} was evicted by {} {} ago{}{}",
             it.name,
             it.who,
-            ago(it.at_ms),
-            until(it.until_ms),
-            because(&it.why)
+            format_age(it.at_ms),
+            format_expiry_suffix(it.until_ms),
+            format_reason_suffix(&it.why)
         );
     }
 }
 
-/// What operators decided, if they did.
-fn say_overrides(status: &Status) {
+/// Prints the active freeze and a summary of the active overrides, if there are any.
+fn print_overrides(status: &Status) {
     let overrides = &status.overrides;
     if let Some(frozen) = &overrides.frozen {
-        say!(
+        outln!(
             "FROZEN by {} {} ago{}{}: probe results do not change the tables",
             frozen.who,
-            ago(frozen.at_ms),
-            until(frozen.until_ms),
-            because(&frozen.why)
+            format_age(frozen.at_ms),
+            format_expiry_suffix(frozen.until_ms),
+            format_reason_suffix(&frozen.why)
         );
     }
     let by_op: Vec<String> = overrides
@@ -118,43 +122,47 @@ fn say_overrides(status: &Status) {
     if by_op.is_empty() {
         return;
     }
-    say!(
+    outln!(
         "active overrides: {}; the oldest was set {} ago{} (see `watchfire origin list`)",
         by_op.join(", "),
-        overrides.oldest_ms.map_or_else(String::new, ago),
+        overrides.oldest_ms.map_or_else(String::new, format_age),
         match overrides.next_end_ms {
-            Some(ms) => format!(", and the next expiry is at {}", time(ms / 1_000 * 1_000)),
+            Some(ms) => format!(
+                ", and the next expiry is at {}",
+                format_timestamp(ms / 1_000 * 1_000)
+            ),
             None => String::new(),
         }
     );
 }
 
-/// Where origins come from beside files, and what is known of their names and certificates.
-fn say_origins(status: &Status) {
+/// Prints the sources of origins other than files, the state of host name resolution, and the
+/// earliest certificate expiry.
+fn print_origin_details(status: &Status) {
     if status.origins_added > 0 {
-        say!(
+        outln!(
             "{} added to this agent at run time (see `watchfire origin added`)",
-            counted(status.origins_added, "origin")
+            count_with_noun(status.origins_added, "origin")
         );
     }
     for it in &status.origin_sources {
-        say_source(&it.source, it.origins, it.answered_ms);
+        print_origin_source(&it.source, it.origins, it.answered_ms);
         if it.skipped > 0 {
-            say!("  {} skipped", counted(it.skipped, "target"));
+            outln!("  {} skipped", count_with_noun(it.skipped, "target"));
         }
         for notice in &it.notices {
-            say!("  warning: {notice}");
+            outln!("  warning: {notice}");
         }
     }
     // An agent of an earlier version reports only this field.
     if let (Some(it), []) = (&status.origins_remote, status.origin_sources.as_slice()) {
-        say_source(&it.url, it.origins, it.answered_ms);
+        print_origin_source(&it.url, it.origins, it.answered_ms);
     }
     let names = &status.names;
     if names.names > 0 {
-        say!(
+        outln!(
             "{} ({} resolved only on demand), {} without an address, {} failing to resolve{}",
-            counted(names.names, "host name"),
+            count_with_noun(names.names, "host name"),
             names.idle,
             names.without_address,
             names.failing,
@@ -165,30 +173,33 @@ fn say_origins(status: &Status) {
         );
     }
     if let Some((origin, ends_ms)) = status.certificates.iter().min_by_key(|it| it.1) {
-        say!(
+        outln!(
             "earliest certificate expiry among the origins that this agent probes: {origin}, {}",
-            ends(*ends_ms)
+            format_certificate_expiry(*ends_ms)
         );
     }
 }
 
-fn say_source(source: &str, origins: usize, answered_ms: Option<u64>) {
+fn print_origin_source(source: &str, origins: usize, answered_ms: Option<u64>) {
     let answered = match answered_ms {
-        Some(at_ms) => format!("last fetched {} ago", ago(at_ms)),
+        Some(at_ms) => format!("last fetched {} ago", format_age(at_ms)),
         None => "no successful fetch since the agent started".to_owned(),
     };
-    say!("{} from {source} ({answered})", counted(origins, "origin"));
+    outln!(
+        "{} from {source} ({answered})",
+        count_with_noun(origins, "origin")
+    );
 }
 
-/// What is written and is not in force.
-fn say_refused(status: &Status) {
+/// Prints the errors of a rejected reload and of rejected origins files.
+fn print_config_errors(status: &Status) {
     if let Some(error) = &status.config_error
         && status.files_held.is_empty()
     {
-        say!(
+        outln!(
             "the last reload was rejected, so the configuration loaded {} ago remains active:\n\
              {error}",
-            ago(status.config_loaded_ms)
+            format_age(status.config_loaded_ms)
         );
     }
     for held in &status.files_held {
@@ -197,8 +208,8 @@ fn say_refused(status: &Status) {
         } else {
             "none of its origins are active"
         };
-        let since = ago(held.since_ms);
-        say!(
+        let since = format_age(held.since_ms);
+        outln!(
             "{} has had an error for {since} ({what}):\n{}",
             held.file,
             held.why
@@ -206,8 +217,9 @@ fn say_refused(status: &Status) {
     }
 }
 
-/// Who holds which configuration and, for each that is behind, its name.
-fn say_generations(status: &Status) {
+/// Prints how many members have the newest configuration, and which members still have an older
+/// one.
+fn print_config_generations(status: &Status) {
     let living: usize = status.generations.iter().map(|it| it.members.len()).sum();
     let mut all = status.generations.iter();
     if let Some(newest) = all.next() {
@@ -216,19 +228,20 @@ fn say_generations(status: &Status) {
         let mut text = format!(
             "configuration {}: active on {hold} of {}",
             newest.digest,
-            counted(living, "member")
+            count_with_noun(living, "member")
         );
         if hold < behind {
-            // More likely than that all the others are behind: these were changed alone.
+            // If only a minority has the newest configuration, name those members, because they
+            // were probably the only ones changed.
             text.push_str(&format!(" ({})", newest.members.join(", ")));
         }
         if behind > 0 {
             text.push_str(&format!("; {behind} out of date for {} s", newest.for_s));
         }
-        say!("{text}");
+        outln!("{text}");
     }
     for older in all {
-        say!(
+        outln!(
             "  older configuration {}: active on {}",
             older.digest,
             older.members.join(", ")
@@ -236,23 +249,23 @@ fn say_generations(status: &Status) {
     }
 }
 
-/// Who seals and opens with which key.
-fn say_keys(status: &Status) {
+/// Prints which members encrypt with each gossip key and which members accept it.
+fn print_gossip_keys(status: &Status) {
     let living = status.generations.iter().flat_map(|it| &it.members);
     let living: Vec<_> = living.map(String::as_str).collect();
     for it in &status.keys.known {
-        say!(
+        outln!(
             "gossip key {}: used for encryption by {}, accepted by {}",
             it.key,
-            share(&it.seals, &living),
-            share(&it.opens, &living)
+            describe_member_subset(&it.seals, &living),
+            describe_member_subset(&it.opens, &living)
         );
     }
-    // Who had none has nothing to come back with.
+    // Skip dead members that had no keys, because they have no outdated key to rejoin with.
     let dead = status.keys.dead.iter().filter(|(_, keys)| !keys.is_empty());
     for (name, keys) in dead {
         let keys: Vec<_> = keys.iter().map(u32::to_string).collect();
-        say!(
+        outln!(
             "  {name} is dead (last known key IDs: {}); update its key file before it rejoins if \
              the keys have changed",
             keys.join(", ")
@@ -260,21 +273,23 @@ fn say_keys(status: &Status) {
     }
 }
 
-/// How many of all, and the names of the fewer: those that are among them or those that are
-/// not.
-fn share(some: &[String], all: &[&str]) -> String {
-    let (count, of) = (some.len(), counted(all.len(), "member"));
-    let lacking = all.iter().filter(|name| !some.iter().any(|it| it == *name));
+/// Describes `subset` as a count out of `all` members. Lists either the members in the subset or
+/// those outside it, whichever are fewer.
+fn describe_member_subset(subset: &[String], all: &[&str]) -> String {
+    let (count, of) = (subset.len(), count_with_noun(all.len(), "member"));
+    let lacking = all
+        .iter()
+        .filter(|name| !subset.iter().any(|it| it == *name));
     let lacking: Vec<_> = lacking.copied().collect();
     match count {
         0 => "no member".to_owned(),
         _ if lacking.is_empty() => format!("{count} of {of}"),
-        _ if count <= lacking.len() => format!("{count} of {of} ({})", some.join(", ")),
+        _ if count <= lacking.len() => format!("{count} of {of} ({})", subset.join(", ")),
         _ => format!("{count} of {of} (all except {})", lacking.join(", ")),
     }
 }
 
-fn say_members(status: &Status) {
+fn print_members(status: &Status) {
     let head = ["MEMBER", "ADDRESS", "STATE", "CAPACITY", "EPOCH", ""];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for member in &status.members {
@@ -297,11 +312,11 @@ fn say_members(status: &Status) {
             remarks.join(", "),
         ]);
     }
-    say!("\n{}", columns(&rows));
+    outln!("\n{}", format_columns(&rows));
 }
 
-/// Latencies and counters.
-fn say_numbers(status: &Status) {
+/// Prints the agent's latency percentiles and non-zero counters as two tables.
+fn print_latencies_and_counters(status: &Status) {
     let mut rows = vec![
         ["LATENCY", "COUNT", "P50 (us)", "P99 (us)", "MAX (us)"]
             .map(str::to_owned)
@@ -321,7 +336,7 @@ fn say_numbers(status: &Status) {
         ]);
     }
     if rows.len() > 1 {
-        say!("{}", columns(&rows));
+        outln!("{}", format_columns(&rows));
     }
     let mut rows = vec![
         ["COUNTER", "TOTAL SINCE START-UP"]
@@ -331,7 +346,7 @@ fn say_numbers(status: &Status) {
     for (name, count) in status.counters.iter().filter(|(_, count)| **count > 0) {
         rows.push(vec![name.clone(), count.to_string()]);
     }
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
 }
 
 #[cfg(test)]
@@ -339,11 +354,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fewer_are_named() {
+    fn subset_description_names_the_smaller_group() {
         let all = ["a", "b", "c"];
-        let of = |some: &[&str]| {
-            let some: Vec<_> = some.iter().map(|name| (*name).to_owned()).collect();
-            share(&some, &all)
+        let of = |subset: &[&str]| {
+            let subset: Vec<_> = subset.iter().map(|name| (*name).to_owned()).collect();
+            describe_member_subset(&subset, &all)
         };
         assert_eq!(of(&["a", "b", "c"]), "3 of 3 members");
         assert_eq!(of(&["a", "c"]), "2 of 3 members (all except b)");

@@ -8,10 +8,10 @@ use clap::{Args, Subcommand};
 use nix::sys::signal::{SigSet, Signal};
 use watchfire_haproxy::sync::{self, Report};
 
-use super::answer::{Failure, Format, print_json};
+use super::output::{Failure, Format, print_json};
 use super::routing::RoutingOptions;
-use super::shown::printable;
-use super::text::{columns, counted};
+use super::text::{count_with_noun, format_columns};
+use super::transcript::escape_for_terminal;
 use crate::daemon::{self, JOURNAL_SOCKET, LogFormat};
 
 /// Apply the table's verdicts to a running proxy.
@@ -45,7 +45,7 @@ struct HaproxyOptions {
     #[command(flatten)]
     routing: RoutingOptions,
     /// Match a server to the origin NAME only; can be repeated
-    #[arg(long, value_name = "BACKEND/SERVER=NAME", value_parser = parse_origin)]
+    #[arg(long, value_name = "BACKEND/SERVER=NAME", value_parser = parse_server_mapping)]
     origin: Vec<(String, String)>,
     /// Interval at which the state of all servers is read from HAProxy, from 100ms to 1h [default:
     /// 1s, or 1ms per server if that is longer]
@@ -66,7 +66,7 @@ struct HaproxyOptions {
     format: Format,
 }
 
-fn parse_origin(text: &str) -> Result<(String, String), String> {
+fn parse_server_mapping(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((server, name)) if server.contains('/') && !name.is_empty() => {
             Ok((server.to_owned(), name.to_owned()))
@@ -85,7 +85,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl HaproxyOptions {
     fn to_settings(&self) -> Result<sync::Options, Failure> {
         let mut settings = sync::Options::new(self.socket.clone(), self.routing.table.clone());
-        settings.rule = self.routing.rule();
+        settings.rule = self.routing.pool_rule();
         settings.reconcile_interval = self.reconcile_interval;
         settings.state_file.clone_from(&self.state_file);
         for (server, name) in &self.origin {
@@ -103,7 +103,7 @@ impl HaproxyOptions {
     }
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
+pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
     let Proxy::Haproxy(options) = &options.proxy;
     let settings = options.to_settings()?;
     if options.once {
@@ -113,9 +113,9 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
             .disagreements
             .is_empty()
             .then_some(())
-            .ok_or(Failure::No);
+            .ok_or(Failure::Negative);
     }
-    let stop = stop_on_signal()?;
+    let stop = spawn_stop_signal_listener()?;
     let format = if options.format.json {
         LogFormat::Json
     } else {
@@ -130,9 +130,9 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     Ok(sync::run(&settings, &stop)?)
 }
 
-/// Returns a channel that receives a message at the first signal to stop. Call this function before
-/// any other thread starts, so that every thread inherits the signal mask.
-fn stop_on_signal() -> Result<Receiver<()>, Failure> {
+/// Returns a channel that receives a message on the first SIGTERM, SIGINT or SIGHUP. Call this
+/// function before any other thread starts, so that every thread inherits the signal mask.
+fn spawn_stop_signal_listener() -> Result<Receiver<()>, Failure> {
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     signals.thread_block()?;
     let (sender, receiver) = mpsc::channel();
@@ -150,19 +150,23 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
             let haproxy = format!("{}: {}", it.haproxy, it.haproxy_reason);
             let watchfire = format!("{}: {}", it.watchfire, it.watchfire_reason);
             // An origin's response can appear in HAProxy's reason.
-            [&it.server, &it.origin, &haproxy, &watchfire].map(|cell| printable(cell.as_bytes()))
+            [&it.server, &it.origin, &haproxy, &watchfire]
+                .map(|cell| escape_for_terminal(cell.as_bytes()))
         });
         let rows: Vec<_> = [head].into_iter().chain(rows).map(Vec::from).collect();
-        say!("{}", columns(&rows).trim_end());
+        outln!("{}", format_columns(&rows).trim_end());
     }
     for server in &report.unmatched {
-        say!("{} matches no origin", printable(server.as_bytes()));
+        outln!(
+            "{} matches no origin",
+            escape_for_terminal(server.as_bytes())
+        );
     }
-    say!(
+    outln!(
         "{}, {} compared, {}, {} unmatched{}",
-        counted(report.servers, "server"),
+        count_with_noun(report.servers, "server"),
         report.compared,
-        counted(report.disagreements.len(), "disagreement"),
+        count_with_noun(report.disagreements.len(), "disagreement"),
         report.unmatched.len(),
         if report.fresh {
             ""

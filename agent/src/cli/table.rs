@@ -11,10 +11,10 @@ use watchfire_config::pattern::fits;
 use watchfire_config::{AgentConfig, TABLE};
 use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
 
-use super::answer::{Failure, Format, print_json};
-use super::asking::runtime_dir::TABLE_FILE;
-use super::asking::temporary_agent;
-use super::text::{ago, columns, counted, stdout_closes_within};
+use super::client::default_temporary_agent_dir;
+use super::client::runtime_dir::TABLE_FILE;
+use super::output::{Failure, Format, print_json};
+use super::text::{count_with_noun, format_age, format_columns, stdout_closes_within};
 use crate::clock;
 
 /// The error for a table that was replaced during every attempt to read it.
@@ -22,7 +22,7 @@ const KEEPS_CHANGING: &str = "failed to read the table because the agent kept re
                               help: run the command again";
 
 #[derive(Subcommand)]
-pub(super) enum TableVerb {
+pub(super) enum TableCommand {
     /// Print the table entry of one origin.
     ///
     /// The output shows the origin's name, its verdict, the age of the verdict, the probe latency,
@@ -82,7 +82,7 @@ pub(super) struct DumpOptions {
 }
 
 impl DumpOptions {
-    fn wants(&self, name: &[u8], entry: &Entry) -> bool {
+    fn matches_filters(&self, name: &[u8], entry: &Entry) -> bool {
         let verdict = entry.verdict.as_str();
         let named = |glob: &Pattern| fits(glob, &String::from_utf8_lossy(name));
         (self.verdict.is_empty() || self.verdict.iter().any(|it| it == verdict))
@@ -90,38 +90,38 @@ impl DumpOptions {
     }
 }
 
-pub(super) fn run(verb: &TableVerb) -> Result<(), Failure> {
-    match verb {
-        TableVerb::Get(options) => get(options),
-        TableVerb::Dump(options) => dump(options),
-        TableVerb::Watch(options) => watch(options),
-        TableVerb::Stat(options) => stat(options),
-        TableVerb::Verify(options) => verify(options),
+pub(super) fn run_table_command(subcommand: &TableCommand) -> Result<(), Failure> {
+    match subcommand {
+        TableCommand::Get(options) => print_entry(options),
+        TableCommand::Dump(options) => dump_entries(options),
+        TableCommand::Watch(options) => watch_entries(options),
+        TableCommand::Stat(options) => print_table_stats(options),
+        TableCommand::Verify(options) => verify_table(options),
     }
 }
 
 impl Options {
-    fn open(&self) -> Result<Reader, Failure> {
+    fn open_table(&self) -> Result<Reader, Failure> {
         let path = match (&self.table, &self.config) {
             (Some(table), _) => table.clone(),
             (None, Some(file)) => AgentConfig::load(file)?.table.path,
             (None, None) => {
-                temporary_agent().map_or_else(|| TABLE.into(), |it| it.join(TABLE_FILE))
+                default_temporary_agent_dir().map_or_else(|| TABLE.into(), |it| it.join(TABLE_FILE))
             }
         };
         Ok(Reader::open(&path)?)
     }
 }
 
-fn get(options: &GetOptions) -> Result<(), Failure> {
-    let reader = options.options.open()?;
+fn print_entry(options: &GetOptions) -> Result<(), Failure> {
+    let reader = options.options.open_table()?;
     let name = options.name.as_bytes();
     let freshness = match reader.get(name, clock::now_ns()) {
         Lookup::Found { entry, freshness } => {
             if options.options.format.json {
-                print_json(&json_entry(&reader, name, &entry, Some(freshness)))?;
+                print_json(&entry_to_json(&reader, name, &entry, Some(freshness)))?;
             } else {
-                say!("{}", line(&reader, name, &entry).join("  "));
+                outln!("{}", format_entry_cells(&reader, name, &entry).join("  "));
                 warn_if_stale(freshness);
             }
             return Ok(());
@@ -140,22 +140,22 @@ fn get(options: &GetOptions) -> Result<(), Failure> {
             &json!({ "name": options.name, "verdict": "not_in_table", "fresh": freshness.fresh }),
         )?;
     } else {
-        say!("{} is not in the table", options.name);
+        outln!("{} is not in the table", options.name);
         warn_if_stale(freshness);
     }
-    Err(Failure::No)
+    Err(Failure::Negative)
 }
 
-fn dump(dump: &DumpOptions) -> Result<(), Failure> {
+fn dump_entries(dump: &DumpOptions) -> Result<(), Failure> {
     let options = &dump.options;
-    let reader = options.open()?;
+    let reader = options.open_table()?;
     let freshness = reader.freshness(clock::now_ns());
-    let mut entries = sorted(&reader);
-    entries.retain(|(name, entry)| dump.wants(name, entry));
+    let mut entries = sorted_entries(&reader);
+    entries.retain(|(name, entry)| dump.matches_filters(name, entry));
     if options.format.json {
         let entries: Vec<_> = entries
             .iter()
-            .map(|(name, entry)| json_entry(&reader, name, entry, None))
+            .map(|(name, entry)| entry_to_json(&reader, name, entry, None))
             .collect();
         return print_json(&json!({ "fresh": freshness.fresh, "origins": entries }));
     }
@@ -164,22 +164,22 @@ fn dump(dump: &DumpOptions) -> Result<(), Failure> {
     rows.extend(
         entries
             .iter()
-            .map(|(name, entry)| line(&reader, name, entry)),
+            .map(|(name, entry)| format_entry_cells(&reader, name, entry)),
     );
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
     warn_if_stale(freshness);
     Ok(())
 }
 
-fn watch(options: &WatchOptions) -> Result<(), Failure> {
-    let reader = options.options.open()?;
+fn watch_entries(options: &WatchOptions) -> Result<(), Failure> {
+    let reader = options.options.open_table()?;
     let mut known: BTreeMap<Vec<u8>, Entry> = BTreeMap::new();
-    let (mut was_fresh, mut was_there) = (true, true);
+    let (mut was_fresh, mut was_available) = (true, true);
     loop {
         let freshness = reader.freshness(clock::now_ns());
         if freshness.fresh != was_fresh {
             was_fresh = freshness.fresh;
-            say_to_stderr!(
+            errln!(
                 "the table is {}",
                 if was_fresh {
                     "fresh again"
@@ -197,9 +197,9 @@ fn watch(options: &WatchOptions) -> Result<(), Failure> {
                 continue;
             }
             if options.options.format.json {
-                print_json(&json_entry(&reader, name, entry, None))?;
+                print_json(&entry_to_json(&reader, name, entry, None))?;
             } else {
-                say!("{}", line(&reader, name, entry).join("  "));
+                outln!("{}", format_entry_cells(&reader, name, entry).join("  "));
             }
         }
         for name in known.keys().filter(|name| !now.contains_key(*name)) {
@@ -208,31 +208,31 @@ fn watch(options: &WatchOptions) -> Result<(), Failure> {
                     &json!({ "name": String::from_utf8_lossy(name), "verdict": "not_in_table" }),
                 )?;
             } else {
-                say!("{}  removed", String::from_utf8_lossy(name));
+                outln!("{}  removed", String::from_utf8_lossy(name));
             }
         }
         known = now;
         if stdout_closes_within(Duration::from_millis(options.every_ms)) {
             return Ok(());
         }
-        // A table that moved or was replaced is followed by the next read; of one that is
-        // gone the last word holds, for its agent puts it back.
+        // If the table file was replaced, the next read uses the new file. If it was deleted, keep
+        // the last entries, because the agent recreates the file.
         let found = reader.refresh();
         if let Err(error) = &found
-            && was_there
+            && was_available
         {
-            say_to_stderr!("{error}\n  waiting for the table to become available");
+            errln!("{error}\n  waiting for the table to become available");
         }
-        was_there = found.is_ok();
+        was_available = found.is_ok();
     }
 }
 
-fn stat(options: &Options) -> Result<(), Failure> {
-    let reader = options.open()?;
+fn print_table_stats(options: &Options) -> Result<(), Failure> {
+    let reader = options.open_table()?;
     let Some(stat) = reader.stat(clock::now_ns()) else {
         return Err(KEEPS_CHANGING.into());
     };
-    let heartbeat_ms = heartbeat_ms(&stat);
+    let heartbeat_ms = heartbeat_age_ms(&stat);
     let owner = reader
         .owner_name(stat.node)
         .unwrap_or_else(|| stat.node.to_string());
@@ -260,22 +260,23 @@ fn stat(options: &Options) -> Result<(), Failure> {
             "writer_pid": stat.pid,
         }));
     }
-    let rows = stat_words(&stat, &owner, reader.pop_state());
+    let rows = format_stat_rows(&stat, &owner, reader.pop_state());
     let rows: Vec<_> = rows
         .map(|(name, value)| vec![name.to_owned(), value])
         .into();
-    say!("{}", columns(&rows).trim_end());
+    outln!("{}", format_columns(&rows).trim_end());
     Ok(())
 }
 
-/// How long ago the writer last said that it is alive, if it ever did.
-fn heartbeat_ms(stat: &Stat) -> Option<u64> {
+/// Returns the age of the table's heartbeat in milliseconds, or `None` if the agent has never
+/// written one.
+fn heartbeat_age_ms(stat: &Stat) -> Option<u64> {
     (stat.freshness.age_ns != u64::MAX).then_some(stat.freshness.age_ns / 1_000_000)
 }
 
-fn stat_words(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, String); 9] {
+fn format_stat_rows(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, String); 9] {
     let heartbeat =
-        heartbeat_ms(stat).map_or_else(|| "never".to_owned(), |age| format!("{age} ms ago"));
+        heartbeat_age_ms(stat).map_or_else(|| "never".to_owned(), |age| format!("{age} ms ago"));
     [
         (
             "origins",
@@ -317,7 +318,7 @@ fn stat_words(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, String
             "writer",
             format!("{owner}, epoch {}, PID {}", stat.epoch, stat.pid),
         ),
-        ("POP state", pop_words(pop)),
+        ("POP state", format_pop_state(pop)),
         (
             "heartbeat",
             format!(
@@ -332,18 +333,18 @@ fn stat_words(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, String
     ]
 }
 
-/// How the POP is, and since when.
-fn pop_words(state: PopState) -> String {
+/// Formats the POP's condition (normal, braked or frozen), with its duration unless it is normal.
+fn format_pop_state(state: PopState) -> String {
     match state.condition {
         Condition::Normal => state.condition.to_string(),
         Condition::Braked | Condition::Frozen => {
-            format!("{} for {}", state.condition, ago(state.since_ms))
+            format!("{} for {}", state.condition, format_age(state.since_ms))
         }
     }
 }
 
-fn verify(options: &Options) -> Result<(), Failure> {
-    let reader = options.open()?;
+fn verify_table(options: &Options) -> Result<(), Failure> {
+    let reader = options.open_table()?;
     let Some(found) = reader.verify() else {
         return Err(KEEPS_CHANGING.into());
     };
@@ -355,31 +356,31 @@ fn verify(options: &Options) -> Result<(), Failure> {
             "problems": found.problems,
         }))?;
     } else {
-        say!(
+        outln!(
             "{}, {} removed, {} being written, {}",
-            counted(found.live, "origin"),
+            count_with_noun(found.live, "origin"),
             found.removed,
             found.busy,
-            counted(found.problems.len(), "problem")
+            count_with_noun(found.problems.len(), "problem")
         );
         for problem in &found.problems {
-            say!("  {problem}");
+            outln!("  {problem}");
         }
     }
     if found.problems.is_empty() {
         Ok(())
     } else {
-        Err(Failure::No)
+        Err(Failure::Negative)
     }
 }
 
-fn sorted(reader: &Reader) -> Vec<(Vec<u8>, Entry)> {
+fn sorted_entries(reader: &Reader) -> Vec<(Vec<u8>, Entry)> {
     let mut entries = reader.entries();
     entries.sort_by(|a, b| a.0.cmp(&b.0));
     entries
 }
 
-pub(super) fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
+pub(super) fn format_entry_cells(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
     let flags = entry.flags.to_string();
     let verdict = if flags.is_empty() {
         entry.verdict.to_string()
@@ -389,14 +390,14 @@ pub(super) fn line(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
     vec![
         String::from_utf8_lossy(name).into_owned(),
         verdict,
-        ago(entry.since_ms),
+        format_age(entry.since_ms),
         format!("{:.1} ms", f64::from(entry.latency_us) / 1_000.0),
-        owner(reader, entry),
+        owner_display_name(reader, entry),
         entry.reason.words().to_owned(),
     ]
 }
 
-pub(super) fn json_entry(
+pub(super) fn entry_to_json(
     reader: &Reader,
     name: &[u8],
     entry: &Entry,
@@ -410,7 +411,7 @@ pub(super) fn json_entry(
         "because": entry.reason.words(),
         "since_ms": entry.since_ms,
         "latency_us": entry.latency_us,
-        "owner": owner(reader, entry),
+        "owner": owner_display_name(reader, entry),
     });
     if let Some(freshness) = freshness {
         value["fresh"] = freshness.fresh.into();
@@ -418,7 +419,7 @@ pub(super) fn json_entry(
     value
 }
 
-fn owner(reader: &Reader, entry: &Entry) -> String {
+fn owner_display_name(reader: &Reader, entry: &Entry) -> String {
     entry.owner.map_or_else(
         || "-".to_owned(),
         |id| reader.owner_name(id).unwrap_or_else(|| id.to_string()),
@@ -427,6 +428,6 @@ fn owner(reader: &Reader, entry: &Entry) -> String {
 
 fn warn_if_stale(freshness: Freshness) {
     if !freshness.fresh {
-        say_to_stderr!("warning: the table is stale: no agent has updated its heartbeat recently");
+        errln!("warning: the table is stale: no agent has updated its heartbeat recently");
     }
 }

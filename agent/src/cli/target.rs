@@ -10,40 +10,42 @@ use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{HostName, KIND_KEYS, Kind, TlsSpec};
 
-use super::asking::CONFIG;
+use super::client::DEFAULT_CONFIG_PATH;
 
-/// A target: `KIND://HOST:PORT/PATH`, or `HOST:PORT` for TCP.
+/// A probe target from the command line: `KIND://HOST:PORT/PATH`, or `HOST:PORT` for TCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// The kind's name, in TLS or not.
+    /// The name of the check kind, such as `http` or `https`.
     pub(super) kind: &'static str,
-    /// As written: what HTTP's Host header and TLS's server name say.
+    /// The unresolved host name or IP address, which is used for the HTTP Host header and the TLS
+    /// server name.
     pub(super) host: String,
     pub(super) port: u16,
-    /// Path and query.
+    /// The path and query string of the target's URL.
     pub(super) path: String,
 }
 
-/// Keys of a check, as a command line gives them: each kind takes its own.
-pub(super) struct Given(pub(super) Vec<(&'static str, KeyValue)>);
+/// The check keys from the command line. The parser of each check kind removes the keys that it
+/// supports.
+pub(super) struct CommandLineKeys(pub(super) Vec<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for CommandLineKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
     }
 }
 
-/// The kind of this name with these keys, and how it speaks TLS if it does: with `server`
-/// unless they say otherwise.
-pub(super) fn read_kind(
+/// Builds the check kind called `name` from `keys`, together with its TLS settings if the kind uses
+/// TLS. `server` is the TLS server name, unless `keys` sets another.
+pub(super) fn parse_check_kind(
     name: &str,
     keys: Vec<(&'static str, KeyValue)>,
     target: &SocketAddr,
     server: Option<&str>,
 ) -> Result<(Kind, Option<TlsSpec>), String> {
     let help = |error: KeyError| format!("{}\n  help: {}", error.what, error.hint);
-    let mut keys = Given(keys);
+    let mut keys = CommandLineKeys(keys);
     let read = Kind::read(name, &mut keys, target);
     let read = read.ok_or_else(|| format!("unknown check kind \"{name}\""))?;
     let (kind, in_tls) = read.map_err(help)?;
@@ -51,7 +53,7 @@ pub(super) fn read_kind(
     Ok((kind, tls.transpose().map_err(help)?))
 }
 
-/// Keys of a kind on a command line.
+/// The `--key` options, which set the keys of a check kind on the command line.
 #[derive(Args)]
 pub(super) struct KindKeys {
     /// Set a check key as in an origins file, such as 'query_type="NS"' or 'steps=[{ send = "PING"
@@ -61,14 +63,22 @@ pub(super) struct KindKeys {
 }
 
 impl KindKeys {
-    /// Those that are written, which come before any others.
-    pub(super) fn of(&self, kind: &str) -> Result<Vec<(&'static str, KeyValue)>, String> {
-        self.keys.iter().map(|key| key_of(kind, key)).collect()
+    /// Parses the `--key` options for the check kind `kind`. Callers put these keys before their
+    /// defaults, so that they take precedence.
+    pub(super) fn parse_for_kind(
+        &self,
+        kind: &str,
+    ) -> Result<Vec<(&'static str, KeyValue)>, String> {
+        self.keys
+            .iter()
+            .map(|key| parse_check_key(kind, key))
+            .collect()
     }
 }
 
-/// A key of this kind with its value, which is one of TOML or else a text.
-fn key_of(kind: &str, text: &str) -> Result<(&'static str, KeyValue), String> {
+/// Parses one `KEY=VALUE` option for the check kind `kind`. A value that is not valid TOML is a
+/// string. If the key names a file, returns the file's content as the value.
+fn parse_check_key(kind: &str, text: &str) -> Result<(&'static str, KeyValue), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     let about = KINDS.iter().find(|about| about.names.contains(&kind));
     let mut known: Vec<&str> = about.map_or_else(Vec::new, |about| about.keys.concat());
@@ -100,7 +110,8 @@ fn key_of(kind: &str, text: &str) -> Result<(&'static str, KeyValue), String> {
 }
 
 impl Target {
-    /// Reads a target.
+    /// Parses `KIND://HOST:PORT/PATH` or `HOST:PORT`. The port defaults to the kind's usual port,
+    /// if it has one.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let hint = "use a target such as 192.0.2.10:80, tcp://192.0.2.10:80 or \
                     http://192.0.2.10/health";
@@ -144,8 +155,8 @@ impl Target {
         })
     }
 
-    /// Returns its addresses, at least one. A name is resolved as this host's agent resolves the
-    /// operator's names.
+    /// Returns the target's socket addresses, of which there is at least one. A host name is
+    /// resolved with the local agent's resolver settings, as a name from a trusted source.
     pub(super) fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let error = |cause: &dyn std::fmt::Display| {
             format!(
@@ -155,11 +166,11 @@ impl Target {
             )
         };
         let Ok(name) = HostName::parse(&self.host) else {
-            // An address, possibly with a zone or in a form of inet_aton(3).
+            // The host is an IP address, possibly with an IPv6 zone or in an inet_aton(3) form.
             let addresses = (self.host.as_str(), self.port).to_socket_addrs();
             return Ok(addresses.map_err(|cause| error(&cause))?.collect());
         };
-        let agent = AgentConfig::load(Path::new(CONFIG));
+        let agent = AgentConfig::load(Path::new(DEFAULT_CONFIG_PATH));
         let config = agent.map_or_else(|_| ResolverConfig::default(), |agent| agent.resolver);
         let known = crate::dns::once(&config, &name.with_trust(true));
         let known = known.map_err(|cause| error(&cause))?;
@@ -172,15 +183,16 @@ impl Target {
             .collect())
     }
 
-    /// Whether its host is an address, not a name.
-    pub(super) fn is_address(&self) -> bool {
+    /// Returns `true` if the target's host is an IP address rather than a host name.
+    pub(super) fn is_ip_address(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok()
     }
 
-    /// Host and port as HTTP's Host header has them.
+    /// Returns the value for the HTTP Host header, which includes the port unless it is the kind's
+    /// default.
     pub(super) fn host_header(&self) -> String {
         let default = usual_port(self.kind).unwrap_or(80);
-        // A zone is this host's own business.
+        // Strip the IPv6 zone ID, which is meaningful only on this host.
         let host = self.host.split('%').next().unwrap_or_default();
         let host = if host.contains(':') {
             format!("[{host}]")
@@ -200,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_urls_and_host_port_pairs() {
         let target = Target::parse("http://[::1]:8080/a?b=c").unwrap();
         assert_eq!((target.kind, target.port), ("http", 8080));
         assert_eq!(
@@ -223,18 +235,21 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_in_tls_takes_the_keys_of_tls_too() {
-        let name = key_of("https", "server_name=shop.example").unwrap();
+    fn tls_kinds_accept_tls_keys() {
+        let name = parse_check_key("https", "server_name=shop.example").unwrap();
         let at = SocketAddr::from(([192, 0, 2, 1], 443));
-        let (_, tls) = read_kind("https", vec![name], &at, Some("a.example")).unwrap();
+        let (_, tls) = parse_check_kind("https", vec![name], &at, Some("a.example")).unwrap();
         assert_eq!(tls.unwrap().server_name, "shop.example");
-        let (_, tls) = read_kind("tls", Vec::new(), &at, Some("a.example")).unwrap();
+        let (_, tls) = parse_check_kind("tls", Vec::new(), &at, Some("a.example")).unwrap();
         assert_eq!(tls.unwrap().server_name, "a.example");
-        assert!(key_of("http", "alpn=h2").is_err() && key_of("https", "alpn=h2").is_ok());
+        assert!(
+            parse_check_key("http", "alpn=h2").is_err()
+                && parse_check_key("https", "alpn=h2").is_ok()
+        );
     }
 
     #[test]
-    fn keys_are_those_of_the_kind_with_values_of_toml() {
+    fn keys_must_belong_to_the_kind_and_values_parse_as_toml() {
         let text = |text: &str| KeyValue::Text(text.to_owned());
         for (written, key, value) in [
             ("query_type=\"NS\"", "query_type", text("NS")),
@@ -245,9 +260,9 @@ mod tests {
                 KeyValue::List(vec![text("a")]),
             ),
         ] {
-            assert_eq!(key_of("dns", written), Ok((key, value)));
+            assert_eq!(parse_check_key("dns", written), Ok((key, value)));
         }
-        let error = key_of("dns", "path=/").unwrap_err();
+        let error = parse_check_key("dns", "path=/").unwrap_err();
         assert!(
             error.contains("the valid keys are query, query_type"),
             "{error}"
@@ -255,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_a_way_out() {
+    fn invalid_targets_are_rejected_with_a_hint() {
         for bad in [
             "127.0.0.1",
             "ftp://a:1",

@@ -20,20 +20,20 @@ static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 /// If the reader has closed the pipe (`watchfire check URL | head -1`), the line is discarded.
 /// The subcommand still completes its work and exits with its usual status. Any other write
 /// error, such as a full disk, ends the program with status 2.
-macro_rules! say {
+macro_rules! outln {
     ($($piece:tt)*) => {
         $crate::cli::text::print_line(format_args!($($piece)*))
     };
 }
 
 /// Prints a line to standard error. A write error is ignored, because it cannot be reported.
-macro_rules! say_to_stderr {
+macro_rules! errln {
     ($($piece:tt)*) => {
         $crate::cli::text::print_diagnostic(format_args!($($piece)*))
     };
 }
 
-/// Implements [`say`].
+/// Writes `line` to standard output. Use it through the [`outln`] macro.
 pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
     if STDOUT_CLOSED.load(Ordering::Relaxed) {
         return;
@@ -44,13 +44,13 @@ pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
             STDOUT_CLOSED.store(true, Ordering::Relaxed);
         }
         Err(error) => {
-            say_to_stderr!("error: failed to write to standard output: {error}");
+            errln!("error: failed to write to standard output: {error}");
             std::process::exit(2);
         }
     }
 }
 
-/// Implements [`say_to_stderr`].
+/// Writes `line` to standard error. Use it through the [`errln`] macro.
 pub(super) fn print_diagnostic(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
@@ -68,8 +68,8 @@ pub(super) fn stdout_closes_within(pause: Duration) -> bool {
     poll(&mut watched, timeout).is_ok_and(|ready| ready > 0)
 }
 
-/// Rows of cells as aligned columns; the first row is the head.
-pub(super) fn columns(rows: &[Vec<String>]) -> String {
+/// Formats `rows` of cells as text with left-aligned columns, one line per row.
+pub(super) fn format_columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -89,7 +89,7 @@ pub(super) fn columns(rows: &[Vec<String>]) -> String {
 }
 
 /// Returns `count` followed by `noun`, with a plural "s" unless `count` is 1.
-pub(super) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+pub(super) fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> String {
     match count.to_string().as_str() {
         "1" => format!("1 {noun}"),
         count => format!("{count} {noun}s"),
@@ -97,12 +97,13 @@ pub(super) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
 }
 
 /// Returns a reference to `section` of the installed runbook.
-pub(super) fn runbook_section(section: &str) -> String {
+pub(super) fn runbook_reference(section: &str) -> String {
     format!("{MANUAL_DIR}/runbook.md, section \"{section}\"")
 }
 
-/// How long ago a wall-clock time was, like `3m 20s`.
-pub(super) fn ago(since_ms: u64) -> String {
+/// Formats the time since the Unix time `since_ms`, such as `3m 20s`. Returns "never" if `since_ms`
+/// is 0.
+pub(super) fn format_age(since_ms: u64) -> String {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -113,15 +114,17 @@ pub(super) fn ago(since_ms: u64) -> String {
     humantime::format_duration(Duration::from_secs(age.as_secs())).to_string()
 }
 
-/// The end of what an operator decided, if it has one.
-pub(super) fn until(ms: Option<u64>) -> String {
+/// Returns " until TIME" for an override's expiry time `ms`, or an empty string if it does not
+/// expire.
+pub(super) fn format_expiry_suffix(ms: Option<u64>) -> String {
     ms.map_or_else(String::new, |ms| {
         format!(" until {}", clock::seconds_in_words(ms))
     })
 }
 
-/// What an operator gave as the reason, if any.
-pub(super) fn because(why: &str) -> String {
+/// Returns the operator's reason `why` in parentheses after a space, or an empty string if no
+/// reason was given.
+pub(super) fn format_reason_suffix(why: &str) -> String {
     match why {
         "" => String::new(),
         why => format!(" ({why})"),
@@ -134,14 +137,14 @@ mod tests {
 
     #[test]
     fn only_a_count_of_one_is_singular() {
-        let texts = [0, 1, 2, 11].map(|count| counted(count, "origin"));
+        let texts = [0, 1, 2, 11].map(|count| count_with_noun(count, "origin"));
         assert_eq!(texts, ["0 origins", "1 origin", "2 origins", "11 origins"]);
     }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let row = |a: &str, b: &str| vec![a.to_owned(), b.to_owned()];
-        let text = columns(&[row("NAME", "STATE"), row("a-long-name", "up")]);
+        let text = format_columns(&[row("NAME", "STATE"), row("a-long-name", "up")]);
         assert_eq!(text, "NAME         STATE\na-long-name  up\n");
     }
 }

@@ -4,11 +4,14 @@ use clap::Args;
 use watchfire_api::{AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyAsked};
 use watchfire_host::per_address::ENTRIES;
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
-use super::history::{line, moment, time};
-use super::probes;
-use super::text::{ago, because, columns, counted, runbook_section, until};
+use super::client::ClientOptions;
+use super::history::{format_timestamp, format_transition, parse_time_ms};
+use super::output::{Failure, print_json};
+use super::probe_history;
+use super::text::{
+    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
+    runbook_reference,
+};
 use crate::clock;
 
 #[derive(Args)]
@@ -24,117 +27,126 @@ pub(super) struct WhyOptions {
     origin: String,
     /// Show the verdict at an earlier TIME, which is a UTC time of day (03:12), a timestamp
     /// (2026-01-31T03:12:00Z) or a duration before now (2h)
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     at: Option<u64>,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-/// How much of what is kept is told, the newest of it.
+/// The maximum numbers of recent transitions and probes that an explanation lists.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Most {
+pub(super) struct HistoryLimits {
     pub(super) transitions: usize,
     pub(super) probes: usize,
 }
 
-impl Most {
-    /// What fits a page; `--json` has all.
+impl HistoryLimits {
+    /// The limits for text output, which fit on one page. `--json` prints the full history.
     const PAGE: Self = Self {
         transitions: 10,
         probes: 5,
     };
 
-    /// All of it.
+    /// The limits that include the entire recorded history.
     pub(super) const ALL: Self = Self {
         transitions: usize::MAX,
         probes: usize::MAX,
     };
 }
 
-pub(super) fn why(options: &WhyOptions) -> Result<(), Failure> {
+pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     if let Some(at_ms) = options.at.filter(|at_ms| *at_ms > clock::wall_ms()) {
-        let what = format!("the time {} is in the future", time(at_ms));
+        let what = format!("the time {} is in the future", format_timestamp(at_ms));
         return Err(Failure::Error(format!(
             "{what}\n  help: omit --at to see the current verdict"
         )));
     }
-    let verb = AdminCall::Why(WhyAsked {
+    let call = AdminCall::Why(WhyAsked {
         origin: options.origin.clone(),
         at_ms: options.at,
     });
-    let answer = options.asking.ask(&verb)?;
+    let answer = options.client.send_request(&call)?;
     let why: Why = serde_json::from_value(answer.clone())?;
-    let is_kept = options.at.is_none() || !why.history.is_empty();
-    if options.asking.format.json {
+    let has_record = options.at.is_none() || !why.history.is_empty();
+    if options.client.format.json {
         print_json(&answer)?;
     } else {
         let lines = match options.at {
-            Some(at_ms) if is_kept => then(&why, at_ms),
+            Some(at_ms) if has_record => format_past_explanation(&why, at_ms),
             Some(at_ms) => vec![format!(
                 "this agent has no recorded verdict for {} at or before {}",
                 why.origin,
-                time(at_ms)
+                format_timestamp(at_ms)
             )],
-            None => story(&why, Most::PAGE),
+            None => format_explanation(&why, HistoryLimits::PAGE),
         };
         for line in lines {
-            say!("{line}");
+            outln!("{line}");
         }
     }
-    if is_kept { Ok(()) } else { Err(Failure::No) }
+    if has_record {
+        Ok(())
+    } else {
+        Err(Failure::Negative)
+    }
 }
 
-/// What there is to tell of an origin now.
-pub(super) fn story(why: &Why, most: Most) -> Vec<String> {
-    let mut lines = headlines(why);
+/// Returns the lines that explain an origin's current verdict, with as much history as `limits`
+/// allows.
+pub(super) fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
+    let mut lines = format_headlines(why);
     let decides = &why.decides;
     let since = match decides.since_ms {
         0 => "no verdict yet".to_owned(),
-        since_ms => format!("{} ago", ago(since_ms)),
+        since_ms => format!("{} ago", format_age(since_ms)),
     };
-    lines.push(fact("since", &since));
-    lines.push(fact("owner", or_nobody(&decides.owner)));
+    lines.push(format_field("since", &since));
+    lines.push(format_field("owner", owner_or_none(&decides.owner)));
     match why.told_by.as_deref() {
         None => {}
-        Some("added") => lines.push(fact(
+        Some("added") => lines.push(format_field(
             "source",
             "added to this agent at run time (see `watchfire origin added`)",
         )),
-        Some(url) => lines.push(fact("source", url)),
+        Some(url) => lines.push(format_field("source", url)),
     }
     if let Some(combine) = &why.combine {
-        lines.extend(each(why, combine));
+        lines.extend(format_check_list(why, combine));
     }
-    lines.push(fact(
+    lines.push(format_field(
         "check",
         &format!("{} (ID {})", decides.definition, decides.check),
     ));
     if let Some(it) = &decides.resolved {
-        lines.extend(name(it));
+        lines.extend(format_dns_status(it));
     }
     let probed = match (decides.probed_here, decides.owner.as_str()) {
         (true, _) => "this agent",
         (false, "") => "no agent",
         (false, _) => "another agent",
     };
-    lines.push(fact("probed by", probed));
+    lines.push(format_field("probed by", probed));
     if let Some(ends_ms) = decides.certificate_ends_ms {
-        lines.push(fact("certificate", &ends(ends_ms)));
+        lines.push(format_field(
+            "certificate",
+            &format_certificate_expiry(ends_ms),
+        ));
     }
-    lines.push(fact("owner ranking", &decides.ranks.join(", ")));
+    lines.push(format_field("owner ranking", &decides.ranks.join(", ")));
     if !decides.shared_with.is_empty() {
-        lines.push(fact("shared with", &decides.shared_with.join(", ")));
+        lines.push(format_field("shared with", &decides.shared_with.join(", ")));
     }
-    lines.extend(reports(decides));
-    lines.extend(timeouts(decides));
-    lines.push(runbook(&decides.reason));
-    lines.extend(probes::story(decides, most.probes));
-    lines.extend(transitions(&why.history, most.transitions));
+    lines.extend(format_failure_reports(decides));
+    lines.extend(format_timeout_advice(decides));
+    lines.push(format_runbook_field(&decides.reason));
+    lines.extend(probe_history::format_probe_history(decides, limits.probes));
+    lines.extend(format_transitions(&why.history, limits.transitions));
     lines
 }
 
-/// What tables show, and whatever keeps them from showing what is measured.
-fn headlines(why: &Why) -> Vec<String> {
+/// Returns the first lines of an explanation: the origin's verdict, and any override, freeze or
+/// brake that keeps the tables from showing the measured verdict.
+fn format_headlines(why: &Why) -> Vec<String> {
     let mut lines = Vec::new();
     let decides = &why.decides;
     match &why.operator {
@@ -142,17 +154,17 @@ fn headlines(why: &Why) -> Vec<String> {
             lines.push(format!(
                 "{} is {}: override set by {} {} ago{}{}",
                 why.origin,
-                shown_as(&it.op),
+                op_display_name(&it.op),
                 it.who,
-                ago(it.at_ms),
-                until(it.until_ms),
-                because(&it.why)
+                format_age(it.at_ms),
+                format_expiry_suffix(it.until_ms),
+                format_reason_suffix(&it.why)
             ));
             if it.name != why.origin {
                 let scope = format!("applies to all addresses of {}", it.name);
-                lines.push(fact("override", &scope));
+                lines.push(format_field("override", &scope));
             }
-            lines.push(fact(
+            lines.push(format_field(
                 "measured",
                 &format!("{}: {}", decides.verdict, decides.because),
             ));
@@ -166,26 +178,27 @@ fn headlines(why: &Why) -> Vec<String> {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",
             it.who,
-            ago(it.at_ms),
-            until(it.until_ms),
-            because(&it.why)
+            format_age(it.at_ms),
+            format_expiry_suffix(it.until_ms),
+            format_reason_suffix(&it.why)
         );
-        lines.push(fact("FROZEN", &by));
+        lines.push(format_field("FROZEN", &by));
     }
     if decides.held {
         let held = format!(
             "the owner is withholding new Down verdicts, because the POP's own uplink may have \
              failed (see {})",
-            runbook_section("WatchfireBraked")
+            runbook_reference("WatchfireBraked")
         );
-        lines.push(fact("BRAKED", &held));
+        lines.push(format_field("BRAKED", &held));
     }
     lines
 }
 
-/// Each of an origin's checks, the one that decides marked.
-fn each(why: &Why, combine: &str) -> Vec<String> {
-    let mut lines = vec![fact(
+/// Returns one line for each of the origin's checks, and marks the check that determines the
+/// verdict with `*`.
+fn format_check_list(why: &Why, combine: &str) -> Vec<String> {
+    let mut lines = vec![format_field(
         "checks",
         &format!("{combine} of these must pass (* determines the verdict):"),
     )];
@@ -197,72 +210,78 @@ fn each(why: &Why, combine: &str) -> Vec<String> {
             it.verdict.clone(),
             match it.since_ms {
                 0 => String::new(),
-                since_ms => format!("for {}", ago(since_ms)),
+                since_ms => format!("for {}", format_age(since_ms)),
             },
-            or_nobody(&it.owner).to_owned(),
+            owner_or_none(&it.owner).to_owned(),
             it.because.clone(),
         ]
     });
-    let table = columns(&rows.collect::<Vec<_>>());
+    let table = format_columns(&rows.collect::<Vec<_>>());
     lines.extend(table.lines().map(str::to_owned));
     lines
 }
 
-/// What was known at a moment that has passed; nothing if nothing is kept of it.
-fn then(why: &Why, at_ms: u64) -> Vec<String> {
+/// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
+fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
     let last = &why.decides;
-    let at = time(at_ms);
+    let at = format_timestamp(at_ms);
     let mut lines = vec![
         format!(
             "{} was measured {} at {at}: {}",
             why.origin, last.verdict, last.reason
         ),
-        fact("since", &time(last.since_ms)),
-        fact("owner", or_nobody(&last.owner)),
+        format_field("since", &format_timestamp(last.since_ms)),
+        format_field("owner", owner_or_none(&last.owner)),
     ];
-    lines.extend(timeouts(last));
-    lines.push(runbook(&last.reason));
+    lines.extend(format_timeout_advice(last));
+    lines.push(format_runbook_field(&last.reason));
     if let Some(it) = &why.operator {
         let by = format!(
             "{}, set by {} at {}{}{}",
-            shown_as(&it.op),
+            op_display_name(&it.op),
             it.who,
-            time(it.at_ms),
-            until(it.until_ms),
-            because(&it.why)
+            format_timestamp(it.at_ms),
+            format_expiry_suffix(it.until_ms),
+            format_reason_suffix(&it.why)
         );
-        lines.insert(1, fact("OVERRIDE", &by));
+        lines.insert(1, format_field("OVERRIDE", &by));
     }
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} at {}{}{}: probe results did not change the tables",
             it.who,
-            time(it.at_ms),
-            until(it.until_ms),
-            because(&it.why)
+            format_timestamp(it.at_ms),
+            format_expiry_suffix(it.until_ms),
+            format_reason_suffix(&it.why)
         );
-        lines.insert(1, fact("FROZEN", &by));
+        lines.insert(1, format_field("FROZEN", &by));
     }
-    lines.extend(probes::story(&why.decides, Most::PAGE.probes));
-    lines.extend(transitions(&why.history, Most::PAGE.transitions));
+    lines.extend(probe_history::format_probe_history(
+        &why.decides,
+        HistoryLimits::PAGE.probes,
+    ));
+    lines.extend(format_transitions(
+        &why.history,
+        HistoryLimits::PAGE.transitions,
+    ));
     lines
 }
 
-fn fact(what: &str, value: &str) -> String {
+fn format_field(what: &str, value: &str) -> String {
     format!("  {what:<13} {value}")
 }
 
 /// Returns the lines about recent failure reports and the probes that they triggered.
-fn reports(why: &CheckWhy) -> impl Iterator<Item = String> {
+fn format_failure_reports(why: &CheckWhy) -> impl Iterator<Item = String> {
     let reported = why.reported.as_ref().map(|it| {
         let text = format!(
             "{} ago by this server's proxy, to {} ({} in the last {})",
-            ago(it.last_ms),
+            format_age(it.last_ms),
             it.prober,
-            counted(it.count, "report"),
-            ago(it.first_ms)
+            count_with_noun(it.count, "report"),
+            format_age(it.first_ms)
         );
-        fact("reported", &text)
+        format_field("reported", &text)
     });
     let triggered = why.triggered.as_ref().map(|it| {
         let outcome = match it.outcome.as_deref() {
@@ -270,28 +289,31 @@ fn reports(why: &CheckWhy) -> impl Iterator<Item = String> {
             Some(_) => "failed",
             None => "has no result",
         };
-        let (at, by) = (ago(it.at_ms), &it.reported_by);
+        let (at, by) = (format_age(it.at_ms), &it.reported_by);
         let text = format!("{at} ago by a report from {by}; the probe {outcome}");
-        fact("triggered", &text)
+        format_field("triggered", &text)
     });
     reported.into_iter().chain(triggered)
 }
 
 /// Returns the lines that explain why probes time out, if they do.
-fn timeouts(why: &CheckWhy) -> impl Iterator<Item = String> {
+fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
     let lines = (why.timeout_advice.iter()).flat_map(|advice| advice.explanation.lines());
     let labels = std::iter::once("timeouts").chain(std::iter::repeat(""));
-    labels.zip(lines).map(|(label, line)| fact(label, line))
+    labels
+        .zip(lines)
+        .map(|(label, line)| format_field(label, line))
 }
 
-fn runbook(reason: &str) -> String {
-    fact("runbook", &runbook_section(reason))
+fn format_runbook_field(reason: &str) -> String {
+    format_field("runbook", &runbook_reference(reason))
 }
 
-/// A name, where it is, and since when.
-fn name(it: &NameStatus) -> Vec<String> {
+/// Returns the lines that describe a check's host name: its resolved addresses, how long they have
+/// been unchanged, and any DNS errors.
+fn format_dns_status(it: &NameStatus) -> Vec<String> {
     let address = it.address.as_deref().unwrap_or("none");
-    let mut lines = vec![fact(
+    let mut lines = vec![format_field(
         "address",
         &format!("{address} (host name {})", it.name),
     )];
@@ -302,7 +324,10 @@ fn name(it: &NameStatus) -> Vec<String> {
         };
         let all: Vec<_> = it.probed.iter().map(last).collect();
         let counts = format!("{} of {} must pass", it.counts, all.join(", "));
-        lines = vec![fact("host name", &it.name), fact("addresses", &counts)];
+        lines = vec![
+            format_field("host name", &it.name),
+            format_field("addresses", &counts),
+        ];
     }
     if !it.addresses.is_empty() {
         let more = match it.left_out {
@@ -310,8 +335,8 @@ fn name(it: &NameStatus) -> Vec<String> {
             more => format!(", and {more} more"),
         };
         let all = it.addresses.join(", ");
-        let resolved = format!("{all}{more} (unchanged for {})", ago(it.since_ms));
-        lines.push(fact("resolved to", &resolved));
+        let resolved = format!("{all}{more} (unchanged for {})", format_age(it.since_ms));
+        lines.push(format_field("resolved to", &resolved));
     }
     if it.counts == "each" {
         let count = it.addresses.len() + it.backups.len() + it.left_out;
@@ -320,59 +345,62 @@ fn name(it: &NameStatus) -> Vec<String> {
             false => String::new(),
         };
         let entries = format!("each permitted address has the entry ORIGIN/ADDRESS:PORT{limit}");
-        lines.push(fact("table entries", &entries));
+        lines.push(format_field("table entries", &entries));
     }
     if let Some(source) = &it.source {
-        lines.push(fact("resolved via", source));
+        lines.push(format_field("resolved via", source));
     }
     if !it.backups.is_empty() {
-        lines.push(fact("backups", &it.backups.join(", ")));
+        lines.push(format_field("backups", &it.backups.join(", ")));
     }
     if let Some(target) = &it.unresolved_target {
-        lines.push(fact("unresolved", target));
+        lines.push(format_field("unresolved", target));
     }
     if let Some(since_ms) = it.missing_since_ms {
-        let said = format!("DNS has returned no address for {}", ago(since_ms));
-        lines.push(fact("not found", &said));
+        let message = format!("DNS has returned no address for {}", format_age(since_ms));
+        lines.push(format_field("not found", &message));
     }
     if let Some(why) = &it.failing {
-        let said =
+        let message =
             format!("the last lookup failed, so any previous addresses remain in use: {why}");
-        lines.push(fact("resolver", &said));
+        lines.push(format_field("resolver", &message));
     }
     lines
 }
 
-/// When a certificate ends, and in how many days.
-pub(super) fn ends(ends_ms: u64) -> String {
+/// Formats the certificate expiry time `ends_ms`, with the number of days until or since then.
+pub(super) fn format_certificate_expiry(ends_ms: u64) -> String {
     let days = (i128::from(ends_ms) - i128::from(crate::clock::wall_ms())) / 86_400_000;
-    let (at, days) = (time(ends_ms), counted(days.abs(), "day"));
+    let (at, days) = (
+        format_timestamp(ends_ms),
+        count_with_noun(days.abs(), "day"),
+    );
     match ends_ms < clock::wall_ms() {
         true => format!("expired {at} ({days} ago)"),
         false => format!("expires {at} (in {days})"),
     }
 }
 
-/// The last transitions, the newest first.
-fn transitions(history: &[Record], most: usize) -> Vec<String> {
+/// Returns the lines that list the last `max_count` transitions in `history`, newest first.
+fn format_transitions(history: &[Record], max_count: usize) -> Vec<String> {
     let mut lines = Vec::new();
     if !history.is_empty() {
         lines.push(String::new());
         lines.push("recent transitions, newest first:".to_owned());
     }
-    let newest = history.iter().rev().take(most);
-    lines.extend(newest.map(|record| format!("  {}", line(record, false))));
+    let newest = history.iter().rev().take(max_count);
+    lines.extend(newest.map(|record| format!("  {}", format_transition(record, false))));
     lines
 }
 
-fn or_nobody(owner: &str) -> &str {
+fn owner_or_none(owner: &str) -> &str {
     match owner {
         "" => "none",
         owner => owner,
     }
 }
 
-pub(super) fn shown_as(op: &str) -> &str {
+pub(super) fn op_display_name(op: &str) -> &str {
     match op {
         "drain" => "draining",
         op => op,

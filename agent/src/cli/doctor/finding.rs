@@ -2,27 +2,27 @@
 
 use serde::Serialize;
 
-/// How a finding weighs.
+/// The severity of a `watchfire doctor` finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Weight {
-    /// As it should be.
+pub(super) enum Severity {
+    /// No problem was found.
     Ok,
-    /// It works, and could be better.
+    /// Watchfire works, but a change is recommended.
     Advice,
-    /// Origins are not checked, or not as configured.
+    /// A problem prevents origins from being checked as configured.
     Wrong,
 }
 
-/// One thing that was looked at.
+/// The result of one diagnostic check of `watchfire doctor`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Finding {
-    /// A stable name, like `clock`.
+    /// A stable identifier of the finding's subject, such as `clock`.
     pub(super) what: &'static str,
-    pub(super) weight: Weight,
-    /// What was found.
+    pub(super) weight: Severity,
+    /// A description of the observed state.
     pub(super) found: String,
-    /// What to do; nothing if it is as it should be.
+    /// The suggested remedy, or `None` if no action is needed.
     pub(super) next: Option<String>,
 }
 
@@ -30,7 +30,7 @@ impl Finding {
     pub(super) fn ok(what: &'static str, found: impl Into<String>) -> Self {
         Self {
             what,
-            weight: Weight::Ok,
+            weight: Severity::Ok,
             found: found.into(),
             next: None,
         }
@@ -43,19 +43,19 @@ impl Finding {
     ) -> Self {
         Self {
             what,
-            weight: Weight::Advice,
+            weight: Severity::Advice,
             found: found.into(),
             next: Some(next.into()),
         }
     }
 
-    pub(super) fn wrong(
+    pub(super) fn problem(
         what: &'static str,
         found: impl Into<String>,
         next: impl Into<String>,
     ) -> Self {
         Self {
-            weight: Weight::Wrong,
+            weight: Severity::Wrong,
             ..Self::advice(what, found, next)
         }
     }

@@ -13,40 +13,46 @@ use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions,
 
 use super::finding::Finding;
 use super::join;
-use crate::cli::text::{MANUAL_DIR, counted};
+use crate::cli::text::{MANUAL_DIR, count_with_noun};
 use crate::daemon::check_config;
 
 /// The oldest recommended kernel, which is also the oldest that the io_uring backend runs on.
 const RECOMMENDED_KERNEL: (u32, u32) = (6, 1);
 
-/// Kernels before this count a ring's memory against the limit of locked memory.
-const UNCOUNTED_KERNEL: (u32, u32) = (5, 12);
+/// The first kernel version that does not count io_uring's memory against `RLIMIT_MEMLOCK`.
+const MEMLOCK_EXEMPT_KERNEL: (u32, u32) = (5, 12);
 
-/// Locked memory that rings want there, bytes.
+/// The locked memory limit that io_uring needs on kernels before 5.12, in bytes.
 const RING_BYTES: u64 = 8 << 20;
 
-/// What stands before a datagram: an IPv6 header and UDP's.
+/// The combined size of the IPv6 and UDP headers of a gossip datagram, in bytes.
 const HEADERS_BYTES: u32 = 48;
 
-/// Free memory on the table's filesystem below which it may not move, bytes.
-const TABLE_ROOM_BYTES: u64 = 32 << 20;
+/// The minimum recommended free space on the table's file system, in bytes. With less, the agent
+/// may be unable to grow the table.
+const TABLE_MIN_FREE_BYTES: u64 = 32 << 20;
 
-/// Usage of the conntrack table from which a larger limit is advised.
+/// The conntrack table usage, in percent, at which `watchfire doctor` recommends a larger limit.
 const CONNTRACK_ADVICE_PERCENT: u64 = 75;
 
-/// Looks at all of it. `running` is what this host's agent says.
-pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Finding> {
+/// Runs all diagnostic checks of this host and of the configuration file `config`. `running` is the
+/// status of the local agent, if one is running.
+pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> Vec<Finding> {
     let release = nix::sys::utsname::uname()
         .map(|it| it.release().to_string_lossy().into_owned())
         .unwrap_or_default();
-    let version = version(&release);
-    let mut findings = vec![kernel(&release, version)];
+    let version = parse_kernel_version(&release);
+    let mut findings = vec![check_kernel_version(&release, version)];
     let Some(file) = config else {
         let probe = ProbeOptions::default();
-        findings.push(uring(&probe));
-        findings.extend(kernel_features(&probe));
-        findings.extend([files(&probe), memlock(version), clock()]);
-        findings.extend([conntrack(), interfaces()]);
+        findings.push(check_io_uring(&probe));
+        findings.extend(check_kernel_features(&probe));
+        findings.extend([
+            check_open_files_limit(&probe),
+            check_memlock_limit(version),
+            check_clock_sync(),
+        ]);
+        findings.extend([check_conntrack_usage(), check_interface_access()]);
         findings.push(Finding::advice(
             "configuration",
             "no configuration file was checked",
@@ -62,45 +68,54 @@ pub(super) fn look(config: Option<&Path>, running: Option<&Status>) -> Vec<Findi
                 format!(
                     "{} is valid and defines {}",
                     file.display(),
-                    counted(names, "origin")
+                    count_with_noun(names, "origin")
                 ),
             ));
         }
         Ok(reading) => {
             let held = reading.read.into_iter().flat_map(|read| read.held);
             let errors = held.flat_map(|held| held.errors);
-            findings.extend(errors.map(|error| refused(&error.to_string())));
+            findings.extend(errors.map(|error| config_error_finding(&error.to_string())));
         }
         Err(errors) => {
-            findings.extend(errors.0.iter().map(|error| refused(&error.to_string())));
+            findings.extend(
+                errors
+                    .0
+                    .iter()
+                    .map(|error| config_error_finding(&error.to_string())),
+            );
         }
     }
     let agent = AgentConfig::load(file);
     let default = ProbeOptions::default();
     let probe = agent.as_ref().map_or(&default, |agent| &agent.probe);
-    findings.push(uring(probe));
-    findings.extend(kernel_features(probe));
-    findings.extend([files(probe), memlock(version), clock()]);
-    findings.extend([conntrack(), interfaces()]);
+    findings.push(check_io_uring(probe));
+    findings.extend(check_kernel_features(probe));
+    findings.extend([
+        check_open_files_limit(probe),
+        check_memlock_limit(version),
+        check_clock_sync(),
+    ]);
+    findings.extend([check_conntrack_usage(), check_interface_access()]);
     if let Some(agent) = agent.as_ref().ok().filter(|it| it.host_errors.is_empty()) {
-        findings.push(table(&agent.table.path));
-        findings.push(mtu(agent));
-        findings.extend(join::diagnose(agent));
+        findings.push(check_table_free_space(&agent.table.path));
+        findings.push(check_gossip_mtu(agent));
+        findings.extend(join::diagnose_join_addresses(agent));
         if running.is_none() {
-            findings.extend(ports(agent));
+            findings.extend(check_ports_free(agent));
         }
     }
     findings
 }
 
-fn refused(error: &str) -> Finding {
+fn config_error_finding(error: &str) -> Finding {
     let (found, next) = error
         .split_once("help: ")
         .unwrap_or((error, "run `watchfire config check` for details"));
-    Finding::wrong("configuration", found.trim_end(), next)
+    Finding::problem("configuration", found.trim_end(), next)
 }
 
-fn kernel(release: &str, version: (u32, u32)) -> Finding {
+fn check_kernel_version(release: &str, version: (u32, u32)) -> Finding {
     if version >= RECOMMENDED_KERNEL {
         Finding::ok("kernel", release)
     } else {
@@ -113,7 +128,7 @@ fn kernel(release: &str, version: (u32, u32)) -> Finding {
     }
 }
 
-fn uring(probe: &ProbeOptions) -> Finding {
+fn check_io_uring(probe: &ProbeOptions) -> Finding {
     if probe.backend == Backend::Epoll {
         return Finding::ok("io_uring", "not used, because probe.backend is \"epoll\"");
     }
@@ -124,7 +139,7 @@ fn uring(probe: &ProbeOptions) -> Finding {
     let Err(error) = Prober::try_backend(&wanted) else {
         return Finding::ok("io_uring", "available");
     };
-    let next = match read("/proc/sys/kernel/io_uring_disabled").as_str() {
+    let next = match read_trimmed("/proc/sys/kernel/io_uring_disabled").as_str() {
         "1" | "2" => {
             "to use less CPU time than with epoll, enable io_uring with `sysctl \
              kernel.io_uring_disabled=0` (Linux 6.1 or later is required)"
@@ -141,7 +156,7 @@ fn uring(probe: &ProbeOptions) -> Finding {
         .unwrap_or_default()
         .to_owned();
     if probe.backend == Backend::IoUring {
-        Finding::wrong(
+        Finding::problem(
             "io_uring",
             found,
             "set probe.backend = \"auto\", or run Linux 6.1 or later with io_uring enabled",
@@ -152,13 +167,13 @@ fn uring(probe: &ProbeOptions) -> Finding {
 }
 
 /// Returns a finding for each kernel feature that the probe threads replace with a fallback.
-fn kernel_features(probe: &ProbeOptions) -> impl Iterator<Item = Finding> {
-    // `uring` reports a backend that is unavailable.
+fn check_kernel_features(probe: &ProbeOptions) -> impl Iterator<Item = Finding> {
+    // Ignore the error, because `check_io_uring` already reports an unavailable backend.
     let fallbacks = watchfire_probe::fallbacks(probe).unwrap_or_default();
     (fallbacks.into_iter()).map(|fallback| Finding::ok("kernel feature", fallback.to_string()))
 }
 
-fn files(probe: &ProbeOptions) -> Finding {
+fn check_open_files_limit(probe: &ProbeOptions) -> Finding {
     let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return Finding::advice(
             "open files",
@@ -181,8 +196,8 @@ fn files(probe: &ProbeOptions) -> Finding {
     )
 }
 
-fn memlock(version: (u32, u32)) -> Finding {
-    if version >= UNCOUNTED_KERNEL {
+fn check_memlock_limit(version: (u32, u32)) -> Finding {
+    if version >= MEMLOCK_EXEMPT_KERNEL {
         return Finding::ok(
             "locked memory",
             "the limit does not apply to io_uring on this kernel",
@@ -198,7 +213,7 @@ fn memlock(version: (u32, u32)) -> Finding {
     }
 }
 
-fn clock() -> Finding {
+fn check_clock_sync() -> Finding {
     match watchfire_probe::read_clock_sync() {
         Ok(true) => Finding::ok("clock", "the system clock is synchronised"),
         Ok(false) => Finding::advice(
@@ -216,7 +231,7 @@ fn clock() -> Finding {
     }
 }
 
-fn conntrack() -> Finding {
+fn check_conntrack_usage() -> Finding {
     let remedy = format!(
         "raise net.netfilter.nf_conntrack_max, or exempt probes with a notrack rule (see \
          {MANUAL_DIR}/probes.md)"
@@ -239,7 +254,7 @@ fn conntrack() -> Finding {
             "the conntrack table is full, so the agent does not count timeouts as origin \
              failures: {usage}"
         );
-        Finding::wrong("conntrack", found, remedy)
+        Finding::problem("conntrack", found, remedy)
     } else if table.max > 0 && table.count * 100 >= table.max * CONNTRACK_ADVICE_PERCENT {
         Finding::advice("conntrack", usage, remedy)
     } else {
@@ -247,13 +262,13 @@ fn conntrack() -> Finding {
     }
 }
 
-fn interfaces() -> Finding {
+fn check_interface_access() -> Finding {
     match getifaddrs() {
         Ok(_) => Finding::ok(
             "interfaces",
             "the link state of the network interfaces is readable",
         ),
-        Err(error) => Finding::wrong(
+        Err(error) => Finding::problem(
             "interfaces",
             format!(
                 "failed to list the network interfaces, so the agent may mark healthy origins \
@@ -264,12 +279,12 @@ fn interfaces() -> Finding {
     }
 }
 
-fn table(path: &Path) -> Finding {
-    // What is no tmpfs is refused with the configuration.
+fn check_table_free_space(path: &Path) -> Finding {
+    // Configuration validation already rejects a path that is not on a tmpfs.
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let folder = absolute.ancestors().skip(1).find(|folder| folder.exists());
     let Some(Ok(found)) = folder.map(statvfs) else {
-        return Finding::wrong(
+        return Finding::problem(
             "table",
             format!("failed to access the file system of {}", path.display()),
             "create the table's directory on a tmpfs, such as /run/watchfire",
@@ -283,7 +298,7 @@ fn table(path: &Path) -> Finding {
         path.display(),
         free >> 20
     );
-    if free >= TABLE_ROOM_BYTES {
+    if free >= TABLE_MIN_FREE_BYTES {
         return Finding::ok("table", found);
     }
     Finding::advice(
@@ -294,10 +309,11 @@ fn table(path: &Path) -> Finding {
     )
 }
 
-/// Whether datagrams of the configured size leave the gossip's interface whole.
-fn mtu(agent: &AgentConfig) -> Finding {
+/// Checks that the MTU of the gossip interface fits datagrams of the configured size without
+/// fragmentation.
+fn check_gossip_mtu(agent: &AgentConfig) -> Finding {
     let needed = u32::try_from(agent.gossip.datagram_bytes).unwrap_or(u32::MAX) + HEADERS_BYTES;
-    let Some((interface, mtu)) = interface(agent.gossip.advertise) else {
+    let Some((interface, mtu)) = find_interface_and_mtu(agent.gossip.advertise) else {
         return Finding::advice(
             "mtu",
             format!(
@@ -316,7 +332,7 @@ fn mtu(agent: &AgentConfig) -> Finding {
             format!("{interface} has an MTU of {mtu}, and gossip needs {needed}"),
         );
     }
-    Finding::wrong(
+    Finding::problem(
         "mtu",
         format!("{interface} has an MTU of {mtu}, but gossip needs {needed}"),
         format!(
@@ -326,23 +342,25 @@ fn mtu(agent: &AgentConfig) -> Finding {
     )
 }
 
-/// The interface that has an address, and its MTU.
-fn interface(addr: SocketAddr) -> Option<(String, u32)> {
+/// Returns the name and MTU of the local interface that has the IP address of `addr`.
+fn find_interface_and_mtu(addr: SocketAddr) -> Option<(String, u32)> {
     let has = |it: &nix::ifaddrs::InterfaceAddress| {
         let storage = it.address.as_ref()?;
         let v4 = storage.as_sockaddr_in().map(|it| it.ip().into());
         let ip = v4.or_else(|| storage.as_sockaddr_in6().map(|it| it.ip().into()));
         (ip == Some(addr.ip())).then(|| it.interface_name.clone())
     };
-    // All of 127.0.0.0/8 is the loopback's.
+    // The loopback interface handles all of 127.0.0.0/8, even addresses that it does not list.
     let local = addr.ip().is_loopback().then(|| "lo".to_owned());
     let name = getifaddrs().ok()?.find_map(|it| has(&it)).or(local)?;
-    let mtu = read(&format!("/sys/class/net/{name}/mtu")).parse().ok()?;
+    let mtu = read_trimmed(&format!("/sys/class/net/{name}/mtu"))
+        .parse()
+        .ok()?;
     Some((name, mtu))
 }
 
-/// Whether somebody else has a port that the agent would take.
-fn ports(agent: &AgentConfig) -> Vec<Finding> {
+/// Checks that the agent's gossip, metrics and agent-check ports are not in use by another process.
+fn check_ports_free(agent: &AgentConfig) -> Vec<Finding> {
     let udp = |addr| UdpSocket::bind(addr).map(drop);
     let tcp = |addr| TcpListener::bind(addr).map(drop);
     let gossip = agent.gossip.bind;
@@ -370,7 +388,7 @@ fn ports(agent: &AgentConfig) -> Vec<Finding> {
         let addr = addr?;
         Some(match bound? {
             Ok(()) => Finding::ok("port", format!("{key} {addr} is free")),
-            Err(error) => Finding::wrong(
+            Err(error) => Finding::problem(
                 "port",
                 format!("{key}: failed to bind {addr}: {error}"),
                 format!("run `{tool}` to find the process that uses the port"),
@@ -380,15 +398,15 @@ fn ports(agent: &AgentConfig) -> Vec<Finding> {
     all.collect()
 }
 
-fn read(path: &str) -> String {
+fn read_trimmed(path: &str) -> String {
     fs::read_to_string(path)
         .unwrap_or_default()
         .trim()
         .to_owned()
 }
 
-/// Major and minor of `6.1.0-13-amd64`.
-fn version(release: &str) -> (u32, u32) {
+/// Parses the major and minor version from a kernel release such as `6.1.0-13-amd64`.
+fn parse_kernel_version(release: &str) -> (u32, u32) {
     let mut parts = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     let mut next = || parts.next().and_then(Result::ok).unwrap_or(0);
     (next(), next())
@@ -397,27 +415,33 @@ fn version(release: &str) -> (u32, u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::doctor::finding::Weight;
+    use crate::cli::doctor::finding::Severity;
 
     #[test]
     fn kernels_are_compared_by_number() {
-        assert_eq!(version("6.1.0-13-amd64"), (6, 1));
-        assert_eq!(version("5.15"), (5, 15));
-        assert_eq!(version(""), (0, 0));
-        assert_eq!(kernel("6.12.3", version("6.12.3")).weight, Weight::Ok);
-        assert_eq!(kernel("5.15", version("5.15")).weight, Weight::Advice);
+        assert_eq!(parse_kernel_version("6.1.0-13-amd64"), (6, 1));
+        assert_eq!(parse_kernel_version("5.15"), (5, 15));
+        assert_eq!(parse_kernel_version(""), (0, 0));
+        assert_eq!(
+            check_kernel_version("6.12.3", parse_kernel_version("6.12.3")).weight,
+            Severity::Ok
+        );
+        assert_eq!(
+            check_kernel_version("5.15", parse_kernel_version("5.15")).weight,
+            Severity::Advice
+        );
     }
 
     #[test]
     fn the_loopback_has_an_mtu_for_all_its_addresses() {
-        let (name, mtu) = interface("127.9.9.9:1".parse().unwrap()).unwrap();
+        let (name, mtu) = find_interface_and_mtu("127.9.9.9:1".parse().unwrap()).unwrap();
         assert!(name == "lo" && mtu >= 1_280, "{name} {mtu}");
-        assert_eq!(interface("192.0.2.1:1".parse().unwrap()), None);
+        assert_eq!(find_interface_and_mtu("192.0.2.1:1".parse().unwrap()), None);
     }
 
     #[test]
-    fn an_error_is_split_into_what_and_what_next() {
-        let finding = refused("a.toml:1: what\n  help: do that");
+    fn config_error_is_split_into_problem_and_remedy() {
+        let finding = config_error_finding("a.toml:1: what\n  help: do that");
         assert_eq!(finding.found, "a.toml:1: what");
         assert_eq!(finding.next.as_deref(), Some("do that"));
     }

@@ -5,11 +5,11 @@ use std::net::{SocketAddr, UdpSocket};
 use watchfire_config::{AgentConfig, GossipConfig};
 
 use super::finding::Finding;
-use crate::cli::text::counted;
+use crate::cli::text::count_with_noun;
 use crate::dns::resolve_join_name;
 
 /// Resolves the names in `gossip.join`, and verifies that this host has a route to each address.
-pub(super) fn diagnose(agent: &AgentConfig) -> Vec<Finding> {
+pub(super) fn diagnose_join_addresses(agent: &AgentConfig) -> Vec<Finding> {
     let gossip = &agent.gossip;
     let mut others = gossip.join.clone();
     let mut failures = Vec::new();
@@ -32,7 +32,7 @@ pub(super) fn diagnose(agent: &AgentConfig) -> Vec<Finding> {
     let remedy = "add the addresses of the POP's servers to that name in DNS or /etc/hosts, or \
                   correct gossip.join";
     let describe = |failure| match others.is_empty() {
-        true => Finding::wrong("join", failure, remedy),
+        true => Finding::problem("join", failure, remedy),
         false => Finding::advice("join", failure, remedy),
     };
     let mut findings: Vec<_> = failures.into_iter().map(describe).collect();
@@ -42,7 +42,7 @@ pub(super) fn diagnose(agent: &AgentConfig) -> Vec<Finding> {
     findings
 }
 
-/// Verifies the routes to `others` without sending a packet.
+/// Checks that this host has a route to each address in `others`, without sending a packet.
 fn check_routes(gossip: &GossipConfig, others: &[SocketAddr]) -> Finding {
     if others.is_empty() {
         return Finding::advice(
@@ -60,10 +60,10 @@ fn check_routes(gossip: &GossipConfig, others: &[SocketAddr]) -> Finding {
             "join",
             format!(
                 "gossip.join lists {}, and this host has a route to each",
-                counted(others.len(), "other member")
+                count_with_noun(others.len(), "other member")
             ),
         ),
-        Some((seed, error)) => Finding::wrong(
+        Some((seed, error)) => Finding::problem(
             "join",
             format!("no route to {seed} from {}: {error}", gossip.bind.ip()),
             format!("check the route with `ip route get {}`", seed.ip()),

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use clap::Args;
 
-use self::finding::{Finding, Weight};
-use super::answer::{Failure, Format, print_json};
-use super::asking::{AgentAddress, CONFIG, temporary_agent};
+use self::finding::{Finding, Severity};
+use super::client::{AgentAddress, DEFAULT_CONFIG_PATH, default_temporary_agent_dir};
+use super::output::{Failure, Format, print_json};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -31,60 +31,71 @@ pub(super) struct Options {
     format: Format,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    let status = options.agent.socket().and_then(|socket| pop::ask(&socket));
+pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
+    let status = options
+        .agent
+        .resolve_socket_path()
+        .and_then(|socket| pop::fetch_status(&socket));
     let running = status.as_ref().ok();
-    // Whoever names another agent's socket, or may not read the file, has not asked for it.
-    let is_asked_for = || {
-        options.agent.socket.is_none() && temporary_agent().is_none() && File::open(CONFIG).is_ok()
+    // Skip the default configuration file if the user selected another agent or cannot read it.
+    let uses_default_config = || {
+        options.agent.socket.is_none()
+            && default_temporary_agent_dir().is_none()
+            && File::open(DEFAULT_CONFIG_PATH).is_ok()
     };
-    let is_there = || is_asked_for().then_some(Path::new(CONFIG));
-    let config = options.agent.config.as_deref().or_else(is_there);
-    let mut findings = host::look(config, running);
+    let default_config = || uses_default_config().then_some(Path::new(DEFAULT_CONFIG_PATH));
+    let config = options.agent.config.as_deref().or_else(default_config);
+    let mut findings = host::diagnose_host(config, running);
     match &status {
         Ok(status) => {
-            findings.push(Finding::ok("agent", pop::in_short(status)));
-            findings.extend(pop::of_agent(status));
+            findings.push(Finding::ok("agent", pop::summarize_agent(status)));
+            findings.extend(pop::diagnose_agent(status));
             if options.pop {
-                findings.extend(pop::of_members(status));
+                findings.extend(pop::diagnose_pop(status));
             }
         }
-        Err(error) => findings.push(no_agent(error, options.pop)),
+        Err(error) => findings.push(unreachable_agent_finding(error, options.pop)),
     }
     let wrong = findings
         .iter()
-        .filter(|it| it.weight == Weight::Wrong)
+        .filter(|it| it.weight == Severity::Wrong)
         .count();
     if options.format.json {
         print_json(&serde_json::json!({ "wrong": wrong, "findings": findings }))?;
     } else {
         for finding in &findings {
             let mark = match finding.weight {
-                Weight::Ok => "ok    ",
-                Weight::Advice => "advice",
-                Weight::Wrong => "WRONG ",
+                Severity::Ok => "ok    ",
+                Severity::Advice => "advice",
+                Severity::Wrong => "WRONG ",
             };
             let found = finding.found.replace('\n', &format!("\n{:24}", ""));
-            say!("{mark}  {:<14}  {found}", finding.what);
+            outln!("{mark}  {:<14}  {found}", finding.what);
             for line in finding.next.iter().flat_map(|next| next.lines()) {
-                say!("{:24}{line}", "");
+                outln!("{:24}{line}", "");
             }
         }
     }
-    if wrong == 0 { Ok(()) } else { Err(Failure::No) }
+    if wrong == 0 {
+        Ok(())
+    } else {
+        Err(Failure::Negative)
+    }
 }
 
-/// Whoever asks about the POP needs an agent; whoever installs one has none yet.
-fn no_agent(error: &Failure, needed: bool) -> Finding {
+/// Returns the finding for an agent that cannot be reached. It is a problem if the agent is
+/// `needed` for `--pop`, and otherwise only advice, because the user may not have started an agent
+/// yet.
+fn unreachable_agent_finding(error: &Failure, needed: bool) -> Finding {
     let text = match error {
         Failure::Error(text) => text.as_str(),
-        Failure::No => "the agent did not respond",
+        Failure::Negative => "the agent did not respond",
     };
     let (found, next) = text
         .split_once("\n  help: ")
         .unwrap_or((text, "start the agent"));
     if needed {
-        Finding::wrong("agent", found, next)
+        Finding::problem("agent", found, next)
     } else {
         Finding::advice("agent", found, next)
     }

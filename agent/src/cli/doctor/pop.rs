@@ -5,47 +5,50 @@ use std::path::Path;
 use watchfire_api::{AdminCall, MemberStatus, Status};
 
 use super::finding::Finding;
-use crate::cli::answer::Failure;
-use crate::cli::text::{counted, runbook_section};
+use crate::cli::output::Failure;
+use crate::cli::text::{count_with_noun, runbook_reference};
 
-/// A member's clock that is off by more is worth a word, milliseconds.
-const SKEW_MS: u64 = 1_000;
+/// The largest offset of a member's clock from the POP's median that is not reported, in
+/// milliseconds.
+const MAX_CLOCK_SKEW_MS: u64 = 1_000;
 
-/// A living member that has not answered this agent itself for so long cannot be
-/// reached from here, or cannot reach it, milliseconds: each is pinged once in a
-/// round of the POP, a fifth of a second for each member.
-fn silent_ms(members: usize) -> u64 {
+/// Returns the time, in milliseconds, after which a live member that has not answered a direct ping
+/// counts as unreachable in at least one direction.
+///
+/// The limit grows with the number of `members`, because the agent pings one member every 200 ms in
+/// turn.
+fn ping_silence_limit_ms(members: usize) -> u64 {
     30_000.max(1_000 * members as u64)
 }
 
-pub(super) fn ask(socket: &Path) -> Result<Status, Failure> {
+pub(super) fn fetch_status(socket: &Path) -> Result<Status, Failure> {
     Ok(serde_json::from_value(watchfire_api::ask(
         socket,
         &AdminCall::Status,
     )?)?)
 }
 
-pub(super) fn in_short(status: &Status) -> String {
+pub(super) fn summarize_agent(status: &Status) -> String {
     format!(
         "{} runs watchfire {} with the {} backend and probes {} of {}",
         status.node,
         status.version,
         status.backend,
         status.checks_probed,
-        counted(status.checks, "check")
+        count_with_noun(status.checks, "check")
     )
 }
 
-/// What the agent says of itself.
-pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
+/// Returns findings for the problems that the local agent reports in `status`.
+pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(ailment) = &status.prober_ailment {
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "probing",
             format!("this agent cannot probe: {ailment}"),
             format!(
                 "check the agent's log, and see {}",
-                runbook_section("WatchfireProberUnhealthy")
+                runbook_reference("WatchfireProberUnhealthy")
             ),
         ));
     }
@@ -56,7 +59,7 @@ pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
                 "this agent is over capacity and has stretched its probe intervals to {}%",
                 status.interval_stretch_percent
             ),
-            format!("see {}", runbook_section("WatchfireIntervalsStretched")),
+            format!("see {}", runbook_reference("WatchfireIntervalsStretched")),
         ));
     }
     if !status.reported_while_up.is_empty() {
@@ -71,7 +74,7 @@ pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
         ));
     }
     for held in &status.files_held {
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "files",
             format!("{}: {}", held.file, held.why),
             "fix the error, then run `watchfire reload`",
@@ -82,59 +85,60 @@ pub(super) fn of_agent(status: &Status) -> Vec<Finding> {
         .as_ref()
         .filter(|_| status.files_held.is_empty())
     {
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "files",
             format!("the last reload was rejected: {error}"),
             "fix the error, then run `watchfire reload`",
         ));
     }
     if status.origins_forced_over_down > 0 {
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "overrides",
             format!(
                 "proxies still use {} because of an `origin up` override",
-                counted(status.origins_forced_over_down, "failing origin")
+                count_with_noun(status.origins_forced_over_down, "failing origin")
             ),
             "run `watchfire origin list` to see who set the override, and `watchfire origin auto \
              NAME` to remove it",
         ));
     }
     if let Some(braked) = status.braked {
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "brake",
             format!(
                 "the brake has been engaged for {} s and is withholding the Down verdict of {}",
                 braked.for_s,
-                counted(braked.held, "failing check")
+                count_with_noun(braked.held, "failing check")
             ),
             format!(
                 "check whether the POP's own uplink has failed, and see {}",
-                runbook_section("WatchfireBraked")
+                runbook_reference("WatchfireBraked")
             ),
         ));
     }
     findings
 }
 
-/// What it knows of the others.
-pub(super) fn of_members(status: &Status) -> Vec<Finding> {
+/// Returns findings about the POP's members: their states, configurations, gossip keys, clocks and
+/// reachability.
+pub(super) fn diagnose_pop(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(members(status));
-    findings.push(generations(status));
-    findings.push(keys(status));
-    findings.push(clocks(status));
-    findings.push(reach(status));
+    findings.extend(check_member_states(status));
+    findings.push(check_config_agreement(status));
+    findings.push(check_gossip_keys(status));
+    findings.push(check_clock_skew(status));
+    findings.push(check_direct_reachability(status));
     findings
 }
 
-fn members(status: &Status) -> Vec<Finding> {
-    let lives = |it: &&MemberStatus| matches!(it.state.as_str(), "alive" | "suspect");
-    let living = status.members.iter().filter(lives).count();
+fn check_member_states(status: &Status) -> Vec<Finding> {
+    let is_live = |it: &&MemberStatus| matches!(it.state.as_str(), "alive" | "suspect");
+    let living = status.members.iter().filter(is_live).count();
     let next = "check gossip.join, the key file, this server's clock, and the firewall rules for \
                 the gossip port (UDP and TCP)";
     let mut findings = vec![match (living > 1, status.joins_others) {
         (true, _) => Finding::ok("members", format!("the POP has {living} live members")),
-        (false, true) => Finding::wrong(
+        (false, true) => Finding::problem(
             "members",
             "this agent is the only live member, although gossip.join lists other members",
             next,
@@ -156,7 +160,7 @@ fn members(status: &Status) -> Vec<Finding> {
             }
             _ => continue,
         };
-        findings.push(Finding::wrong(
+        findings.push(Finding::problem(
             "members",
             format!("{} {found}", member.name),
             next,
@@ -173,7 +177,7 @@ fn members(status: &Status) -> Vec<Finding> {
     findings
 }
 
-fn generations(status: &Status) -> Finding {
+fn check_config_agreement(status: &Status) -> Finding {
     match status.generations.as_slice() {
         [] => Finding::advice(
             "configuration",
@@ -197,9 +201,9 @@ fn generations(status: &Status) -> Finding {
             let hold = newest.members.len();
             let who = match hold < behind.len() {
                 true => newest.members.join(", "),
-                false => counted(hold, "member"),
+                false => count_with_noun(hold, "member"),
             };
-            Finding::wrong(
+            Finding::problem(
                 "configuration",
                 format!(
                     "configuration {} has been active on {who} for {} s, but these members have a \
@@ -215,7 +219,7 @@ fn generations(status: &Status) -> Finding {
     }
 }
 
-fn keys(status: &Status) -> Finding {
+fn check_gossip_keys(status: &Status) -> Finding {
     let refused = |name: &str| status.counters.get(name).copied().unwrap_or(0);
     let unknown = refused("frames_refused_unknown_key");
     let forged = refused("frames_refused_forged");
@@ -244,10 +248,10 @@ fn keys(status: &Status) -> Finding {
     )
 }
 
-fn clocks(status: &Status) -> Finding {
+fn check_clock_skew(status: &Status) -> Finding {
     let off = status.members.iter().filter_map(|member| {
         let off = member.clock_off_ms?;
-        (off.unsigned_abs() > SKEW_MS).then(|| format!("{} ({off} ms)", member.name))
+        (off.unsigned_abs() > MAX_CLOCK_SKEW_MS).then(|| format!("{} ({off} ms)", member.name))
     });
     let off: Vec<_> = off.collect();
     if off.is_empty() {
@@ -260,11 +264,11 @@ fn clocks(status: &Status) -> Finding {
             "clocks",
             format!(
                 "no clock is more than 1 s from the POP's median ({} compared)",
-                counted(known, "clock")
+                count_with_noun(known, "clock")
             ),
         );
     }
-    Finding::wrong(
+    Finding::problem(
         "clocks",
         format!(
             "the clocks of these members differ from the POP's median by more than 1 s: {}",
@@ -274,17 +278,18 @@ fn clocks(status: &Status) -> Finding {
     )
 }
 
-/// An answer to a ping went both ways.
-fn reach(status: &Status) -> Finding {
-    let most = silent_ms(status.members.len());
+/// Checks that every alive member has recently answered a direct ping, which proves that gossip
+/// works in both directions.
+fn check_direct_reachability(status: &Status) -> Finding {
+    let limit_ms = ping_silence_limit_ms(status.members.len());
     let others = || {
         let all = status.members.iter();
         all.filter(|it| it.state == "alive" && it.name != status.node)
     };
-    let young = status.uptime_s * 1_000 < most;
+    let has_just_started = status.uptime_s * 1_000 < limit_ms;
     let silent = others().filter(|it| match it.answered_ms_ago {
-        Some(ago) => ago > most,
-        None => !young,
+        Some(ago) => ago > limit_ms,
+        None => !has_just_started,
     });
     let silent: Vec<_> = silent.map(|it| it.name.as_str()).collect();
     if silent.is_empty() {
@@ -292,15 +297,15 @@ fn reach(status: &Status) -> Finding {
             "reachability",
             format!(
                 "no member is overdue in answering this agent's direct pings ({} checked)",
-                counted(others().count(), "other member")
+                count_with_noun(others().count(), "other member")
             ),
         );
     }
-    Finding::wrong(
+    Finding::problem(
         "reachability",
         format!(
             "these members are alive but have not answered this agent's direct pings for {} s: {}",
-            most / 1_000,
+            limit_ms / 1_000,
             silent.join(", ")
         ),
         "check that the firewalls and routes between the servers pass UDP gossip traffic in both \
@@ -313,9 +318,9 @@ mod tests {
     use watchfire_api::Generation;
 
     use super::*;
-    use crate::cli::doctor::finding::Weight;
+    use crate::cli::doctor::finding::Severity;
 
-    fn member(name: &str) -> MemberStatus {
+    fn alive_member(name: &str) -> MemberStatus {
         MemberStatus {
             name: name.into(),
             addr: "127.0.0.1:1".into(),
@@ -331,24 +336,24 @@ mod tests {
     }
 
     #[test]
-    fn origins_that_fail_only_for_clients_are_pointed_out() {
-        assert_eq!(of_agent(&status()), []);
-        let findings = of_agent(&Status {
+    fn origins_that_fail_only_for_clients_are_reported() {
+        assert_eq!(diagnose_agent(&healthy_status()), []);
+        let findings = diagnose_agent(&Status {
             reported_while_up: vec!["shop".into()],
-            ..status()
+            ..healthy_status()
         });
         assert_eq!(
             (findings[0].what, findings[0].weight),
-            ("reports", Weight::Advice)
+            ("reports", Severity::Advice)
         );
         assert!(findings[0].found.ends_with(": shop"));
     }
 
-    fn status() -> Status {
+    fn healthy_status() -> Status {
         Status {
             node: "a".into(),
             uptime_s: 1_000,
-            members: ["a", "b", "c"].map(member).into(),
+            members: ["a", "b", "c"].map(alive_member).into(),
             generations: vec![Generation {
                 digest: "8f3a".into(),
                 for_s: 60,
@@ -358,26 +363,26 @@ mod tests {
         }
     }
 
-    fn wrong(status: &Status) -> Vec<(&'static str, String)> {
-        let all = of_members(status).into_iter();
-        all.filter(|it| it.weight == Weight::Wrong)
+    fn problem_findings(status: &Status) -> Vec<(&'static str, String)> {
+        let all = diagnose_pop(status).into_iter();
+        all.filter(|it| it.weight == Severity::Wrong)
             .map(|it| (it.what, it.found))
             .collect()
     }
 
     #[test]
-    fn a_pop_in_order_has_nothing_wrong() {
-        assert_eq!(wrong(&status()), []);
-        let all = of_members(&status());
+    fn healthy_pop_has_no_problems() {
+        assert_eq!(problem_findings(&healthy_status()), []);
+        let all = diagnose_pop(&healthy_status());
         assert!(
             all.iter()
-                .all(|it| it.weight == Weight::Ok && it.next.is_none()),
+                .all(|it| it.weight == Severity::Ok && it.next.is_none()),
             "{all:?}"
         );
     }
 
     #[test]
-    fn each_trouble_is_said_with_its_member_and_a_next_step() {
+    fn each_problem_is_reported_with_the_affected_member() {
         type Change = fn(&mut Status);
         let cases: [(&str, &str, Change); 8] = [
             ("members", "gossip.join lists other members", |it| {
@@ -412,29 +417,29 @@ mod tests {
             }),
         ];
         for (what, part, change) in cases {
-            let mut it = status();
+            let mut it = healthy_status();
             change(&mut it);
-            let found = wrong(&it);
+            let found = problem_findings(&it);
             assert!(
                 found.len() == 1 && found[0].0 == what && found[0].1.contains(part),
                 "{found:?} for {part}"
             );
         }
-        // Just started, it has not asked everybody.
-        let mut young = status();
+        // An agent that has just started has not pinged every member yet.
+        let mut young = healthy_status();
         young.uptime_s = 2;
         young.members[2].answered_ms_ago = None;
-        assert_eq!(wrong(&young), []);
+        assert_eq!(problem_findings(&young), []);
     }
 
     #[test]
-    fn what_could_not_be_opened_is_advice() {
-        let mut it = status();
+    fn decryption_failures_are_reported_as_advice() {
+        let mut it = healthy_status();
         it.counters.insert("frames_refused_forged".into(), 3);
-        let found = of_members(&it);
+        let found = diagnose_pop(&it);
         let keys = found.iter().find(|it| it.what == "keys").unwrap();
         assert!(
-            keys.weight == Weight::Advice && keys.found.contains("3 with"),
+            keys.weight == Severity::Advice && keys.found.contains("3 with"),
             "{keys:?}"
         );
     }

@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::credentials::gossip_key;
 
-/// A file or directory of the configuration.
+/// A file or directory that `watchfire init` handled, and whether it was created or already
+/// existed.
 #[derive(Serialize)]
 pub(super) struct Entry {
     pub(super) path: PathBuf,
@@ -28,7 +29,7 @@ pub(super) enum Outcome {
 
 pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
     if path.is_dir() {
-        return entry(path, Ok(Outcome::Kept));
+        return to_entry_or_error(path, Ok(Outcome::Kept));
     }
     let create = || {
         fs::create_dir_all(path)?;
@@ -38,16 +39,16 @@ pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
         }
         Ok(Outcome::Created)
     };
-    entry(path, create())
+    to_entry_or_error(path, create())
 }
 
-pub(super) fn create_key(path: &Path) -> Result<Entry, String> {
-    entry(path, outcome(gossip_key::create(path, 1)))
+pub(super) fn create_gossip_key_file(path: &Path) -> Result<Entry, String> {
+    to_entry_or_error(path, classify_creation(gossip_key::create(path, 1)))
 }
 
 /// Creates `path` with `text`, unless it exists. The file appears atomically, and only if
 /// `validate` accepts a draft of it in the same directory.
-pub(super) fn create(
+pub(super) fn create_validated_file(
     path: &Path,
     text: &str,
     validate: impl FnOnce(&Path) -> Result<(), String>,
@@ -59,28 +60,29 @@ pub(super) fn create(
         } else {
             Outcome::Kept
         };
-        return entry(path, Ok(outcome));
+        return to_entry_or_error(path, Ok(outcome));
     }
-    // The agent skips hidden files.
+    // The draft is a hidden file, so that a running agent does not load it.
     let draft = path.with_file_name(format!(".init-{}", std::process::id()));
-    let result = match write(&draft, text) {
+    let result = match write_new_file(&draft, text) {
         // Unlike a rename, a link fails if `path` has appeared in the meantime.
-        Ok(()) => validate(&draft).and_then(|()| entry(path, outcome(fs::hard_link(&draft, path)))),
-        Err(error) => entry(path, Err(error)),
+        Ok(()) => validate(&draft)
+            .and_then(|()| to_entry_or_error(path, classify_creation(fs::hard_link(&draft, path)))),
+        Err(error) => to_entry_or_error(path, Err(error)),
     };
     // If the draft could not be created, there is nothing to remove.
     let _ = fs::remove_file(&draft);
     result
 }
 
-fn write(path: &Path, text: &str) -> io::Result<()> {
+fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     gossip_key::share_with_service(&file, path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
 
-fn outcome(creation: io::Result<()>) -> io::Result<Outcome> {
+fn classify_creation(creation: io::Result<()>) -> io::Result<Outcome> {
     match creation {
         Ok(()) => Ok(Outcome::Created),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Outcome::Kept),
@@ -88,7 +90,7 @@ fn outcome(creation: io::Result<()>) -> io::Result<Outcome> {
     }
 }
 
-fn entry(path: &Path, outcome: io::Result<Outcome>) -> Result<Entry, String> {
+fn to_entry_or_error(path: &Path, outcome: io::Result<Outcome>) -> Result<Entry, String> {
     let outcome = outcome.map_err(|error| {
         format!(
             "failed to create {}: {error}\n  \

@@ -12,9 +12,9 @@ use watchfire_config::AgentConfig;
 use watchfire_convert::{Converted, Program, Remark};
 
 use self::files::{Entry, Outcome};
-use super::answer::{Failure, Format, print_json};
 use super::convert::print_remarks;
-use super::text::{MANUAL_DIR, counted};
+use super::output::{Failure, Format, print_json};
+use super::text::{MANUAL_DIR, count_with_noun};
 use crate::daemon::check_config;
 
 /// The directory from which the packaged service reads its configuration.
@@ -64,16 +64,19 @@ struct Report<'a> {
     proxy_lines: Option<String>,
 }
 
-/// The origins in the file given with `--from`.
+/// The proxy configuration given with `--from`, and the origins that were converted from it.
 struct Import<'a> {
     program: Program,
     from: &'a Path,
     converted: Converted,
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    // Input errors come first, so that they leave no file behind.
-    let import = options.from.as_deref().map(|from| import(from, options));
+pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
+    // Convert the input first, so that an invalid input leaves no files behind.
+    let import = options
+        .from
+        .as_deref()
+        .map(|from| import_proxy_config(from, options));
     let import = import.transpose()?;
     let (config, origins_dir) = (
         options.dir.join("agent.toml"),
@@ -82,7 +85,7 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     files::create_dir(&options.dir)?;
 
     let mut report = Report::default();
-    let agent = files::create(&config, &agent_toml(options), |draft| {
+    let agent = files::create_validated_file(&config, &render_agent_toml(options), |draft| {
         let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
         errors.into_iter().flatten().next().map_or(Ok(()), |error| {
             Err(format!(
@@ -98,13 +101,13 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
             config.display()
         ));
     }
-    let key = files::create_key(&options.dir.join("pop.key"))?;
+    let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
     let is_key_new = key.outcome == Outcome::Created;
     report.files = vec![agent, key, files::create_dir(&origins_dir)?];
     if let Some(import) = &import {
-        write_origins(import, &origins_dir, &mut report)?;
+        write_converted_origins(import, &origins_dir, &mut report)?;
     }
-    report.warnings.extend(validate(&config));
+    report.warnings.extend(collect_config_problems(&config));
 
     if options.format.json {
         print_json(&report)?;
@@ -115,12 +118,12 @@ pub(super) fn run(options: &Options) -> Result<(), Failure> {
     if report.remarks.is_empty() && report.warnings.is_empty() {
         Ok(())
     } else {
-        Err(Failure::No)
+        Err(Failure::Negative)
     }
 }
 
-fn import<'a>(from: &'a Path, options: &Options) -> Result<Import<'a>, Failure> {
-    let program = options.proxy.or_else(|| proxy::detect(from));
+fn import_proxy_config<'a>(from: &'a Path, options: &Options) -> Result<Import<'a>, Failure> {
+    let program = options.proxy.or_else(|| proxy::detect_program(from));
     let program = program.ok_or_else(|| {
         format!(
             "failed to determine which program {} belongs to\n  \
@@ -135,7 +138,7 @@ fn import<'a>(from: &'a Path, options: &Options) -> Result<Import<'a>, Failure> 
     })
 }
 
-fn agent_toml(options: &Options) -> String {
+fn render_agent_toml(options: &Options) -> String {
     let join = toml::Value::from(options.join.clone());
     let mut text = format!("[gossip]\njoin = {join}\nkey_file = \"pop.key\"\n");
     if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
@@ -144,7 +147,7 @@ fn agent_toml(options: &Options) -> String {
     text
 }
 
-fn write_origins<'a>(
+fn write_converted_origins<'a>(
     import: &'a Import<'_>,
     dir: &Path,
     report: &mut Report<'a>,
@@ -152,7 +155,7 @@ fn write_origins<'a>(
     let (program, converted) = (import.program, &import.converted);
     let name = program.name().to_lowercase();
     let text = watchfire_convert::file(converted, program, import.from);
-    let file = files::create(&dir.join(format!("{name}.toml")), &text, |_| Ok(()))?;
+    let file = files::create_validated_file(&dir.join(format!("{name}.toml")), &text, |_| Ok(()))?;
     if file.outcome == Outcome::Kept {
         report.warnings.push(format!(
             "{} already exists, so the converted origins were not written\n  \
@@ -165,12 +168,12 @@ fn write_origins<'a>(
     }
     report.files.push(file);
     report.remarks = &converted.remarks;
-    report.proxy_lines = Some(proxy::lines(program, converted));
+    report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
     Ok(())
 }
 
 /// Returns the problems that `watchfire config check` would report on this server.
-fn validate(config: &Path) -> Vec<String> {
+fn collect_config_problems(config: &Path) -> Vec<String> {
     let read = match check_config(config) {
         Ok(reading) => reading.read,
         Err(errors) => return errors.0.iter().map(ToString::to_string).collect(),
@@ -190,17 +193,17 @@ fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
             Outcome::Created => "created",
             Outcome::Identical | Outcome::Kept => "kept the existing",
         };
-        say!("{action} {}", path.display());
+        outln!("{action} {}", path.display());
     }
     if let Some(import) = import {
         if report.origins > 0 {
-            let origins = counted(report.origins, "origin");
-            say!("converted {origins} from {}", import.from.display());
+            let origins = count_with_noun(report.origins, "origin");
+            outln!("converted {origins} from {}", import.from.display());
         }
         print_remarks(import.from, report.remarks);
     }
     for warning in &report.warnings {
-        say_to_stderr!("warning: {warning}");
+        errln!("warning: {warning}");
     }
 }
 
@@ -223,7 +226,7 @@ fn print_next_steps(
         format!("Start the agent with `watchfire run --config {dir}/agent.toml`.")
     });
     if let Some((import, lines)) = import.zip(report.proxy_lines.as_ref()) {
-        let (before, after) = proxy::instructions(import.program);
+        let (before, after) = proxy::setup_instructions(import.program);
         let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
         steps.push(format!("{before}\n\n{lines}\n   {after}"));
     }
@@ -237,8 +240,8 @@ fn print_next_steps(
              there first, because all agents of a POP need the same key."
         ));
     }
-    say!("\nNext steps:");
+    outln!("\nNext steps:");
     for (number, step) in (1..).zip(steps) {
-        say!("{number}. {step}");
+        outln!("{number}. {step}");
     }
 }

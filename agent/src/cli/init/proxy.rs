@@ -7,8 +7,8 @@ use watchfire_convert::{Converted, Program};
 
 use crate::cli::text::MANUAL_DIR;
 
-/// Returns the program that a file with this name usually belongs to.
-pub(super) fn detect(file: &Path) -> Option<Program> {
+/// Guesses from the name and path of `file` which proxy it configures.
+pub(super) fn detect_program(file: &Path) -> Option<Program> {
     let name = file.file_name()?.to_string_lossy().to_lowercase();
     let path = file.to_string_lossy().to_lowercase();
     let named_in = |text: &str| {
@@ -30,8 +30,9 @@ pub(super) fn detect(file: &Path) -> Option<Program> {
     }
 }
 
-/// Returns the instructions that precede and follow the [`lines`] of `program`.
-pub(super) fn instructions(program: Program) -> (String, String) {
+/// Returns the setup instructions for `program` that are printed before and after its
+/// [`proxy_config_snippet`].
+pub(super) fn setup_instructions(program: Program) -> (String, String) {
     let (before, after) = match program {
         Program::Haproxy => (
             "Add this socket to HAProxy's configuration, unless it is already there:",
@@ -56,7 +57,7 @@ pub(super) fn instructions(program: Program) -> (String, String) {
 }
 
 /// Returns the lines to add to the configuration of `program`, with its first pool as the example.
-pub(super) fn lines(program: Program, converted: &Converted) -> String {
+pub(super) fn proxy_config_snippet(program: Program, converted: &Converted) -> String {
     let is_plain = |name: &&str| {
         let mut characters = name.chars();
         characters.all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
@@ -135,13 +136,13 @@ mod tests {
             ("proxy.txt", None),
             ("-", None),
         ] {
-            assert_eq!(detect(Path::new(file)), program, "{file}");
+            assert_eq!(detect_program(Path::new(file)), program, "{file}");
         }
     }
 
-    /// The tests of each proxy run the example in its guide.
+    /// The snippets must match the guides, because each proxy's tests run the example in its guide.
     #[test]
-    fn the_lines_are_those_of_the_guides() {
+    fn snippets_match_the_guides() {
         for (lines, guide) in [
             (HAPROXY, include_str!("../../../../docs/haproxy.md")),
             (NGINX, include_str!("../../../../docs/nginx.md")),

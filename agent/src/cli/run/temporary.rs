@@ -10,25 +10,29 @@ use watchfire_config::ConfigErrors;
 use watchfire_table::{Reader, TableVerdict};
 
 use super::urls::{UrlOptions, UrlOrigin};
-use crate::cli::answer::{Failure, Format, print_json};
-use crate::cli::asking::is_system_agent_reachable;
-use crate::cli::asking::runtime_dir::{CONFIG_FILE, RuntimeDir, SOCKET_FILE, TABLE_FILE};
-use crate::cli::table::{json_entry, line};
-use crate::cli::text::counted;
+use crate::cli::client::is_system_agent_reachable;
+use crate::cli::client::runtime_dir::{CONFIG_FILE, RuntimeDir, SOCKET_FILE, TABLE_FILE};
+use crate::cli::output::{Failure, Format, print_json};
+use crate::cli::table::{entry_to_json, format_entry_cells};
+use crate::cli::text::count_with_noun;
 use crate::daemon::{self, RunOptions};
 
-/// The interval at which the table is read.
+/// The interval at which the temporary agent's table is polled for verdict changes.
 const TABLE_POLL: Duration = Duration::from_millis(100);
 
-pub(super) fn run(urls: &UrlOptions, format: Format, options: &RunOptions) -> Result<(), Failure> {
-    let origins = urls.parse()?;
+pub(super) fn run_temporary_agent(
+    urls: &UrlOptions,
+    format: Format,
+    options: &RunOptions,
+) -> Result<(), Failure> {
+    let origins = urls.parse_origins()?;
     // A signal must not end the process before it has removed the directory.
     daemon::block_signals()?;
     let directory = RuntimeDir::create()?;
     let path = directory.path();
-    urls.write_files(&origins, path)?;
+    urls.write_config_files(&origins, path)?;
     let config = path.join(CONFIG_FILE);
-    validate(&config)?;
+    validate_generated_config(&config)?;
     let (running, stopped) = mpsc::channel::<()>();
     let origins = &origins;
     let result = std::thread::scope(|scope| {
@@ -37,7 +41,7 @@ pub(super) fn run(urls: &UrlOptions, format: Format, options: &RunOptions) -> Re
                 return Ok(());
             };
             print_introduction(origins, urls.interval, path, format)?;
-            print_changes(&table, &stopped, format)
+            print_verdict_changes(&table, &stopped, format)
         });
         let _running = running;
         daemon::run(&config, options)
@@ -45,8 +49,9 @@ pub(super) fn run(urls: &UrlOptions, format: Format, options: &RunOptions) -> Re
     result.map_err(|error| Failure::Error(error.to_string()))
 }
 
-/// Reports the errors of the generated files without their paths, which the user has never seen.
-fn validate(config: &Path) -> Result<(), Failure> {
+/// Validates the generated configuration. The error omits file paths, because the user did not
+/// write these files.
+fn validate_generated_config(config: &Path) -> Result<(), Failure> {
     let errors = match daemon::check_config(config) {
         Err(ConfigErrors(errors)) => errors,
         Ok(reading) => {
@@ -61,12 +66,12 @@ fn validate(config: &Path) -> Result<(), Failure> {
 }
 
 /// Sleeps for [`TABLE_POLL`], and returns whether the agent still runs.
-fn pause(stopped: &Receiver<()>) -> bool {
+fn sleep_while_running(stopped: &Receiver<()>) -> bool {
     stopped.recv_timeout(TABLE_POLL) == Err(RecvTimeoutError::Timeout)
 }
 
 fn wait_for_table(directory: &Path, stopped: &Receiver<()>) -> Option<Reader> {
-    while pause(stopped) {
+    while sleep_while_running(stopped) {
         if let Ok(table) = Reader::open(&directory.join(TABLE_FILE)) {
             return Some(table);
         }
@@ -86,57 +91,61 @@ fn print_introduction(
         let table = directory.join(TABLE_FILE);
         return print_json(&json!({ "origins": names, "socket": socket, "table": table }));
     }
-    say!(
+    outln!(
         "Checking {} every {}. Press Ctrl-C to stop.",
-        counted(origins.len(), "origin"),
+        count_with_noun(origins.len(), "origin"),
         humantime::format_duration(interval)
     );
     let mut flag = String::new();
     if is_system_agent_reachable() {
-        say!("Subcommands without --socket use the system agent that also runs on this host.");
-        flag = format!(" --socket {}", quote(&socket.to_string_lossy()));
+        outln!("Subcommands without --socket use the system agent that also runs on this host.");
+        flag = format!(" --socket {}", shell_quote(&socket.to_string_lossy()));
     }
-    say!("In another terminal, try:");
-    say!("  watchfire status{flag}");
-    say!("  watchfire why {}{flag}", quote(&origins[0].name));
-    say!("  watchfire top{flag}\n");
+    outln!("In another terminal, try:");
+    outln!("  watchfire status{flag}");
+    outln!("  watchfire why {}{flag}", shell_quote(&origins[0].name));
+    outln!("  watchfire top{flag}\n");
     Ok(())
 }
 
-fn print_changes(table: &Reader, stopped: &Receiver<()>, format: Format) -> Result<(), Failure> {
+fn print_verdict_changes(
+    table: &Reader,
+    stopped: &Receiver<()>,
+    format: Format,
+) -> Result<(), Failure> {
     let mut printed = BTreeMap::new();
     loop {
         for (name, entry) in table.entries() {
-            let columns = line(table, &name, &entry);
+            let columns = format_entry_cells(table, &name, &entry);
             let [origin, verdict, .., reason] = &columns[..] else {
                 continue;
             };
             let state = (entry.verdict, entry.flags, entry.reason);
             let is_unknown = entry.verdict == TableVerdict::Unknown;
-            // A first verdict follows shortly.
+            // Do not print the initial Unknown state, because the first verdict follows shortly.
             let is_waiting = is_unknown && matches!(entry.reason.key(), "not_yet" | "passed");
             if is_waiting || printed.insert(name.clone(), state) == Some(state) {
                 continue;
             }
             if format.json {
-                print_json(&json_entry(table, &name, &entry, None))?;
+                print_json(&entry_to_json(table, &name, &entry, None))?;
             } else {
                 let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
                 if is_unknown {
-                    say!("{now}  {origin} has no verdict yet: {reason}");
+                    outln!("{now}  {origin} has no verdict yet: {reason}");
                 } else {
-                    say!("{now}  {origin} is {verdict}: {reason}");
+                    outln!("{now}  {origin} is {verdict}: {reason}");
                 }
             }
         }
-        if !pause(stopped) {
+        if !sleep_while_running(stopped) {
             return Ok(());
         }
     }
 }
 
 /// Quotes `word` for a POSIX shell, if necessary.
-fn quote(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@%+".contains(c);
     if word.chars().all(is_plain) {
         word.to_owned()

@@ -12,8 +12,8 @@ use watchfire_probe_core::HostName;
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_wire::limits::ORIGIN_NAME_BYTES;
 
-use crate::cli::answer::Failure;
-use crate::cli::asking::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
+use crate::cli::client::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
+use crate::cli::output::Failure;
 use crate::cli::target::Target;
 use crate::credentials::gossip_key;
 use crate::limits::URLS_MAX;
@@ -48,7 +48,7 @@ pub(super) struct UrlOptions {
     keys: Vec<String>,
 }
 
-/// One URL as an origin.
+/// An origin that is defined by one URL on the command line.
 pub(super) struct UrlOrigin {
     pub(super) name: String,
     target: Target,
@@ -58,7 +58,7 @@ pub(super) struct UrlOrigin {
 
 impl UrlOptions {
     /// Parses the URLs. A repeated URL becomes one origin.
-    pub(super) fn parse(&self) -> Result<Vec<UrlOrigin>, String> {
+    pub(super) fn parse_origins(&self) -> Result<Vec<UrlOrigin>, String> {
         if self.urls.len() > URLS_MAX {
             return Err(format!(
                 "{} URLs exceed the limit of {URLS_MAX}\n  \
@@ -84,7 +84,7 @@ impl UrlOptions {
             })?;
             let key = key.trim();
             let value = match text.trim().parse().unwrap_or_else(|_| text.into()) {
-                // The origins file is not in the working directory.
+                // Make the path absolute, because the origins file is in another directory.
                 Value::String(path) if key == "headers_file" || FILE_KEYS.contains(&key) => {
                     std::path::absolute(path)?.to_string_lossy().as_ref().into()
                 }
@@ -96,7 +96,7 @@ impl UrlOptions {
     }
 
     /// Writes `agent.toml`, a gossip key and the origins file into `directory`.
-    pub(super) fn write_files(
+    pub(super) fn write_config_files(
         &self,
         origins: &[UrlOrigin],
         directory: &Path,
@@ -114,8 +114,8 @@ impl UrlOptions {
                 .iter()
                 .filter_map(|it| Some(it.address?.ip().to_string())),
         );
-        // The key keeps other local users from sending gossip. The brake would attribute the
-        // failure of most URLs to this host's uplink.
+        // The key keeps other local users from sending gossip. The brake is disabled, because it
+        // would attribute the failure of most URLs to this host's uplink.
         let agent = toml! {
             [node]
             name = "temporary"
@@ -140,7 +140,7 @@ impl UrlOptions {
         let [interval, timeout] =
             [self.interval, self.timeout].map(|it| humantime::format_duration(it).to_string());
         let (expect, verify) = (self.expect.as_str(), !self.no_verify);
-        let tables: Vec<_> = origins.iter().map(|it| it.to_table(&given)).collect();
+        let tables: Vec<_> = origins.iter().map(|it| it.to_toml_table(&given)).collect();
         let mut defaults = toml! {
             interval = interval
             timeout = timeout
@@ -200,8 +200,9 @@ impl UrlOrigin {
         })
     }
 
-    /// Returns the `[[origin]]` table, without the keys that `given` replaces.
-    fn to_table(&self, given: &Table) -> Table {
+    /// Returns this origin as an `[[origin]]` TOML table. Omits the keys in `given`, so that the
+    /// user's `--key` values apply instead.
+    fn to_toml_table(&self, given: &Table) -> Table {
         let Target {
             kind,
             host,

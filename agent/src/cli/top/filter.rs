@@ -6,36 +6,36 @@ use glob::{MatchOptions, Pattern};
 
 use super::origin::OriginDetail;
 
-/// See the module.
+/// A parsed search query of `watchfire top`. An origin must match all of its terms.
 #[derive(Debug)]
-pub(super) struct Filter(Vec<Word>);
+pub(super) struct Filter(Vec<SearchTerm>);
 
 #[derive(Debug)]
-enum Word {
-    Part(String),
-    Named(Pattern),
+enum SearchTerm {
+    Substring(String),
+    Glob(Pattern),
     Owner(String),
     Reason(String),
-    Is(String),
+    VerdictOrFlag(String),
 }
 
 impl Filter {
-    pub(super) fn of(text: &str) -> Self {
-        Self(text.split_whitespace().map(word).collect())
+    pub(super) fn parse(text: &str) -> Self {
+        Self(text.split_whitespace().map(parse_term).collect())
     }
 
-    /// Whether it lets everything through.
+    /// Returns `true` if the filter has no terms and therefore matches every origin.
     pub(super) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn fits(&self, name: &str, origin: &OriginDetail) -> bool {
-        self.0.iter().all(|word| match word {
-            Word::Part(part) => name.contains(part.as_str()),
-            Word::Named(pattern) => pattern.matches_with(name, MatchOptions::new()),
-            Word::Owner(owner) => origin.owner == *owner,
-            Word::Reason(part) => origin.reason.contains(part.as_str()),
-            Word::Is(what) => {
+    pub(super) fn matches_origin(&self, name: &str, origin: &OriginDetail) -> bool {
+        self.0.iter().all(|term| match term {
+            SearchTerm::Substring(part) => name.contains(part.as_str()),
+            SearchTerm::Glob(pattern) => pattern.matches_with(name, MatchOptions::new()),
+            SearchTerm::Owner(owner) => origin.owner == *owner,
+            SearchTerm::Reason(part) => origin.reason.contains(part.as_str()),
+            SearchTerm::VerdictOrFlag(what) => {
                 origin.verdict.as_str() == what
                     || origin.flags.to_string().split(',').any(|it| it == what)
             }
@@ -43,15 +43,15 @@ impl Filter {
     }
 }
 
-fn word(text: &str) -> Word {
+fn parse_term(text: &str) -> SearchTerm {
     match text.split_once(':') {
-        Some(("owner", owner)) => Word::Owner(owner.to_owned()),
-        Some(("reason", part)) => Word::Reason(part.to_owned()),
-        Some(("is", what)) => Word::Is(what.to_owned()),
+        Some(("owner", owner)) => SearchTerm::Owner(owner.to_owned()),
+        Some(("reason", part)) => SearchTerm::Reason(part.to_owned()),
+        Some(("is", what)) => SearchTerm::VerdictOrFlag(what.to_owned()),
         _ => match Pattern::new(text) {
-            Ok(pattern) if text.contains('*') => Word::Named(pattern),
-            // Half a pattern, as it is typed, is a part of a name.
-            _ => Word::Part(text.to_owned()),
+            Ok(pattern) if text.contains('*') => SearchTerm::Glob(pattern),
+            // Text without `*`, or a pattern that is still incomplete, matches as a substring.
+            _ => SearchTerm::Substring(text.to_owned()),
         },
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_words_have_to_fit() {
+    fn origin_must_match_all_terms() {
         let origin = OriginDetail {
             verdict: TableVerdict::Down,
             flags: Flags::FORCED,
@@ -72,7 +72,7 @@ mod tests {
             since_ms: 0,
             latency_us: 0,
         };
-        let fits = |text: &str| Filter::of(text).fits("shop-1.example", &origin);
+        let fits = |text: &str| Filter::parse(text).matches_origin("shop-1.example", &origin);
         for text in [
             "",
             "shop",

@@ -3,10 +3,11 @@
 use watchfire_api::{Glance, MemberStatus, Record, Rows, Screen};
 use watchfire_table::TableVerdict;
 
-use super::model::{KeyPress, Model, UiEvent, update};
+use super::model::{KeyPress, Model, UiEvent, update_model};
 
-/// An answer with these origins, as (name, verdict, owner).
-pub(super) fn screen(version: u64, rows: &[(&str, TableVerdict, &str)]) -> Screen {
+/// Returns an agent response that contains `rows`, each a tuple of origin name, verdict and owner.
+/// Version 1 is a full snapshot.
+pub(super) fn screen_response(version: u64, rows: &[(&str, TableVerdict, &str)]) -> Screen {
     let mut owners: Vec<String> = rows.iter().map(|it| it.2.to_owned()).collect();
     owners.sort();
     owners.dedup();
@@ -37,14 +38,17 @@ pub(super) fn screen(version: u64, rows: &[(&str, TableVerdict, &str)]) -> Scree
         pop: Glance {
             node: "edge-1".into(),
             checks: 3,
-            members: vec![member("edge-1", "alive"), member("edge-2", "suspect")],
+            members: vec![
+                member_status("edge-1", "alive"),
+                member_status("edge-2", "suspect"),
+            ],
             ..Glance::default()
         },
         ..Screen::default()
     }
 }
 
-pub(super) fn member(name: &str, state: &str) -> MemberStatus {
+pub(super) fn member_status(name: &str, state: &str) -> MemberStatus {
     MemberStatus {
         name: name.into(),
         addr: "192.0.2.1:7946".into(),
@@ -59,7 +63,7 @@ pub(super) fn member(name: &str, state: &str) -> MemberStatus {
     }
 }
 
-pub(super) fn event(origin: &str, to: &str) -> Record {
+pub(super) fn transition_record(origin: &str, to: &str) -> Record {
     Record {
         id: "1".into(),
         at_ms: 60_000,
@@ -75,25 +79,25 @@ pub(super) fn event(origin: &str, to: &str) -> Record {
     }
 }
 
-/// Three origins, two of which are in trouble.
-pub(super) fn three() -> Model {
+/// Returns a model with three origins: one Unknown, one Up and one Down.
+pub(super) fn model_with_three_origins() -> Model {
     use TableVerdict::{Down, Unknown, Up};
     let rows = [
         ("api-1", Unknown, ""),
         ("shop-1", Up, "edge-1"),
         ("shop-2", Down, "edge-2"),
     ];
-    after(
+    apply_event(
         Model::default(),
-        UiEvent::Screen(Box::new(screen(1, &rows))),
+        UiEvent::Screen(Box::new(screen_response(1, &rows))),
     )
 }
 
-pub(super) fn after(model: Model, event: UiEvent) -> Model {
-    update(model, event).0
+pub(super) fn apply_event(model: Model, event: UiEvent) -> Model {
+    update_model(model, event).0
 }
 
-pub(super) fn keys(mut model: Model, keys: &str) -> Model {
+pub(super) fn press_keys(mut model: Model, keys: &str) -> Model {
     for key in keys.chars() {
         let key = match key {
             '\n' => KeyPress::Enter,
@@ -101,7 +105,7 @@ pub(super) fn keys(mut model: Model, keys: &str) -> Model {
             '\u{1b}' => KeyPress::Escape,
             c => KeyPress::Char(c),
         };
-        model = after(model, UiEvent::Key(key));
+        model = apply_event(model, UiEvent::Key(key));
     }
     model
 }

@@ -1,7 +1,7 @@
 //! `watchfire top`: a live view of the POP in the terminal.
 //!
-//! One thread asks the agent, one reads keys, one waits for signals; this one holds
-//! the [`Model`], and draws it after each event.
+//! Three helper threads poll the agent, read the keyboard and wait for signals. The main thread
+//! owns the [`Model`], and redraws the screen after each batch of events.
 
 mod filter;
 #[cfg(test)]
@@ -23,20 +23,21 @@ use ratatui::crossterm::event::{self, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Terminal};
 use watchfire_api::{AdminCall, Screen, ScreenAsked, Why, WhyAsked};
 
-use self::model::{KeyPress, Model, UiAction, UiEvent, update};
-use self::view::view;
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
+use self::model::{KeyPress, Model, UiAction, UiEvent, update_model};
+use self::view::draw_screen;
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
 use super::why;
 
-/// Events that wait to be drawn; whoever makes more waits.
-const EVENTS: usize = 64;
+/// The maximum number of events that are queued for the main loop. Senders block while the queue is
+/// full.
+const EVENT_QUEUE_CAPACITY: usize = 64;
 
-/// When an agent that did not answer is asked again.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The delay before a failed request to the agent is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The size of a frame where there is no terminal.
-const FRAME: (u16, u16) = (100, 40);
+/// The width and height of the output, in characters, if standard output is not a terminal.
+const DEFAULT_FRAME_SIZE: (u16, u16) = (100, 40);
 
 #[derive(Args)]
 #[command(
@@ -53,97 +54,104 @@ pub(super) struct Options {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-/// What wakes the loop.
-enum Wake {
+/// A message from a helper thread to the main loop of `watchfire top`.
+enum LoopEvent {
     Event(UiEvent),
-    /// Another size, or the like.
+    /// The screen must be redrawn, for example because the terminal was resized.
     Redraw,
-    /// This process is to end.
+    /// The process received a signal that terminates it.
     Signal(Signal),
-    /// It cannot go on.
-    Broken(String),
+    /// A helper thread failed, and the program must exit with this error message.
+    Fatal(String),
 }
 
-/// Tells of a thread that panics. Its message, and the terminal as it was, are there
-/// already.
-struct Fall(Sender<Wake>);
+/// A guard that notifies the main loop if its thread panics. By then, the panic hook has restored
+/// the terminal and printed the panic message.
+struct PanicNotifier(Sender<LoopEvent>);
 
-impl Drop for Fall {
+impl Drop for PanicNotifier {
     fn drop(&mut self) {
         if thread::panicking() {
-            let _ = self.0.send(Wake::Broken("a thread panicked".to_owned()));
+            let _ = self
+                .0
+                .send(LoopEvent::Fatal("a thread panicked".to_owned()));
         }
     }
 }
 
-pub(super) fn run(options: &Options) -> Result<(), Failure> {
-    let socket = options.asking.agent.socket()?;
-    if options.asking.format.json {
+pub(super) fn run_top_command(options: &Options) -> Result<(), Failure> {
+    let socket = options.client.agent.resolve_socket_path()?;
+    if options.client.format.json {
         let answer = watchfire_api::ask(&socket, &AdminCall::Screen(ScreenAsked::default()))?;
         return print_json(&answer);
     }
     let is_screen = io::stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
     if options.once || !is_screen {
-        return once(&socket);
+        return print_one_frame(&socket);
     }
-    // Before any thread is started, so that none but the one that waits hears them.
-    let ends: SigSet = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT]
+    // Block the signals before starting any thread, so that only the signal thread receives them.
+    let exit_signals: SigSet = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT]
         .into_iter()
         .collect();
-    ends.thread_block()?;
-    let (sender, wakes) = bounded(EVENTS);
-    spawn("signals", &sender, move |sender| {
-        if let Ok(signal) = ends.wait() {
-            let _ = sender.send(Wake::Signal(signal));
+    exit_signals.thread_block()?;
+    let (sender, receiver) = bounded(EVENT_QUEUE_CAPACITY);
+    spawn_detached_thread("signals", &sender, move |sender| {
+        if let Ok(signal) = exit_signals.wait() {
+            let _ = sender.send(LoopEvent::Signal(signal));
         }
     })?;
-    // A panic, on whichever thread, gives the terminal back before it is told.
+    // This installs a panic hook that restores the terminal before any thread's panic is printed.
     let mut terminal = ratatui::try_init()?;
-    let ended = show(&mut terminal, &socket, &sender, &wakes);
-    // It gives the cursor back, which `exit` below would not let it do.
+    let ended = run_event_loop(&mut terminal, &socket, &sender, &receiver);
+    // Dropping the terminal restores the cursor. The `exit` below would skip the destructor.
     drop(terminal);
     ratatui::restore();
     match ended? {
         None => Ok(()),
-        // As the shell knows it.
+        // Follow the shell's convention for the exit status of a process that a signal killed.
         Some(signal) => std::process::exit(128 + signal as i32),
     }
 }
 
-/// Shows it until the user or a signal ends it.
-fn show(
+/// Draws the screen and handles events until the user quits or a signal arrives. Returns that
+/// signal, if any.
+fn run_event_loop(
     terminal: &mut DefaultTerminal,
     socket: &Path,
-    sender: &Sender<Wake>,
-    wakes: &Receiver<Wake>,
+    sender: &Sender<LoopEvent>,
+    receiver: &Receiver<LoopEvent>,
 ) -> Result<Option<Signal>, Failure> {
     let feed = socket.to_owned();
-    spawn("feed", sender, move |sender| follow(&feed, &sender))?;
-    spawn("keys", sender, |sender| read_keys(&sender))?;
+    spawn_detached_thread("feed", sender, move |sender| {
+        poll_agent_updates(&feed, &sender)
+    })?;
+    spawn_detached_thread("keys", sender, |sender| forward_terminal_events(&sender))?;
     let mut model = Model::default();
     loop {
-        terminal.draw(|frame| view(&model, frame))?;
-        let mut wake = wakes.recv()?;
-        // All that has come is drawn at once.
+        terminal.draw(|frame| draw_screen(&model, frame))?;
+        let mut wake = receiver.recv()?;
+        // Handle all queued events before the next redraw.
         loop {
             match wake {
-                Wake::Signal(signal) => return Ok(Some(signal)),
-                Wake::Broken(why) => return Err(Failure::Error(why)),
-                Wake::Redraw => {}
-                Wake::Event(event) => {
-                    let (next, want) = update(model, event);
+                LoopEvent::Signal(signal) => return Ok(Some(signal)),
+                LoopEvent::Fatal(why) => return Err(Failure::Error(why)),
+                LoopEvent::Redraw => {}
+                LoopEvent::Event(event) => {
+                    let (next, action) = update_model(model, event);
                     model = next;
-                    match want {
+                    match action {
                         Some(UiAction::Quit) => return Ok(None),
-                        Some(UiAction::Story(name)) => tell(socket.to_owned(), name, sender)?,
+                        Some(UiAction::Details(name)) => {
+                            spawn_details_request(socket.to_owned(), name, sender)?
+                        }
                         None => {}
                     }
                 }
             }
-            match wakes.try_recv() {
+            match receiver.try_recv() {
                 Ok(next) => wake = next,
                 Err(_) => break,
             }
@@ -151,94 +159,102 @@ fn show(
     }
 }
 
-/// One frame, as text.
-fn once(socket: &Path) -> Result<(), Failure> {
+/// Fetches the agent's current state and prints one screen as plain text.
+fn print_one_frame(socket: &Path) -> Result<(), Failure> {
     let answer = watchfire_api::ask(socket, &AdminCall::Screen(ScreenAsked::default()))?;
     let screen: Screen = serde_json::from_value(answer)?;
-    let (model, _) = update(Model::default(), UiEvent::Screen(Box::new(screen)));
-    let (wide, high) = match io::stdout().is_terminal() {
-        true => ratatui::crossterm::terminal::size().unwrap_or(FRAME),
-        false => FRAME,
+    let (model, _) = update_model(Model::default(), UiEvent::Screen(Box::new(screen)));
+    let (width, height) = match io::stdout().is_terminal() {
+        true => ratatui::crossterm::terminal::size().unwrap_or(DEFAULT_FRAME_SIZE),
+        false => DEFAULT_FRAME_SIZE,
     };
-    let mut frame = Terminal::new(TestBackend::new(wide, high))?;
-    frame.draw(|frame| view(&model, frame))?;
+    let mut frame = Terminal::new(TestBackend::new(width, height))?;
+    frame.draw(|frame| draw_screen(&model, frame))?;
     let size = frame.backend().size()?;
     let cells = frame.backend().buffer().content();
     for row in cells.chunks(usize::from(size.width.max(1))) {
         let line: String = row.iter().map(|cell| cell.symbol()).collect();
-        say!("{}", line.trim_end());
+        outln!("{}", line.trim_end());
     }
     Ok(())
 }
 
-/// Asks the agent for what has changed, for ever.
-fn follow(socket: &Path, sender: &Sender<Wake>) {
-    let mut asked = ScreenAsked {
+/// Long-polls the agent for changes and sends each response or error to the main loop, until the
+/// channel is closed.
+fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
+    let mut request = ScreenAsked {
         follow: true,
         ..ScreenAsked::default()
     };
     loop {
-        let answer = watchfire_api::ask(socket, &AdminCall::Screen(asked.clone()));
+        let answer = watchfire_api::ask(socket, &AdminCall::Screen(request.clone()));
         let screen: Result<Screen, String> = match answer {
             Ok(answer) => serde_json::from_value(answer).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         let (event, pause) = match screen {
             Ok(screen) => {
-                asked.life = Some(screen.life.clone());
-                asked.version = screen.version;
-                asked.last = screen.last;
+                request.life = Some(screen.life.clone());
+                request.version = screen.version;
+                request.last = screen.last;
                 let pause = Duration::from_millis(screen.again_ms);
                 (UiEvent::Screen(Box::new(screen)), pause)
             }
             Err(error) => {
                 let first = error.lines().next().unwrap_or_default();
-                (UiEvent::Lost(first.to_owned()), AGAIN)
+                (UiEvent::Lost(first.to_owned()), RETRY_INTERVAL)
             }
         };
-        if sender.send(Wake::Event(event)).is_err() {
+        if sender.send(LoopEvent::Event(event)).is_err() {
             return;
         }
         thread::sleep(pause);
     }
 }
 
-/// Asks what became of an origin.
-fn tell(socket: PathBuf, name: String, sender: &Sender<Wake>) -> io::Result<()> {
-    spawn("story", sender, move |sender| {
-        let asked = WhyAsked {
+/// Spawns a thread that fetches the `watchfire why` explanation of the origin `name` and sends it
+/// to the main loop.
+fn spawn_details_request(
+    socket: PathBuf,
+    name: String,
+    sender: &Sender<LoopEvent>,
+) -> io::Result<()> {
+    spawn_detached_thread("story", sender, move |sender| {
+        let request = WhyAsked {
             origin: name.clone(),
             at_ms: None,
         };
-        let lines = match watchfire_api::ask(&socket, &AdminCall::Why(asked)) {
+        let lines = match watchfire_api::ask(&socket, &AdminCall::Why(request)) {
             Ok(answer) => match serde_json::from_value::<Why>(answer) {
-                Ok(why) => why::story(&why, why::Most::ALL),
+                Ok(why) => why::format_explanation(&why, why::HistoryLimits::ALL),
                 Err(error) => vec![error.to_string()],
             },
             Err(error) => error.to_string().lines().map(str::to_owned).collect(),
         };
-        let _ = sender.send(Wake::Event(UiEvent::Story(name, lines)));
+        let _ = sender.send(LoopEvent::Event(UiEvent::Details(name, lines)));
     })
 }
 
-fn read_keys(sender: &Sender<Wake>) {
+fn forward_terminal_events(sender: &Sender<LoopEvent>) {
     loop {
         let wake = match event::read() {
-            Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => match key_of(key) {
-                Some(key) => Wake::Event(UiEvent::Key(key)),
-                None => continue,
-            },
-            Ok(_) => Wake::Redraw,
-            Err(error) => Wake::Broken(format!("failed to read keyboard input: {error}")),
+            Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => {
+                match translate_key_event(key) {
+                    Some(key) => LoopEvent::Event(UiEvent::Key(key)),
+                    None => continue,
+                }
+            }
+            Ok(_) => LoopEvent::Redraw,
+            Err(error) => LoopEvent::Fatal(format!("failed to read keyboard input: {error}")),
         };
-        let is_end = matches!(wake, Wake::Broken(_));
+        let is_end = matches!(wake, LoopEvent::Fatal(_));
         if sender.send(wake).is_err() || is_end {
             return;
         }
     }
 }
 
-fn key_of(key: event::KeyEvent) -> Option<KeyPress> {
+fn translate_key_event(key: event::KeyEvent) -> Option<KeyPress> {
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return match key.code {
             KeyCode::Char('c') => Some(KeyPress::Interrupt),
@@ -261,17 +277,18 @@ fn key_of(key: event::KeyEvent) -> Option<KeyPress> {
     })
 }
 
-/// Starts a thread that ends with the process.
-fn spawn(
+/// Runs `work` on a detached thread called `name`. If the thread panics, the main loop is notified
+/// through `sender`.
+fn spawn_detached_thread(
     name: &str,
-    sender: &Sender<Wake>,
-    work: impl FnOnce(Sender<Wake>) + Send + 'static,
+    sender: &Sender<LoopEvent>,
+    work: impl FnOnce(Sender<LoopEvent>) + Send + 'static,
 ) -> io::Result<()> {
     let sender = sender.clone();
     let thread = thread::Builder::new().name(name.to_owned());
-    let fall = Fall(sender.clone());
+    let notifier = PanicNotifier(sender.clone());
     let work = move || {
-        let _fall = fall;
+        let _notifier = notifier;
         work(sender);
     };
     thread.spawn(work).map(drop)

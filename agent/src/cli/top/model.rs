@@ -7,24 +7,25 @@ use watchfire_api::{Glance, Latency, MemberStatus, Record, Screen};
 use super::filter::Filter;
 use super::origin::OriginDetail;
 
-/// Transitions that are kept; the oldest give way.
-const EVENTS: usize = 500;
+/// The maximum number of transitions that the model keeps. The oldest are dropped first.
+const MAX_EVENTS: usize = 500;
 
-/// Longest search, characters; more are not taken.
-const SEARCH: usize = 200;
+/// The maximum length of the search text, in characters. Further input is ignored.
+const MAX_SEARCH_CHARS: usize = 200;
 
-/// Whether the agent answers.
+/// The state of the connection between `watchfire top` and the agent.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) enum Link {
-    /// It has not been heard yet.
+pub(super) enum ConnectionState {
+    /// The first request to the agent has not completed yet.
     #[default]
-    Asking,
+    Connecting,
     Live,
-    /// It does not, since it said that it was this time, and why.
+    /// The agent is unreachable. Holds the agent's time in its last response (0 if there was none)
+    /// and the error message.
     Lost(u64, String),
 }
 
-/// In which order origins are.
+/// The sort order of the origins pane.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum Sort {
     #[default]
@@ -44,7 +45,7 @@ impl Sort {
         }
     }
 
-    pub(super) const fn words(self) -> &'static str {
+    pub(super) const fn label(self) -> &'static str {
         match self {
             Self::Worst => "worst first",
             Self::Changed => "most recently changed first",
@@ -54,7 +55,7 @@ impl Sort {
     }
 }
 
-/// What the keys move in.
+/// One of the three lists on the screen, in which the cursor can move.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum Pane {
     #[default]
@@ -73,34 +74,36 @@ impl Pane {
     }
 }
 
-/// Where keys go.
+/// The part of the user interface that receives key presses.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Focus {
-    /// Into the pane.
+    /// Keys move the cursor in the active pane or run commands.
     #[default]
     Pane,
-    /// Into the search.
+    /// Keys edit the search text.
     Search,
-    /// Into what covers all else.
-    Story(Story),
-    /// Any of them closes what they mean.
+    /// Keys scroll or close the full-screen view of one origin's details.
+    Details(Details),
+    /// The list of keyboard shortcuts is open, and any key closes it.
     Help,
 }
 
-/// One origin's story, or why it cannot be told.
+/// The full-screen view of one origin, which shows its `watchfire why` explanation or the error
+/// from requesting it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Story {
+pub(super) struct Details {
     pub(super) name: String,
-    /// Nothing while it is asked for.
+    /// The text to show, or `None` while the request to the agent is pending.
     pub(super) lines: Option<Vec<String>>,
-    /// The first line that is seen.
-    pub(super) at: usize,
+    /// The index of the first visible line.
+    pub(super) scroll: usize,
 }
 
-/// See the module.
+/// The complete state of `watchfire top`: the latest data from the agent and the state of the user
+/// interface.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    pub(super) link: Link,
+    pub(super) link: ConnectionState,
     pub(super) pop: Glance,
     pub(super) lateness: Latency,
     pub(super) now_ms: u64,
@@ -110,17 +113,17 @@ pub(super) struct Model {
     pub(super) events: VecDeque<Record>,
     life: String,
     pub(super) sort: Sort,
-    /// Those, too, with which nothing is wrong.
+    /// Whether to list healthy origins as well as those that need attention.
     pub(super) all: bool,
     pub(super) search: String,
     pub(super) focus: Focus,
     pub(super) pane: Pane,
     pub(super) cursor: usize,
-    /// The origins that are shown, in order.
+    /// The names of the origins that pass the current filter, in display order.
     pub(super) shown: Vec<String>,
 }
 
-/// A key, whatever the terminal.
+/// A key press, independent of the terminal library's event types.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum KeyPress {
     Up,
@@ -133,63 +136,65 @@ pub(super) enum KeyPress {
     Enter,
     Escape,
     Backspace,
-    /// The terminal's way to say: end.
+    /// The user pressed Ctrl-C to quit.
     Interrupt,
     Char(char),
 }
 
-/// What happens.
+/// An input that changes the [`Model`]: a response from the agent, a connection error or a key
+/// press.
 #[derive(Debug)]
 pub(super) enum UiEvent {
-    /// The agent answered.
+    /// The agent sent a full snapshot or the changes since its last response.
     Screen(Box<Screen>),
-    /// It did not.
+    /// A request to the agent failed with this error message.
     Lost(String),
-    /// What became of an origin, by name.
-    Story(String, Vec<String>),
+    /// The details of an origin arrived. Holds the origin's name and the lines to show.
+    Details(String, Vec<String>),
     Key(KeyPress),
 }
 
-/// What is to be done.
+/// A side effect that the main loop must perform after an update of the [`Model`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum UiAction {
     Quit,
-    /// Ask what became of this origin.
-    Story(String),
+    /// Request the details of the named origin from the agent.
+    Details(String),
 }
 
-/// What an event makes of it.
-pub(super) fn update(mut model: Model, event: UiEvent) -> (Model, Option<UiAction>) {
+/// Applies `event` to `model`. Returns the new model, and the action that the main loop must
+/// perform, if any.
+pub(super) fn update_model(mut model: Model, event: UiEvent) -> (Model, Option<UiAction>) {
     match event {
-        UiEvent::Screen(screen) => model.take(*screen),
+        UiEvent::Screen(screen) => model.apply_screen(*screen),
         UiEvent::Lost(why) => {
-            if !matches!(model.link, Link::Lost(..)) {
-                model.link = Link::Lost(model.now_ms, why);
+            if !matches!(model.link, ConnectionState::Lost(..)) {
+                model.link = ConnectionState::Lost(model.now_ms, why);
             }
         }
-        UiEvent::Story(name, lines) => {
-            if let Focus::Story(story) = &mut model.focus
-                && story.name == name
+        UiEvent::Details(name, lines) => {
+            if let Focus::Details(details) = &mut model.focus
+                && details.name == name
             {
-                story.lines = Some(lines);
+                details.lines = Some(lines);
             }
         }
         UiEvent::Key(key) => {
-            let want = model.key(key);
-            return (model, want);
+            let action = model.handle_key(key);
+            return (model, action);
         }
     }
     (model, None)
 }
 
-/// It is dead or suspected, or cannot probe.
-pub(super) fn is_in_trouble(member: &MemberStatus) -> bool {
+/// Returns `true` if `member` is dead, suspect or unable to probe.
+pub(super) fn is_member_unhealthy(member: &MemberStatus) -> bool {
     matches!(member.state.as_str(), "dead" | "suspect") || !member.prober_healthy
 }
 
 impl Model {
-    fn take(&mut self, screen: Screen) {
-        self.link = Link::Live;
+    fn apply_screen(&mut self, screen: Screen) {
+        self.link = ConnectionState::Live;
         if screen.whole {
             self.origins.clear();
         }
@@ -211,26 +216,27 @@ impl Model {
         for name in &screen.gone {
             self.origins.remove(name);
         }
-        // Whoever looks at an older one goes on looking at it.
+        // If the user has scrolled to an older transition, keep the cursor on that transition.
         if self.pane == Pane::Events && self.cursor > 0 {
             self.cursor += screen.events.len();
         }
         self.events.extend(screen.events);
-        while self.events.len() > EVENTS {
+        while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
-        self.take_members(screen.pop);
+        self.update_members(screen.pop);
         self.lateness = screen.lateness;
         self.now_ms = screen.now_ms;
         self.fresh = screen.fresh;
         self.left_out = screen.left_out;
-        self.choose();
+        self.rebuild_shown_origins();
     }
 
-    /// Members in trouble come first, for few are seen at once; whoever looks at one goes on
-    /// looking at it.
-    fn take_members(&mut self, mut pop: Glance) {
-        pop.members.sort_by_key(|member| !is_in_trouble(member));
+    /// Replaces the POP summary with `pop`, and keeps the cursor on the same member. Unhealthy
+    /// members are sorted first, because the pane shows only a few rows.
+    fn update_members(&mut self, mut pop: Glance) {
+        pop.members
+            .sort_by_key(|member| !is_member_unhealthy(member));
         let at = self.pop.members.get(self.cursor);
         let at = at.filter(|_| self.pane == Pane::Members);
         let moved = at.and_then(|at| pop.members.iter().position(|it| it.name == at.name));
@@ -238,23 +244,24 @@ impl Model {
         self.pop = pop;
     }
 
-    /// Puts together what is shown, and stays at the origin where the cursor is.
-    fn choose(&mut self) {
+    /// Filters and sorts the origins into `shown`. Keeps the cursor on the same origin, unless it
+    /// is on the first row.
+    fn rebuild_shown_origins(&mut self) {
         let at = match self.pane {
             Pane::Origins => self.shown.get(self.cursor).cloned(),
             Pane::Members | Pane::Events => None,
         };
-        let filter = Filter::of(&self.search);
+        let filter = Filter::parse(&self.search);
         let mut shown: Vec<(&String, &OriginDetail)> = self
             .origins
             .iter()
-            .filter(|(_, origin)| self.all || !filter.is_empty() || origin.is_in_trouble())
-            .filter(|(name, origin)| filter.fits(name, origin))
+            .filter(|(_, origin)| self.all || !filter.is_empty() || origin.needs_attention())
+            .filter(|(name, origin)| filter.matches_origin(name, origin))
             .collect();
-        // They are sorted by name already.
+        // The map yields the origins sorted by name, and the sorts below are stable.
         match self.sort {
             Sort::Name => {}
-            Sort::Worst => shown.sort_by_key(|(_, it)| it.rank()),
+            Sort::Worst => shown.sort_by_key(|(_, it)| it.severity_rank()),
             Sort::Changed => shown.sort_by_key(|(_, it)| std::cmp::Reverse(it.since_ms)),
             Sort::Owner => shown.sort_by(|(_, a), (_, b)| a.owner.cmp(&b.owner)),
         }
@@ -264,11 +271,13 @@ impl Model {
         {
             self.cursor = place;
         }
-        self.cursor = self.cursor.min(self.rows().saturating_sub(1));
+        self.cursor = self
+            .cursor
+            .min(self.active_pane_row_count().saturating_sub(1));
     }
 
-    /// Rows of what the keys move in.
-    fn rows(&self) -> usize {
+    /// Returns the number of rows in the pane that has the cursor.
+    fn active_pane_row_count(&self) -> usize {
         match self.pane {
             Pane::Origins => self.shown.len(),
             Pane::Members => self.pop.members.len(),
@@ -276,27 +285,27 @@ impl Model {
         }
     }
 
-    fn key(&mut self, key: KeyPress) -> Option<UiAction> {
+    fn handle_key(&mut self, key: KeyPress) -> Option<UiAction> {
         if key == KeyPress::Interrupt {
             return Some(UiAction::Quit);
         }
         match &mut self.focus {
-            Focus::Pane => self.pane_key(key),
+            Focus::Pane => self.handle_pane_key(key),
             Focus::Search => {
-                self.type_key(key);
+                self.handle_search_key(key);
                 None
             }
-            Focus::Story(story) => {
-                let last = story.lines.as_ref().map_or(0, Vec::len).saturating_sub(1);
+            Focus::Details(details) => {
+                let last = details.lines.as_ref().map_or(0, Vec::len).saturating_sub(1);
                 match key {
                     KeyPress::Escape | KeyPress::Enter | KeyPress::Char('q') => {
                         self.focus = Focus::Pane
                     }
                     KeyPress::Char('r') => {
-                        story.lines = None;
-                        return Some(UiAction::Story(story.name.clone()));
+                        details.lines = None;
+                        return Some(UiAction::Details(details.name.clone()));
                     }
-                    _ => story.at = moved(story.at, key, last),
+                    _ => details.scroll = move_cursor(details.scroll, key, last),
                 }
                 None
             }
@@ -307,7 +316,7 @@ impl Model {
         }
     }
 
-    fn pane_key(&mut self, key: KeyPress) -> Option<UiAction> {
+    fn handle_pane_key(&mut self, key: KeyPress) -> Option<UiAction> {
         match key {
             KeyPress::Char('q') => return Some(UiAction::Quit),
             KeyPress::Char('?' | 'h') => self.focus = Focus::Help,
@@ -315,27 +324,33 @@ impl Model {
             KeyPress::Char('s') => {
                 self.sort = self.sort.next();
                 self.cursor = 0;
-                self.choose();
+                self.rebuild_shown_origins();
             }
             KeyPress::Char('a') => {
                 self.all = !self.all;
-                self.choose();
+                self.rebuild_shown_origins();
             }
             KeyPress::Escape => {
                 self.search.clear();
-                self.choose();
+                self.rebuild_shown_origins();
             }
             KeyPress::Tab => {
                 self.pane = self.pane.next();
                 self.cursor = 0;
             }
-            KeyPress::Enter => return self.enter(),
-            _ => self.cursor = moved(self.cursor, key, self.rows().saturating_sub(1)),
+            KeyPress::Enter => return self.open_selected_row(),
+            _ => {
+                self.cursor = move_cursor(
+                    self.cursor,
+                    key,
+                    self.active_pane_row_count().saturating_sub(1),
+                )
+            }
         }
         None
     }
 
-    fn type_key(&mut self, key: KeyPress) {
+    fn handle_search_key(&mut self, key: KeyPress) {
         match key {
             KeyPress::Enter => self.focus = Focus::Pane,
             KeyPress::Escape => {
@@ -343,16 +358,19 @@ impl Model {
                 self.search.clear();
             }
             KeyPress::Backspace => drop(self.search.pop()),
-            KeyPress::Char(c) if self.search.chars().count() < SEARCH => self.search.push(c),
+            KeyPress::Char(c) if self.search.chars().count() < MAX_SEARCH_CHARS => {
+                self.search.push(c)
+            }
             _ => {}
         }
         self.pane = Pane::Origins;
         self.cursor = 0;
-        self.choose();
+        self.rebuild_shown_origins();
     }
 
-    /// Looks into what is under the cursor.
-    fn enter(&mut self) -> Option<UiAction> {
+    /// Handles the Enter key. Opens the details of the selected origin or transition, or lists the
+    /// origins that the selected member owns.
+    fn open_selected_row(&mut self) -> Option<UiAction> {
         let name = match self.pane {
             Pane::Origins => self.shown.get(self.cursor)?.clone(),
             Pane::Events => self.events.iter().rev().nth(self.cursor)?.origin.clone(),
@@ -361,19 +379,19 @@ impl Model {
                 self.search = format!("owner:{member}");
                 self.pane = Pane::Origins;
                 self.cursor = 0;
-                self.choose();
+                self.rebuild_shown_origins();
                 return None;
             }
         };
-        self.focus = Focus::Story(Story {
+        self.focus = Focus::Details(Details {
             name: name.clone(),
-            ..Story::default()
+            ..Details::default()
         });
-        Some(UiAction::Story(name))
+        Some(UiAction::Details(name))
     }
 
-    /// Origins by verdict: unknown, up, down, draining.
-    pub(super) fn counts(&self) -> [usize; 4] {
+    /// Returns the numbers of origins that are Unknown, Up, Down and Draining, in that order.
+    pub(super) fn verdict_counts(&self) -> [usize; 4] {
         let mut counts = [0; 4];
         for origin in self.origins.values() {
             counts[origin.verdict as usize] += 1;
@@ -381,8 +399,8 @@ impl Model {
         counts
     }
 
-    /// How many origins' verdicts each member decided.
-    pub(super) fn load(&self) -> HashMap<&str, usize> {
+    /// Returns the number of origins whose verdict each member decided, keyed by member name.
+    pub(super) fn origin_counts_by_owner(&self) -> HashMap<&str, usize> {
         let mut load = HashMap::new();
         for origin in self.origins.values() {
             *load.entry(origin.owner.as_str()).or_default() += 1;
@@ -391,8 +409,9 @@ impl Model {
     }
 }
 
-/// Where a key leads among rows, of which this is the last.
-fn moved(at: usize, key: KeyPress, last: usize) -> usize {
+/// Returns the row to which `key` moves the cursor from row `at`. The result is at most `last`, the
+/// index of the last row.
+fn move_cursor(at: usize, key: KeyPress, last: usize) -> usize {
     const PAGE: usize = 10;
     let to = match key {
         KeyPress::Up | KeyPress::Char('k') => at.saturating_sub(1),
@@ -410,97 +429,118 @@ fn moved(at: usize, key: KeyPress, last: usize) -> usize {
 mod tests {
     use watchfire_api::Braked;
 
-    use super::super::fixtures::{after, event, keys, screen, three};
+    use super::super::fixtures::{
+        apply_event, model_with_three_origins, press_keys, screen_response, transition_record,
+    };
     use super::*;
 
     #[test]
-    fn trouble_comes_first_and_the_rest_when_it_is_asked_for() {
-        let model = three();
+    fn worst_origins_come_first_and_healthy_ones_are_shown_on_request() {
+        let model = model_with_three_origins();
         assert_eq!(model.shown, ["shop-2", "api-1"]);
-        assert_eq!(model.counts(), [1, 1, 1, 0]);
-        let model = keys(model, "a");
+        assert_eq!(model.verdict_counts(), [1, 1, 1, 0]);
+        let model = press_keys(model, "a");
         assert_eq!(model.shown, ["shop-2", "api-1", "shop-1"]);
-        let model = keys(model, "ss");
+        let model = press_keys(model, "ss");
         assert_eq!(model.shown, ["api-1", "shop-1", "shop-2"], "by name");
-        let model = keys(model, "s");
+        let model = press_keys(model, "s");
         assert_eq!(model.shown, ["api-1", "shop-1", "shop-2"], "by owner");
     }
 
     #[test]
-    fn what_is_searched_is_found_whatever_its_verdict() {
-        let model = keys(three(), "/shop-*");
+    fn search_finds_origins_with_any_verdict() {
+        let model = press_keys(model_with_three_origins(), "/shop-*");
         assert_eq!(model.shown, ["shop-2", "shop-1"]);
-        assert_eq!(model.focus, Focus::Search, "q would be part of it");
-        let model = keys(model, "\n");
+        assert_eq!(
+            model.focus,
+            Focus::Search,
+            "keys are still typed into the search"
+        );
+        let model = press_keys(model, "\n");
         assert!(model.focus == Focus::Pane && model.search == "shop-*");
-        let model = keys(model, "\u{1b}");
+        let model = press_keys(model, "\u{1b}");
         assert_eq!(model.shown.len(), 2);
-        // A member leads to what it decided.
-        let model = keys(model, "\t\n");
+        // Pressing Enter on a member lists the origins that it owns.
+        let model = press_keys(model, "\t\n");
         assert_eq!(model.search, "owner:edge-2");
         assert_eq!(model.shown, ["shop-2"]);
     }
 
     #[test]
-    fn changes_are_taken_and_the_cursor_stays_where_it_was() {
+    fn updates_keep_the_cursor_on_the_same_origin() {
         use watchfire_table::TableVerdict::{Down, Up};
-        let model = keys(three(), "j");
+        let model = press_keys(model_with_three_origins(), "j");
         assert_eq!(model.shown[model.cursor], "api-1");
-        let mut next = screen(2, &[("shop-1", Down, "edge-1")]);
+        let mut next = screen_response(2, &[("shop-1", Down, "edge-1")]);
         next.gone = vec!["shop-2".into()];
-        next.events = vec![event("shop-1", "down")];
-        let model = after(model, UiEvent::Screen(Box::new(next)));
+        next.events = vec![transition_record("shop-1", "down")];
+        let model = apply_event(model, UiEvent::Screen(Box::new(next)));
         assert_eq!(model.shown, ["shop-1", "api-1"]);
         assert_eq!(model.shown[model.cursor], "api-1");
         assert_eq!(model.origins.len(), 2);
-        // Another life tells all of it anew.
-        let mut other = screen(1, &[("new", Up, "edge-1")]);
+        // A restarted agent sends a full snapshot, which replaces all earlier data.
+        let mut other = screen_response(1, &[("new", Up, "edge-1")]);
         other.life = "2".into();
-        let model = after(model, UiEvent::Screen(Box::new(other)));
+        let model = apply_event(model, UiEvent::Screen(Box::new(other)));
         assert_eq!((model.origins.len(), model.events.len()), (1, 0));
         assert_eq!(model.cursor, 0);
     }
 
-    fn story(model: &Model) -> &Story {
+    fn expect_details(model: &Model) -> &Details {
         match &model.focus {
-            Focus::Story(story) => story,
+            Focus::Details(details) => details,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn one_is_looked_into_and_left_again() {
-        let (model, want) = update(three(), UiEvent::Key(KeyPress::Enter));
-        assert_eq!(want, Some(UiAction::Story("shop-2".into())));
-        let late = UiEvent::Story("other".into(), vec!["x".into()]);
-        let model = after(model, late);
-        assert_eq!(story(&model).lines, None, "of another one");
-        let told = UiEvent::Story("shop-2".into(), vec!["is down".into(); 30]);
-        let model = keys(after(model, told), "jj");
-        assert_eq!(story(&model).at, 2);
-        let (model, want) = update(model, UiEvent::Key(KeyPress::Char('q')));
-        assert_eq!((want, model.focus), (None, Focus::Pane), "it leads back");
+    fn details_view_opens_scrolls_and_closes() {
+        let (model, action) =
+            update_model(model_with_three_origins(), UiEvent::Key(KeyPress::Enter));
+        assert_eq!(action, Some(UiAction::Details("shop-2".into())));
+        let late = UiEvent::Details("other".into(), vec!["x".into()]);
+        let model = apply_event(model, late);
+        assert_eq!(
+            expect_details(&model).lines,
+            None,
+            "details of another origin are ignored"
+        );
+        let response = UiEvent::Details("shop-2".into(), vec!["is down".into(); 30]);
+        let model = press_keys(apply_event(model, response), "jj");
+        assert_eq!(expect_details(&model).scroll, 2);
+        let (model, action) = update_model(model, UiEvent::Key(KeyPress::Char('q')));
+        assert_eq!(
+            (action, model.focus),
+            (None, Focus::Pane),
+            "q closes the details view"
+        );
     }
 
     #[test]
-    fn an_agent_that_ends_is_said_since_when_and_that_it_is_back() {
-        let model = after(three(), UiEvent::Lost("no agent answers".into()));
-        let model = after(model, UiEvent::Lost("still none".into()));
-        assert_eq!(model.link, Link::Lost(61_000, "no agent answers".into()));
-        assert_eq!(model.origins.len(), 3, "what was known stays in sight");
-        let model = after(model, UiEvent::Screen(Box::new(screen(2, &[]))));
-        assert_eq!(model.link, Link::Live);
-        let (_, want) = update(model, UiEvent::Key(KeyPress::Interrupt));
-        assert_eq!(want, Some(UiAction::Quit));
+    fn disconnection_keeps_its_first_error_until_the_agent_responds() {
+        let model = apply_event(
+            model_with_three_origins(),
+            UiEvent::Lost("no agent answers".into()),
+        );
+        let model = apply_event(model, UiEvent::Lost("still none".into()));
+        assert_eq!(
+            model.link,
+            ConnectionState::Lost(61_000, "no agent answers".into())
+        );
+        assert_eq!(model.origins.len(), 3, "the last known origins are kept");
+        let model = apply_event(model, UiEvent::Screen(Box::new(screen_response(2, &[]))));
+        assert_eq!(model.link, ConnectionState::Live);
+        let (_, action) = update_model(model, UiEvent::Key(KeyPress::Interrupt));
+        assert_eq!(action, Some(UiAction::Quit));
     }
 
     #[test]
-    fn lists_are_bounded_and_keys_never_lead_out_of_them() {
-        let mut many = screen(2, &[]);
-        many.events = vec![event("a", "down"); EVENTS + 7];
+    fn lists_are_bounded_and_the_cursor_stays_in_range() {
+        let mut many = screen_response(2, &[]);
+        many.events = vec![transition_record("a", "down"); MAX_EVENTS + 7];
         many.pop.braked = Some(Braked { for_s: 3, held: 9 });
-        let mut model = after(three(), UiEvent::Screen(Box::new(many)));
-        assert_eq!(model.events.len(), EVENTS);
+        let mut model = apply_event(model_with_three_origins(), UiEvent::Screen(Box::new(many)));
+        assert_eq!(model.events.len(), MAX_EVENTS);
         for pane in [Pane::Origins, Pane::Members, Pane::Events] {
             model.pane = pane;
             for key in [
@@ -510,13 +550,16 @@ mod tests {
                 KeyPress::Home,
                 KeyPress::Up,
             ] {
-                model = after(model, UiEvent::Key(key));
-                assert!(model.cursor < model.rows());
+                model = apply_event(model, UiEvent::Key(key));
+                assert!(model.cursor < model.active_pane_row_count());
             }
         }
-        let long = "x".repeat(2 * SEARCH);
-        assert_eq!(keys(model, &format!("/{long}")).search.len(), SEARCH);
-        let none = keys(Model::default(), "jG\n\t\nk\t\n");
+        let long = "x".repeat(2 * MAX_SEARCH_CHARS);
+        assert_eq!(
+            press_keys(model, &format!("/{long}")).search.len(),
+            MAX_SEARCH_CHARS
+        );
+        let none = press_keys(Model::default(), "jG\n\t\nk\t\n");
         assert_eq!(none.cursor, 0);
     }
 }

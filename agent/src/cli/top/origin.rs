@@ -2,7 +2,7 @@
 
 use watchfire_table::{Flags, TableVerdict};
 
-/// See the module.
+/// The table entry of one origin, as `watchfire top` displays it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct OriginDetail {
     pub(super) verdict: TableVerdict,
@@ -14,13 +14,13 @@ pub(super) struct OriginDetail {
 }
 
 impl OriginDetail {
-    /// It is not simply Up.
-    pub(super) fn is_in_trouble(&self) -> bool {
+    /// Returns `true` if the origin is not Up or has any flag set.
+    pub(super) fn needs_attention(&self) -> bool {
         self.verdict != TableVerdict::Up || self.flags != Flags::NONE
     }
 
-    /// The worst has the smallest.
-    pub(super) const fn rank(&self) -> u8 {
+    /// Returns the sort key for listing the worst verdicts first: 0 for Down, up to 3 for Up.
+    pub(super) const fn severity_rank(&self) -> u8 {
         match self.verdict {
             TableVerdict::Down => 0,
             TableVerdict::Unknown => 1,

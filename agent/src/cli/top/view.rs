@@ -8,13 +8,13 @@ use ratatui::widgets::{Block, Cell, Clear, Paragraph, Row, Table, TableState, Wr
 use watchfire_api::MemberStatus;
 use watchfire_table::{Flags, TableVerdict};
 
-use super::model::{Focus, Link, Model, Pane, Story, is_in_trouble};
-use crate::cli::text::{because, counted};
+use super::model::{ConnectionState, Details, Focus, Model, Pane, is_member_unhealthy};
+use crate::cli::text::{count_with_noun, format_reason_suffix};
 
-/// Rows of a pane that the keys are not in, its head aside: in a small window, and of how
-/// many of a larger one.
-const SMALL: u16 = 4;
-const SMALL_OF: u16 = 7;
+/// The row limit of an inactive pane in a small window, excluding the header row. In a larger
+/// window, the limit is the window's height divided by `INACTIVE_PANE_DIVISOR`.
+const INACTIVE_PANE_ROWS: u16 = 4;
+const INACTIVE_PANE_DIVISOR: u16 = 7;
 
 const HELP: [&str; 16] = [
     "Up, Down, k, j   Move by one row (PgUp, PgDn: by ten rows)",
@@ -35,12 +35,12 @@ const HELP: [&str; 16] = [
     "delay p99        99th percentile of the scheduling delay of probes",
 ];
 
-/// Draws all of it.
-pub(super) fn view(model: &Model, frame: &mut Frame<'_>) {
-    let alarms = alarms(model);
+/// Draws the whole screen of `watchfire top` for `model` into `frame`.
+pub(super) fn draw_screen(model: &Model, frame: &mut Frame<'_>) {
+    let alarms = alarm_lines(model);
     let alarm_rows = u16::try_from(alarms.len()).unwrap_or(0).min(3);
     let [head, alarm, members, origins, events, help] = {
-        let small = SMALL.max(frame.area().height / SMALL_OF);
+        let small = INACTIVE_PANE_ROWS.max(frame.area().height / INACTIVE_PANE_DIVISOR);
         let rows = |pane, count: usize| {
             let count = u16::try_from(count).unwrap_or(u16::MAX);
             match model.pane == pane {
@@ -59,7 +59,7 @@ pub(super) fn view(model: &Model, frame: &mut Frame<'_>) {
         ])
         .areas(frame.area())
     };
-    frame.render_widget(Paragraph::new(header(model)), head);
+    frame.render_widget(Paragraph::new(header_lines(model)), head);
     frame.render_widget(Paragraph::new(alarms), alarm);
     draw_members(model, frame, members);
     draw_origins(model, frame, origins);
@@ -67,40 +67,46 @@ pub(super) fn view(model: &Model, frame: &mut Frame<'_>) {
     frame.render_widget(Paragraph::new(help_line(model)), help);
     match &model.focus {
         Focus::Pane | Focus::Search => {}
-        Focus::Story(story) => draw_story(story, frame),
+        Focus::Details(details) => draw_details(details, frame),
         Focus::Help => draw_help(frame),
     }
 }
 
 fn draw_help(frame: &mut Frame<'_>) {
     let lines: Vec<Line<'_>> = HELP.map(Line::raw).into();
-    let area = middle(frame.area(), 74, 18);
+    let area = centered_rect(frame.area(), 74, 18);
     frame.render_widget(Clear, area);
     let block = Block::bordered().title(" Keyboard shortcuts (press any key to close) ");
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-fn header(model: &Model) -> Vec<Line<'static>> {
-    let [unknown, up, down, draining] = model.counts();
+fn header_lines(model: &Model) -> Vec<Line<'static>> {
+    let [unknown, up, down, draining] = model.verdict_counts();
     let pop = &model.pop;
     let link = match &model.link {
-        Link::Asking => Span::raw("connecting to the agent"),
-        Link::Live => Span::styled("live", color(Color::Green)),
-        Link::Lost(0, why) => Span::styled(format!("DISCONNECTED: {}", plain(why)), alarm()),
-        Link::Lost(since_ms, _) => Span::styled(
-            format!("DISCONNECTED since {}; retrying", clock(*since_ms)),
-            alarm(),
+        ConnectionState::Connecting => Span::raw("connecting to the agent"),
+        ConnectionState::Live => Span::styled("live", foreground_style(Color::Green)),
+        ConnectionState::Lost(0, why) => Span::styled(
+            format!("DISCONNECTED: {}", sanitize_for_terminal(why)),
+            alarm_style(),
+        ),
+        ConnectionState::Lost(since_ms, _) => Span::styled(
+            format!(
+                "DISCONNECTED since {}; retrying",
+                format_time_of_day(*since_ms)
+            ),
+            alarm_style(),
         ),
     };
     let title = Line::from(vec![
         Span::styled("watchfire ", Style::new().add_modifier(Modifier::BOLD)),
-        Span::raw(format!("{}  ", plain(&pop.node))),
+        Span::raw(format!("{}  ", sanitize_for_terminal(&pop.node))),
         link,
         Span::raw(format!(
             "  {} UTC  {}, {}",
-            clock(model.now_ms),
-            counted(pop.members.len(), "member"),
-            counted(pop.checks, "check")
+            format_time_of_day(model.now_ms),
+            count_with_noun(pop.members.len(), "member"),
+            count_with_noun(pop.checks, "check")
         )),
     ]);
     let of = match model.left_out {
@@ -109,7 +115,7 @@ fn header(model: &Model) -> Vec<Line<'static>> {
     };
     let mut counts = vec![Span::raw(format!(
         "{}{of}:",
-        counted(model.origins.len(), "origin")
+        count_with_noun(model.origins.len(), "origin")
     ))];
     let each = [
         (TableVerdict::Up, up),
@@ -118,8 +124,8 @@ fn header(model: &Model) -> Vec<Line<'static>> {
         (TableVerdict::Draining, draining),
     ];
     for (verdict, count) in each {
-        let text = format!("  {} {count} {verdict}", mark(verdict));
-        counts.push(Span::styled(text, color(tint(verdict))));
+        let text = format!("  {} {count} {verdict}", verdict_symbol(verdict));
+        counts.push(Span::styled(text, foreground_style(verdict_color(verdict))));
     }
     let given: usize = pop.overrides.in_force.values().sum();
     if given > 0 {
@@ -128,27 +134,27 @@ fn header(model: &Model) -> Vec<Line<'static>> {
     if model.lateness.count > 0 {
         counts.push(Span::raw(format!(
             "  delay p99 {}",
-            ms(model.lateness.p99_us)
+            format_us_as_ms(model.lateness.p99_us)
         )));
     }
     vec![title, Line::from(counts)]
 }
 
-fn alarms(model: &Model) -> Vec<Line<'static>> {
+fn alarm_lines(model: &Model) -> Vec<Line<'static>> {
     let pop = &model.pop;
-    if model.link == Link::Asking || pop.node.is_empty() {
+    if model.link == ConnectionState::Connecting || pop.node.is_empty() {
         return Vec::new();
     }
     let mut alarms = Vec::new();
     if let Some(braked) = pop.braked {
         alarms.push(format!(
             "BRAKED for {}: {} not marked Down; the uplink may have failed",
-            span(braked.for_s * 1_000),
-            counted(braked.held, "failing check")
+            format_duration(braked.for_s * 1_000),
+            count_with_noun(braked.held, "failing check")
         ));
     }
     if let Some(it) = &pop.overrides.frozen {
-        let (who, why) = (&it.who, because(&it.why));
+        let (who, why) = (&it.who, format_reason_suffix(&it.why));
         alarms.push(format!(
             "FROZEN by {who}{why}: probe results do not change the tables"
         ));
@@ -157,7 +163,7 @@ fn alarms(model: &Model) -> Vec<Line<'static>> {
         alarms.push(format!(
             "EVICTED from the POP by {}{}",
             it.who,
-            because(&it.why)
+            format_reason_suffix(&it.why)
         ));
     }
     if !model.fresh {
@@ -174,35 +180,35 @@ fn alarms(model: &Model) -> Vec<Line<'static>> {
             "member {} was evicted by {}{}",
             it.name,
             it.who,
-            because(&it.why)
+            format_reason_suffix(&it.why)
         ));
     }
     alarms
         .into_iter()
-        .map(|text| Line::styled(plain(&text), alarm()))
+        .map(|text| Line::styled(sanitize_for_terminal(&text), alarm_style()))
         .collect()
 }
 
 fn draw_members(model: &Model, frame: &mut Frame<'_>, area: Rect) {
-    let load = model.load();
+    let load = model.origin_counts_by_owner();
     let most = load.values().copied().max().unwrap_or(0).max(1);
     let rows = model.pop.members.iter().map(|member| {
         let decided = load.get(member.name.as_str()).copied().unwrap_or(0);
-        let style = match is_in_trouble(member) {
-            true => color(Color::Red),
+        let style = match is_member_unhealthy(member) {
+            true => foreground_style(Color::Red),
             false => Style::new(),
         };
-        let heard = match member.answered_ms_ago {
+        let last_ack = match member.answered_ms_ago {
             _ if member.name == model.pop.node => "(this agent)".to_owned(),
-            Some(ms) => format!("{} ago", span(ms)),
+            Some(ms) => format!("{} ago", format_duration(ms)),
             None => "never".to_owned(),
         };
         let off = member.clock_off_ms;
         Row::new([
-            plain(&member.name),
-            format!("{} {}", member_mark(member), remark(member)),
+            sanitize_for_terminal(&member.name),
+            format!("{} {}", member_symbol(member), format_member_state(member)),
             format!("{decided:>7} {}", "▪".repeat(decided * 8 / most)),
-            heard,
+            last_ack,
             off.map_or_else(String::new, |ms| format!("{ms} ms")),
         ])
         .style(style)
@@ -230,11 +236,11 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         (true, true) => "All origins",
         (false, true) => "Origins that need attention",
     };
-    let title = format!("{which}: {} ({})", model.shown.len(), model.sort.words());
+    let title = format!("{which}: {} ({})", model.shown.len(), model.sort.label());
     let [above, area] = Layout::vertical([Constraint::Length(1), Constraint::Fill(1)]).areas(area);
     frame.render_widget(Line::raw(title), above);
     let visible = usize::from(area.height.max(1) - 1);
-    let first = first_row(model, Pane::Origins, visible);
+    let first = first_visible_row(model, Pane::Origins, visible);
     let rows = model.shown.iter().skip(first).take(visible);
     let rows = rows.filter_map(|name| {
         let it = model.origins.get(name)?;
@@ -244,16 +250,16 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         };
         let held = match it.since_ms {
             0 => "-".to_owned(),
-            since_ms => span(model.now_ms.saturating_sub(since_ms)),
+            since_ms => format_duration(model.now_ms.saturating_sub(since_ms)),
         };
-        let verdict = format!("{} {}{flags}", mark(it.verdict), it.verdict);
+        let verdict = format!("{} {}{flags}", verdict_symbol(it.verdict), it.verdict);
         Some(Row::new([
-            Cell::from(plain(name)),
-            Cell::from(verdict).style(color(tint(it.verdict))),
+            Cell::from(sanitize_for_terminal(name)),
+            Cell::from(verdict).style(foreground_style(verdict_color(it.verdict))),
             Cell::from(held),
-            Cell::from(ms(u64::from(it.latency_us))),
+            Cell::from(format_us_as_ms(u64::from(it.latency_us))),
             Cell::from(it.reason.clone()),
-            Cell::from(plain(&it.owner)),
+            Cell::from(sanitize_for_terminal(&it.owner)),
         ]))
     });
     let widths = [
@@ -276,16 +282,17 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
 
 fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     let visible = usize::from(area.height.max(1) - 1);
-    let first = first_row(model, Pane::Events, visible);
+    let first = first_visible_row(model, Pane::Events, visible);
     let rows = model.events.iter().rev().skip(first).take(visible);
     let rows = rows.map(|it| {
-        let to = verdict_of(&it.to);
+        let to = parse_verdict(&it.to);
         Row::new([
-            Cell::from(clock(it.since_ms)),
-            Cell::from(plain(&it.origin)),
-            Cell::from(format!("{} -> {} {}", it.from, mark(to), it.to)).style(color(tint(to))),
-            Cell::from(plain(&it.reason)),
-            Cell::from(plain(&it.owner)),
+            Cell::from(format_time_of_day(it.since_ms)),
+            Cell::from(sanitize_for_terminal(&it.origin)),
+            Cell::from(format!("{} -> {} {}", it.from, verdict_symbol(to), it.to))
+                .style(foreground_style(verdict_color(to))),
+            Cell::from(sanitize_for_terminal(&it.reason)),
+            Cell::from(sanitize_for_terminal(&it.owner)),
         ])
     });
     let widths = [
@@ -305,8 +312,9 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     );
 }
 
-/// The first row of what a pane has that is seen, so that the cursor is.
-fn first_row(model: &Model, pane: Pane, visible: usize) -> usize {
+/// Returns the index of the first row of `pane` to draw, so that the cursor is among the `visible`
+/// rows.
+fn first_visible_row(model: &Model, pane: Pane, visible: usize) -> usize {
     match model.pane == pane {
         true => (model.cursor + 1).saturating_sub(visible.max(1)),
         false => 0,
@@ -330,9 +338,9 @@ fn draw_table(
     let visible = usize::from(area.height.max(1) - 1);
     let cursor = match pane {
         Pane::Members => model.cursor,
-        // They begin with the first that is seen.
+        // These panes pass only their visible rows, so the cursor is relative to the first one.
         Pane::Origins | Pane::Events => {
-            model.cursor - first_row(model, pane, visible).min(model.cursor)
+            model.cursor - first_visible_row(model, pane, visible).min(model.cursor)
         }
     };
     let table = Table::new(rows, widths)
@@ -348,32 +356,32 @@ fn help_line(model: &Model) -> Line<'static> {
     if model.focus == Focus::Search {
         return Line::raw(format!(
             "search: {}_   Enter apply  Esc cancel",
-            plain(&model.search)
+            sanitize_for_terminal(&model.search)
         ));
     }
     let search = match model.search.as_str() {
         "" => String::new(),
-        search => format!("  [{}]", plain(search)),
+        search => format!("  [{}]", sanitize_for_terminal(search)),
     };
     Line::raw(format!(
         "q quit  ? help  / search  a all  s sort  Tab pane  Enter details{search}"
     ))
 }
 
-fn draw_story(story: &Story, frame: &mut Frame<'_>) {
+fn draw_details(details: &Details, frame: &mut Frame<'_>) {
     let area = frame.area();
     frame.render_widget(Clear, area);
     let title = format!(
         " {}   Esc back  r refresh  Up/Down scroll ",
-        plain(&story.name)
+        sanitize_for_terminal(&details.name)
     );
-    let lines: Vec<Line<'_>> = match &story.lines {
+    let lines: Vec<Line<'_>> = match &details.lines {
         None => vec![Line::raw("loading")],
         Some(lines) => lines
             .iter()
-            .skip(story.at)
+            .skip(details.scroll)
             .take(usize::from(area.height))
-            .map(|line| Line::raw(plain(line)))
+            .map(|line| Line::raw(sanitize_for_terminal(line)))
             .collect(),
     };
     let text = Paragraph::new(lines)
@@ -382,17 +390,17 @@ fn draw_story(story: &Story, frame: &mut Frame<'_>) {
     frame.render_widget(text, area);
 }
 
-fn middle(area: Rect, wide: u16, high: u16) -> Rect {
-    let (wide, high) = (wide.min(area.width), high.min(area.height));
+fn centered_rect(area: Rect, width: u16, height: u16) -> Rect {
+    let (width, height) = (width.min(area.width), height.min(area.height));
     Rect {
-        x: area.x + (area.width - wide) / 2,
-        y: area.y + (area.height - high) / 2,
-        width: wide,
-        height: high,
+        x: area.x + (area.width - width) / 2,
+        y: area.y + (area.height - height) / 2,
+        width,
+        height,
     }
 }
 
-fn remark(member: &MemberStatus) -> String {
+fn format_member_state(member: &MemberStatus) -> String {
     let more = [
         (member.draining, "draining"),
         (member.braked, "braked"),
@@ -403,7 +411,7 @@ fn remark(member: &MemberStatus) -> String {
     words.join(", ")
 }
 
-fn member_mark(member: &MemberStatus) -> char {
+fn member_symbol(member: &MemberStatus) -> char {
     match member.state.as_str() {
         "suspect" => '?',
         "dead" => '✕',
@@ -414,7 +422,7 @@ fn member_mark(member: &MemberStatus) -> char {
     }
 }
 
-const fn mark(verdict: TableVerdict) -> char {
+const fn verdict_symbol(verdict: TableVerdict) -> char {
     match verdict {
         TableVerdict::Up => '●',
         TableVerdict::Down => '✕',
@@ -423,13 +431,13 @@ const fn mark(verdict: TableVerdict) -> char {
     }
 }
 
-fn verdict_of(word: &str) -> TableVerdict {
+fn parse_verdict(word: &str) -> TableVerdict {
     let all = [TableVerdict::Up, TableVerdict::Down, TableVerdict::Draining];
     let found = all.into_iter().find(|it| it.as_str() == word);
     found.unwrap_or(TableVerdict::Unknown)
 }
 
-const fn tint(verdict: TableVerdict) -> Color {
+const fn verdict_color(verdict: TableVerdict) -> Color {
     match verdict {
         TableVerdict::Up => Color::Green,
         TableVerdict::Down => Color::Red,
@@ -438,22 +446,22 @@ const fn tint(verdict: TableVerdict) -> Color {
     }
 }
 
-fn color(color: Color) -> Style {
+fn foreground_style(color: Color) -> Style {
     Style::new().fg(color)
 }
 
-fn alarm() -> Style {
-    color(Color::Red).add_modifier(Modifier::BOLD)
+fn alarm_style() -> Style {
+    foreground_style(Color::Red).add_modifier(Modifier::BOLD)
 }
 
-/// A time of the day, UTC.
-fn clock(ms: u64) -> String {
+/// Formats the Unix time `ms`, in milliseconds, as a UTC time of day (`HH:MM:SS`).
+fn format_time_of_day(ms: u64) -> String {
     let s = ms / 1_000 % 86_400;
     format!("{:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60)
 }
 
-/// How long something lasts, in at most ten characters.
-fn span(ms: u64) -> String {
+/// Formats a duration of `ms` milliseconds in at most ten characters, such as `3m 20s`.
+fn format_duration(ms: u64) -> String {
     match ms / 1_000 {
         s @ 0..60 => format!("{s}s"),
         s @ 60..3_600 => format!("{}m {}s", s / 60, s % 60),
@@ -462,12 +470,13 @@ fn span(ms: u64) -> String {
     }
 }
 
-fn ms(us: u64) -> String {
+fn format_us_as_ms(us: u64) -> String {
     format!("{}.{} ms", us / 1_000, us / 100 % 10)
 }
 
-/// Without anything that a terminal would obey, or that turns a line around.
-fn plain(text: &str) -> String {
+/// Replaces control characters and invisible or bidirectional formatting characters in `text` with
+/// U+FFFD, so that the text cannot manipulate the terminal.
+fn sanitize_for_terminal(text: &str) -> String {
     let hidden = |c: char| {
         c.is_control()
             || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
@@ -482,24 +491,26 @@ mod tests {
     use ratatui::backend::TestBackend;
     use watchfire_api::Braked;
 
-    use super::super::fixtures::{after, event, keys, screen, three};
+    use super::super::fixtures::{
+        apply_event, model_with_three_origins, press_keys, screen_response, transition_record,
+    };
     use super::super::model::UiEvent;
     use super::*;
 
-    /// The frame as text.
-    fn drawn(model: &Model, wide: u16, high: u16) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(wide, high)).unwrap();
-        terminal.draw(|frame| view(model, frame)).unwrap();
+    /// Draws `model` on a test terminal of the given size, and returns the screen as text.
+    fn render_to_string(model: &Model, width: u16, height: u16) -> String {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+        terminal.draw(|frame| draw_screen(model, frame)).unwrap();
         terminal.backend().to_string()
     }
 
     #[test]
-    fn on_eighty_by_twenty_four_the_worst_is_in_sight() {
-        let mut next = screen(2, &[]);
+    fn problems_are_visible_on_an_80_by_24_terminal() {
+        let mut next = screen_response(2, &[]);
         next.pop.braked = Some(Braked { for_s: 75, held: 9 });
-        next.events = vec![event("shop-2", "down")];
-        let model = after(three(), UiEvent::Screen(Box::new(next)));
-        let text = drawn(&model, 80, 24);
+        next.events = vec![transition_record("shop-2", "down")];
+        let model = apply_event(model_with_three_origins(), UiEvent::Screen(Box::new(next)));
+        let text = render_to_string(&model, 80, 24);
         for part in [
             "edge-1",
             "3 origins:  ● 1 up  ✕ 1 down  ? 1 unknown",
@@ -514,63 +525,69 @@ mod tests {
         ] {
             assert!(text.contains(part), "no {part} in\n{text}");
         }
-        assert!(!text.contains("shop-1"), "it is simply up\n{text}");
-        assert!(drawn(&keys(model, "a"), 80, 24).contains("shop-1"));
+        assert!(
+            !text.contains("shop-1"),
+            "healthy origins are hidden\n{text}"
+        );
+        assert!(render_to_string(&press_keys(model, "a"), 80, 24).contains("shop-1"));
     }
 
     #[test]
-    fn many_are_scrolled_and_the_cursor_is_in_sight() {
+    fn long_lists_scroll_to_keep_the_cursor_visible() {
         let names: Vec<String> = (0..500).map(|n| format!("origin-{n:03}")).collect();
         let rows: Vec<_> = names
             .iter()
             .map(|name| (name.as_str(), TableVerdict::Down, "edge-1"))
             .collect();
-        let model = after(
+        let model = apply_event(
             Model::default(),
-            UiEvent::Screen(Box::new(screen(1, &rows))),
+            UiEvent::Screen(Box::new(screen_response(1, &rows))),
         );
-        assert!(drawn(&model, 80, 24).contains("> origin-000"));
-        let model = keys(model, "G");
-        let text = drawn(&model, 80, 24);
+        assert!(render_to_string(&model, 80, 24).contains("> origin-000"));
+        let model = press_keys(model, "G");
+        let text = render_to_string(&model, 80, 24);
         assert!(text.contains("> origin-499"), "{text}");
-        let model = keys(model, "kkk");
-        assert!(drawn(&model, 80, 24).contains("> origin-496"));
+        let model = press_keys(model, "kkk");
+        assert!(render_to_string(&model, 80, 24).contains("> origin-496"));
     }
 
     #[test]
-    fn names_are_harmless_and_no_size_is_too_small() {
+    fn names_are_sanitized_and_any_terminal_size_renders() {
         let rows = [
             ("a\u{1b}[2Jb\u{202e}c", TableVerdict::Down, "edge-1"),
             ("<script>", TableVerdict::Down, "edge-1"),
         ];
-        let model = after(
+        let model = apply_event(
             Model::default(),
-            UiEvent::Screen(Box::new(screen(1, &rows))),
+            UiEvent::Screen(Box::new(screen_response(1, &rows))),
         );
-        let text = drawn(&model, 80, 24);
+        let text = render_to_string(&model, 80, 24);
         assert!(text.contains("a\u{fffd}[2Jb\u{fffd}c"), "{text}");
         assert!(!text.contains('\u{1b}'));
-        let model = keys(model, "\n");
-        for (wide, high) in [(1, 1), (10, 3), (20, 6), (300, 100)] {
-            drawn(&model, wide, high);
-            drawn(&three(), wide, high);
-            drawn(&keys(three(), "?"), wide, high);
-            drawn(&keys(three(), "\t"), wide, high);
+        let model = press_keys(model, "\n");
+        for (width, height) in [(1, 1), (10, 3), (20, 6), (300, 100)] {
+            render_to_string(&model, width, height);
+            render_to_string(&model_with_three_origins(), width, height);
+            render_to_string(&press_keys(model_with_three_origins(), "?"), width, height);
+            render_to_string(&press_keys(model_with_three_origins(), "\t"), width, height);
         }
     }
 
     #[test]
-    fn an_agent_that_does_not_answer_is_said() {
-        let text = drawn(&Model::default(), 80, 24);
+    fn unreachable_agent_is_shown_as_disconnected() {
+        let text = render_to_string(&Model::default(), 80, 24);
         assert!(text.contains("connecting to the agent"), "{text}");
-        let none = after(Model::default(), UiEvent::Lost("no agent answers".into()));
-        assert!(drawn(&none, 80, 24).contains("DISCONNECTED: no agent answers"));
-        let lost = after(three(), UiEvent::Lost("gone".into()));
-        let text = drawn(&lost, 80, 24);
+        let none = apply_event(Model::default(), UiEvent::Lost("no agent answers".into()));
+        assert!(render_to_string(&none, 80, 24).contains("DISCONNECTED: no agent answers"));
+        let lost = apply_event(model_with_three_origins(), UiEvent::Lost("gone".into()));
+        let text = render_to_string(&lost, 80, 24);
         assert!(
             text.contains("DISCONNECTED since 00:01:01; retrying"),
             "{text}"
         );
-        assert!(text.contains("shop-2"), "what was known stays");
+        assert!(
+            text.contains("shop-2"),
+            "the last known origins are still shown"
+        );
     }
 }

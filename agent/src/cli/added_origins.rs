@@ -4,9 +4,9 @@ use clap::Args;
 use serde_json::{Map, Value as Json};
 use watchfire_api::{AddedOrigin, AdminCall, NewOrigin, OriginQuery};
 
-use super::answer::{Failure, print_json};
-use super::ask::order;
-use super::asking::AgentQuery;
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
+use super::request::send_and_print_result;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -21,10 +21,10 @@ pub(super) struct Add {
     address: String,
     /// Origin keys as in an origins file, such as path=/health; quotes around string values are
     /// optional
-    #[arg(value_name = "KEY=VALUE", value_parser = key)]
+    #[arg(value_name = "KEY=VALUE", value_parser = parse_key_value)]
     keys: Vec<(String, Json)>,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -36,42 +36,44 @@ pub(super) struct Remove {
     /// Name of the origin to remove
     name: String,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-pub(super) fn add(options: &Add) -> Result<(), Failure> {
+pub(super) fn add_origin(options: &Add) -> Result<(), Failure> {
     let keys: Map<String, Json> = options.keys.iter().cloned().collect();
     let origin = NewOrigin {
         name: options.name.clone(),
         address: options.address.clone(),
         keys,
     };
-    order(&options.asking, &AdminCall::Add(Box::new(origin)))
+    send_and_print_result(&options.client, &AdminCall::Add(Box::new(origin)))
 }
 
-pub(super) fn remove(options: &Remove) -> Result<(), Failure> {
+pub(super) fn remove_added_origin(options: &Remove) -> Result<(), Failure> {
     let origin = options.name.clone();
-    order(&options.asking, &AdminCall::Remove(OriginQuery { origin }))
+    send_and_print_result(&options.client, &AdminCall::Remove(OriginQuery { origin }))
 }
 
-pub(super) fn list(asking: &AgentQuery) -> Result<(), Failure> {
-    let answer = asking.ask(&AdminCall::Added)?;
-    if asking.format.json {
+pub(super) fn list_added_origins(client: &ClientOptions) -> Result<(), Failure> {
+    let answer = client.send_request(&AdminCall::Added)?;
+    if client.format.json {
         return print_json(&serde_json::json!({ "added": answer }));
     }
     let all: Vec<AddedOrigin> = serde_json::from_value(answer)?;
     if all.is_empty() {
-        say!("no origins have been added to this agent at run time");
+        outln!("no origins have been added to this agent at run time");
     }
     for AddedOrigin { name, address } in all {
-        say!("{name} {address}");
+        outln!("{name} {address}");
     }
     Ok(())
 }
 
-/// `rise=2`, `headers={ A = "b" }`, `path=/health`: a text as the key has it, or a list or
-/// a table as TOML has it.
-fn key(text: &str) -> Result<(String, Json), String> {
+/// Parses a `KEY=VALUE` argument, such as `rise=2`, `path=/health` or `headers={ A = "b" }`.
+///
+/// A value that is a TOML array, table or quoted string is parsed as TOML. Any other value,
+/// including a number, is passed to the agent as a string.
+fn parse_key_value(text: &str) -> Result<(String, Json), String> {
     let (key, value) = text
         .split_once('=')
         .filter(|(key, _)| !key.is_empty())
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_as_in_a_file_and_texts_need_no_quotes() {
+    fn values_parse_as_toml_and_strings_need_no_quotes() {
         for (text, value) in [
             ("k=/health", json!("/health")),
             ("k=\"a b\"", json!("a b")),
@@ -99,8 +101,8 @@ mod tests {
             ("k={ A = \"b=c\" }", json!({ "A": "b=c" })),
             ("k=", json!("")),
         ] {
-            assert_eq!(key(text), Ok(("k".to_owned(), value)), "{text}");
+            assert_eq!(parse_key_value(text), Ok(("k".to_owned(), value)), "{text}");
         }
-        assert!(key("health").is_err() && key("=1").is_err());
+        assert!(parse_key_value("health").is_err() && parse_key_value("=1").is_err());
     }
 }

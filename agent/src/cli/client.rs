@@ -10,34 +10,37 @@ use clap::Args;
 use watchfire_config::AgentConfig;
 
 use self::runtime_dir::SOCKET_FILE;
-use super::answer::{Failure, Format};
+use super::output::{Failure, Format};
 
-/// Where an agent is asked unless told otherwise.
+/// The default path of the agent's admin socket.
 pub(super) const ADMIN_SOCKET: &str = "/run/watchfire/admin.sock";
 
-/// Where an agent's configuration is unless told otherwise.
-pub(super) const CONFIG: &str = "/etc/watchfire/agent.toml";
+/// The default path of the agent's configuration file.
+pub(super) const DEFAULT_CONFIG_PATH: &str = "/etc/watchfire/agent.toml";
 
-/// Which agent to ask, and how to say what it answers.
+/// The options that select the agent to contact and the output format.
 #[derive(Args, Clone)]
-pub(super) struct AgentQuery {
+pub(super) struct ClientOptions {
     #[command(flatten)]
     pub(super) agent: AgentAddress,
     #[command(flatten)]
     pub(super) format: Format,
 }
 
-impl AgentQuery {
-    /// Asks it.
-    pub(super) fn ask(
+impl ClientOptions {
+    /// Sends `call` to the selected agent's admin socket, and returns the JSON response.
+    pub(super) fn send_request(
         &self,
-        verb: &watchfire_api::AdminCall,
+        call: &watchfire_api::AdminCall,
     ) -> Result<serde_json::Value, Failure> {
-        Ok(watchfire_api::ask(&self.agent.socket()?, verb)?)
+        Ok(watchfire_api::ask(
+            &self.agent.resolve_socket_path()?,
+            call,
+        )?)
     }
 }
 
-/// How to find a running agent.
+/// The options that locate the admin socket of a running agent.
 #[derive(Args, Clone)]
 pub(super) struct AgentAddress {
     /// Connect to the agent's admin socket at PATH [default: /run/watchfire/admin.sock]
@@ -49,7 +52,7 @@ pub(super) struct AgentAddress {
 }
 
 impl AgentAddress {
-    pub(super) fn socket(&self) -> Result<PathBuf, Failure> {
+    pub(super) fn resolve_socket_path(&self) -> Result<PathBuf, Failure> {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
         }
@@ -62,7 +65,7 @@ impl AgentAddress {
 
 /// Returns the admin socket of the agent that subcommands use if no flag selects one.
 pub(super) fn default_socket() -> PathBuf {
-    temporary_agent().map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE))
+    default_temporary_agent_dir().map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE))
 }
 
 /// Returns whether this user can connect to an agent at the default path.
@@ -74,12 +77,12 @@ pub(super) fn is_system_agent_reachable() -> bool {
 ///
 /// A reachable system agent has priority, so that a temporary agent never receives the commands of
 /// a script that manages the server. If both agents exist, the choice is printed once.
-pub(super) fn temporary_agent() -> Option<&'static Path> {
+pub(super) fn default_temporary_agent_dir() -> Option<&'static Path> {
     static SELECTED: OnceLock<Option<PathBuf>> = OnceLock::new();
     let select = || {
-        let directory = runtime_dir::find_running()?;
+        let directory = runtime_dir::find_running_agent_dir()?;
         if is_system_agent_reachable() {
-            say_to_stderr!(
+            errln!(
                 "note: using the system agent; to use the agent of `watchfire run URL`, pass \
                  --config {}",
                 directory.join(runtime_dir::CONFIG_FILE).display()
@@ -87,7 +90,7 @@ pub(super) fn temporary_agent() -> Option<&'static Path> {
             return None;
         }
         if Path::new(ADMIN_SOCKET).parent().is_some_and(Path::exists) {
-            say_to_stderr!(
+            errln!(
                 "note: using the agent of `watchfire run URL`, because this user cannot connect to \
                  {ADMIN_SOCKET}"
             );

@@ -2,17 +2,17 @@
 
 use watchfire_api::{CheckWhy, ProbeRecord};
 
-use super::history::time;
-use super::text::counted;
+use super::history::format_timestamp;
+use super::text::count_with_noun;
 
-/// What is sent, the last probes, so many of them with a line each, and what came when
-/// they turned.
-pub(super) fn story(why: &CheckWhy, most: usize) -> Vec<String> {
+/// Returns the lines that show a check's probe request, a summary of its recent probes, the details
+/// of the newest `limit` probes, and the responses with which the probe result changed.
+pub(super) fn format_probe_history(why: &CheckWhy, limit: usize) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(sent) = &why.sent {
         lines.push(String::new());
         lines.push("probe request:".to_owned());
-        lines.extend(indented(sent));
+        lines.extend(indent_lines(sent));
     }
     if why.probes.is_empty() {
         if !why.probed_here && !why.owner.is_empty() {
@@ -29,12 +29,15 @@ pub(super) fn story(why: &CheckWhy, most: usize) -> Vec<String> {
     lines.push(String::new());
     lines.push(format!(
         "last {} by this agent: {} passed, {failed} failed (x), {unmeasured} not measured (?)",
-        counted(why.probes.len(), "probe"),
+        count_with_noun(why.probes.len(), "probe"),
         why.probes.len() - failed - unmeasured,
     ));
-    lines.push(format!("  {}  (oldest to newest)", marks(&why.probes)));
-    let newest = why.probes.iter().rev().take(most);
-    lines.extend(newest.map(|probe| format!("  {}", line(probe))));
+    lines.push(format!(
+        "  {}  (oldest to newest)",
+        latency_sparkline(&why.probes)
+    ));
+    let newest = why.probes.iter().rev().take(limit);
+    lines.extend(newest.map(|probe| format!("  {}", format_probe(probe))));
     if !why.probed_here && !why.owner.is_empty() {
         lines.push(format!(
             "  this agent no longer probes the origin; the current owner is {}",
@@ -42,13 +45,13 @@ pub(super) fn story(why: &CheckWhy, most: usize) -> Vec<String> {
         ));
     }
     for answer in why.answers.iter().rev() {
-        let (to, at, because) = (&answer.to, time(answer.at_ms), &answer.because);
+        let (to, at, because) = (&answer.to, format_timestamp(answer.at_ms), &answer.because);
         lines.push(String::new());
         lines.push(format!(
             "response when the probe result changed to {to} at {at}: {because}"
         ));
         lines.extend(answer.tls.iter().map(|tls| format!("  TLS: {tls}")));
-        lines.extend(indented(&answer.head));
+        lines.extend(indent_lines(&answer.head));
         if answer.tls.is_none() && answer.head.is_empty() {
             lines.push("  (no data received)".to_owned());
         }
@@ -56,12 +59,13 @@ pub(super) fn story(why: &CheckWhy, most: usize) -> Vec<String> {
     lines
 }
 
-fn indented(text: &str) -> impl Iterator<Item = String> + '_ {
+fn indent_lines(text: &str) -> impl Iterator<Item = String> + '_ {
     text.lines().map(|line| format!("  | {line}"))
 }
 
-/// One mark a probe: how long it took beside the others, or that it failed.
-fn marks(probes: &[ProbeRecord]) -> String {
+/// Returns one character per probe: a bar that shows its latency relative to the slowest passed
+/// probe, `x` if it failed, or `?` if it was not measured.
+fn latency_sparkline(probes: &[ProbeRecord]) -> String {
     const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let passed = probes.iter().filter(|it| it.outcome == "pass");
     let slowest = passed.map(|it| it.total_us).max().unwrap_or(0).max(1);
@@ -76,8 +80,8 @@ fn marks(probes: &[ProbeRecord]) -> String {
     probes.iter().map(mark).collect()
 }
 
-fn line(probe: &ProbeRecord) -> String {
-    let mut text = format!("{}  {}", time(probe.at_ms), probe.reason);
+fn format_probe(probe: &ProbeRecord) -> String {
+    let mut text = format!("{}  {}", format_timestamp(probe.at_ms), probe.reason);
     if let Some(status) = probe.status {
         text.push_str(&format!(" {status}"));
     }
@@ -99,7 +103,7 @@ fn line(probe: &ProbeRecord) -> String {
 mod tests {
     use super::*;
 
-    fn probe(outcome: &str, total_us: u32) -> ProbeRecord {
+    fn probe_record(outcome: &str, total_us: u32) -> ProbeRecord {
         ProbeRecord {
             at_ms: 1_000,
             outcome: outcome.into(),
@@ -113,18 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_marks_shows_what_was_slow_and_what_failed() {
+    fn sparkline_shows_latencies_and_failures() {
         let probes = [
-            probe("pass", 100),
-            probe("pass", 800),
-            probe("fail", 9_000),
-            probe("not_measured", 0),
-            probe("pass", 390),
+            probe_record("pass", 100),
+            probe_record("pass", 800),
+            probe_record("fail", 9_000),
+            probe_record("not_measured", 0),
+            probe_record("pass", 390),
         ];
-        assert_eq!(marks(&probes), "▂█x?▄");
-        assert_eq!(marks(&[probe("pass", 0)]), "▁");
+        assert_eq!(latency_sparkline(&probes), "▂█x?▄");
+        assert_eq!(latency_sparkline(&[probe_record("pass", 0)]), "▁");
         assert_eq!(
-            line(&probes[0]),
+            format_probe(&probes[0]),
             "1970-01-01T00:00:01.000Z  passed 200  connect 0.12 ms  total 0.10 ms"
         );
     }

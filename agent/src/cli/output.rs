@@ -4,7 +4,7 @@ use std::fmt;
 
 use clap::Args;
 
-/// How to say it.
+/// The option that selects text or JSON output.
 #[derive(Args, Clone, Copy)]
 pub(super) struct Format {
     /// Print the output as JSON, with one JSON value per line
@@ -12,12 +12,13 @@ pub(super) struct Format {
     pub(super) json: bool,
 }
 
-/// How a verb ended, short of success.
+/// The reason why a subcommand exits with a non-zero status.
 pub(super) enum Failure {
-    /// It could not do its work.
+    /// The subcommand could not complete. The message is printed, and the exit status is 2.
     Error(String),
-    /// It did its work, and the answer is no: exit status 1 without an error.
-    No,
+    /// The subcommand completed with a negative result, such as a failed probe. The exit status is
+    /// 1, and no error is printed.
+    Negative,
 }
 
 impl<E: fmt::Display> From<E> for Failure {
@@ -28,6 +29,6 @@ impl<E: fmt::Display> From<E> for Failure {
 
 /// Prints a value as one line of JSON.
 pub(super) fn print_json<T: serde::Serialize>(value: &T) -> Result<(), Failure> {
-    say!("{}", serde_json::to_string(value)?);
+    outln!("{}", serde_json::to_string(value)?);
     Ok(())
 }

@@ -24,14 +24,15 @@ pub(in crate::cli) struct RuntimeDir {
 }
 
 impl RuntimeDir {
-    /// Creates a directory, and removes the directories of this user's killed agents.
+    /// Creates and locks a new runtime directory, and removes the stale directories that this
+    /// user's killed agents left behind.
     ///
     /// # Errors
     ///
-    /// This user already runs a temporary agent, or no parent directory is writable.
+    /// Fails if this user already runs a temporary agent, or if no parent directory is writable.
     pub(in crate::cli) fn create() -> Result<Self, String> {
         let mut failures = Vec::new();
-        let created = parents().find_map(|parent| {
+        let created = candidate_parent_dirs().find_map(|parent| {
             let report = |error| failures.push(format!("{}: {error}", parent.display()));
             Self::create_in(&parent).map_err(report).ok()
         });
@@ -42,8 +43,9 @@ impl RuntimeDir {
                 failures.join(", or in ")
             )
         })?;
-        for other in list().filter(|path| path.file_name() != created.path.file_name()) {
-            match lock(&other) {
+        for other in list_runtime_dirs().filter(|path| path.file_name() != created.path.file_name())
+        {
+            match try_lock_dir(&other) {
                 Ok(_stale) => drop(fs::remove_dir_all(&other)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     let pid = fs::read_to_string(other.join(PID_FILE)).unwrap_or_default();
@@ -61,10 +63,10 @@ impl RuntimeDir {
 
     fn create_in(parent: &Path) -> io::Result<Self> {
         let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
-        let path = parent.join(format!("{}{random:08x}", prefix()));
+        let path = parent.join(format!("{}{random:08x}", dir_name_prefix()));
         DirBuilder::new().mode(0o700).create(&path)?;
         let created = Self {
-            _lock: lock(&path)?,
+            _lock: try_lock_dir(&path)?,
             path,
         };
         fs::write(created.path.join(PID_FILE), std::process::id().to_string())?;
@@ -84,24 +86,24 @@ impl Drop for RuntimeDir {
 }
 
 /// Returns the directory of this user's temporary agent, if one is running.
-pub(super) fn find_running() -> Option<PathBuf> {
-    list().find(|path| UnixStream::connect(path.join(SOCKET_FILE)).is_ok())
+pub(super) fn find_running_agent_dir() -> Option<PathBuf> {
+    list_runtime_dirs().find(|path| UnixStream::connect(path.join(SOCKET_FILE)).is_ok())
 }
 
 /// Returns the possible parent directories in order of preference. `/dev/shm` is first because it
 /// is the same for all sessions of a user, whatever their environment.
-fn parents() -> impl Iterator<Item = PathBuf> {
+fn candidate_parent_dirs() -> impl Iterator<Item = PathBuf> {
     let session = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     std::iter::once("/dev/shm".into()).chain(session.filter(|path| path.is_absolute()))
 }
 
-fn prefix() -> String {
+fn dir_name_prefix() -> String {
     format!("watchfire-run-{}-", geteuid())
 }
 
 /// Returns this user's runtime directories.
-fn list() -> impl Iterator<Item = PathBuf> {
-    let prefix = prefix();
+fn list_runtime_dirs() -> impl Iterator<Item = PathBuf> {
+    let prefix = dir_name_prefix();
     let is_own = move |entry: &fs::DirEntry| {
         // `DirEntry::metadata` does not follow symlinks.
         entry.file_name().to_string_lossy().starts_with(&prefix)
@@ -109,11 +111,14 @@ fn list() -> impl Iterator<Item = PathBuf> {
                 meta.is_dir() && meta.uid() == geteuid().as_raw() && meta.mode() & 0o077 == 0
             })
     };
-    let entries = parents().flat_map(fs::read_dir).flatten().flatten();
+    let entries = candidate_parent_dirs()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
     entries.filter(is_own).map(|entry| entry.path())
 }
 
-fn lock(directory: &Path) -> io::Result<Flock<File>> {
+fn try_lock_dir(directory: &Path) -> io::Result<Flock<File>> {
     let locked = Flock::lock(File::open(directory)?, FlockArg::LockExclusiveNonblock);
     locked.map_err(|(_, errno)| errno.into())
 }

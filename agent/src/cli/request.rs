@@ -1,10 +1,11 @@
-//! `watchfire reload` and `watchfire undrain`: send a request to the agent and print its reply.
+//! `watchfire reload`, and the helper for all subcommands that send one request to the agent and
+//! print its one-line reply.
 
 use clap::Args;
 use watchfire_api::{AdminCall, Reload, Sentence};
 
-use super::answer::{Failure, print_json};
-use super::asking::AgentQuery;
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
 
 #[derive(Args)]
 #[command(after_help = "Exit status:\n  \
@@ -16,24 +17,27 @@ pub(super) struct ReloadOptions {
     #[arg(long)]
     allow_removals: bool,
     #[command(flatten)]
-    asking: AgentQuery,
+    client: ClientOptions,
 }
 
-pub(super) fn reload(options: &ReloadOptions) -> Result<(), Failure> {
+pub(super) fn run_reload_command(options: &ReloadOptions) -> Result<(), Failure> {
     let allow_removals = options.allow_removals;
-    order(
-        &options.asking,
+    send_and_print_result(
+        &options.client,
         &AdminCall::Reload(Reload { allow_removals }),
     )
 }
 
-/// A verb whose answer is one sentence.
-pub(super) fn order(asking: &AgentQuery, verb: &AdminCall) -> Result<(), Failure> {
-    let answer = asking.ask(verb)?;
+/// Sends `call` to the agent, and prints the one-sentence reply as text or JSON.
+pub(super) fn send_and_print_result(
+    client: &ClientOptions,
+    call: &AdminCall,
+) -> Result<(), Failure> {
+    let answer = client.send_request(call)?;
     let Sentence { done } = serde_json::from_value(answer)?;
-    if asking.format.json {
+    if client.format.json {
         return print_json(&serde_json::json!({ "ok": done }));
     }
-    say!("{}", done);
+    outln!("{}", done);
     Ok(())
 }
